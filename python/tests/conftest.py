@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import queue
+import signal
 import subprocess
 import sys
 import threading
@@ -17,6 +18,9 @@ HERE = Path(__file__).parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", HERE.parent.parent / "target" / "python"))
 LONG = 60.0
 """Seconds after which something will never happen."""
+
+# A script that starts the tests with `&` has them ignore ctrl-c, and programs would inherit that.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 class Program:
