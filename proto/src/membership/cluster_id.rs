@@ -19,6 +19,10 @@ use super::gossip::RemovalTime;
 pub struct ClusterId(u64);
 
 impl ClusterId {
+    /// What a node on its way back names as its former cluster to who was no member of that. Nodes
+    /// of earlier versions take it for just another cluster.
+    pub(super) const WITHOUT_YOU: Self = Self(u64::MAX);
+
     /// Wraps a number that the forming node has drawn.
     #[must_use]
     pub const fn new(number: u64) -> Self {

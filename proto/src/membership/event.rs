@@ -187,8 +187,13 @@ impl fmt::Display for JoinRefusal {
         match self {
             Self::Settings { names } => {
                 let names: Vec<_> = names.iter().map(Label::as_str).collect();
+                let is_of_strategy = names.last() == Some(&"downing.strategy");
+                let hint = if is_of_strategy { ", or in whether it has a lease" } else { "" };
                 let names = names.join(", ");
-                write!(f, "it must have the same settings as the cluster, and differs in {names}")
+                write!(
+                    f,
+                    "it must have the same settings as the cluster, and differs in {names}{hint}"
+                )
             }
             Self::WasRemoved => {
                 f.write_str("it was a member and was removed; it may join once it has begun anew")
@@ -221,7 +226,7 @@ mod tests {
         let event = ClusterEvent::JoinRefused { joiner: unique(2), by: unique(1), why };
         let text = "mem://Test@node:1#0000000100000000 does not let mem://Test@node:2#0000000200000000 \
                     in: it must have the same settings as the cluster, and differs in detector, \
-                    downing.strategy";
+                    downing.strategy, or in whether it has a lease";
         assert_eq!(event.to_string(), text);
         let stopped = ClusterEvent::Stopped(StopCause::Downed);
         assert_eq!(stopped.to_string(), "this node was declared dead");

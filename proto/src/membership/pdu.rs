@@ -128,7 +128,7 @@ pub enum MembershipPdu {
     Returning {
         /// Which node.
         from: UniqueAddress,
-        /// The cluster that it was in.
+        /// The cluster that it was in; all bits are set if the receiver was no member of that.
         cluster: ClusterId,
     },
     /// The offer of a cluster to give itself up for the receiver's.

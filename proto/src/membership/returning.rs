@@ -6,7 +6,8 @@
 //! is no cluster: it may form one only in the company of former members that say that they are in
 //! none, and only if they would have won the decision who stays. Who has not answered may be in
 //! one, so all have some time for it. Nor does one that is in none always prove that there is none:
-//! if it reaches a member, it passes on what that cluster says of itself.
+//! if it reaches a member, it passes on what that cluster says of itself. And one that has been in
+//! the cluster after this node was gone is no company: it has its own decision to go by.
 //!
 //! Of those that return together the first by address forms the cluster, or the next one if that
 //! cannot: it may know the cluster as one that does not go on with those that are there.
@@ -73,6 +74,7 @@ impl Returning {
             match answer {
                 // There is a cluster.
                 Answer::Member(..) | Answer::Refusing => return None,
+                Answer::Returning(ClusterId::WITHOUT_YOU) => continue,
                 Answer::Returning(cluster) if *cluster == self.cluster && *address < self.own => {
                     before += 1;
                 }

@@ -28,6 +28,10 @@ pub(crate) async fn join(
         now => ("it is not in yet", now.map(|now| now.problems).unwrap_or_default()),
     };
     if obstacles.is_empty() {
+        let is_alone = |now: NodeReport| now.cluster != before.cluster && now.members.len() == 1;
+        if admin.node().await.is_ok_and(is_alone) {
+            return line("it has formed a cluster of its own; `tellwire members` shows who joins");
+        }
         return line("it joins; `tellwire members` shows how far it is");
     }
     line(&format!("{state}, and goes on trying:"))?;

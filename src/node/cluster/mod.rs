@@ -509,6 +509,12 @@ impl GossipSink for HandleShared {
         member.is_some_and(|member| member.status() != MemberStatus::Down)
     }
 
+    fn has_member_at(&self, address: &Address) -> bool {
+        let state = self.view.borrow().state.clone();
+        let mut there = state.members().iter().filter(|it| it.node().address() == address);
+        there.any(|member| self.is_member(member.node()))
+    }
+
     fn generation(&self) -> Option<u64> {
         Some(self.generation.load(Ordering::Acquire))
     }

@@ -148,6 +148,12 @@ fn note_unheard(core: &Core, remote: &str, error: &HelloError) {
 /// Checks what a dialler claims.
 fn check(core: &Core, hello: &Hello, names: Option<&PeerNames>) -> Result<(), Refusal> {
     core.identity().check(hello)?;
+    // Else it would be taken for the next incarnation whenever that member is slow to answer.
+    if names.is_some_and(PeerNames::are_of_client)
+        && core.gossip.has_member_at(hello.from.address())
+    {
+        return Err(Refusal::StaleIncarnation);
+    }
     check_names(names, hello.from.address())
 }
 

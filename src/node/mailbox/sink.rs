@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::address::UniqueAddress;
+use crate::address::{Address, UniqueAddress};
 use crate::codec::{CodecFault, DecodeError};
 use crate::event::Reason;
 use crate::node::peer::reply_to::ReplyTo;
@@ -37,6 +37,13 @@ pub trait GossipSink: Send + Sync + 'static {
     /// messages of [members](crate::node::Peers::Members) only. By default nobody is.
     fn is_member(&self, node: &UniqueAddress) -> bool {
         let _ = node;
+        false
+    }
+
+    /// Returns whether a member is at an address: no client is let in under that. By default none
+    /// is.
+    fn has_member_at(&self, address: &Address) -> bool {
+        let _ = address;
         false
     }
 

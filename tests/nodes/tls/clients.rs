@@ -74,6 +74,31 @@ async fn a_certificate_for_clients_makes_no_member_though_it_names_the_host() {
 }
 
 #[tokio::test]
+async fn a_certificate_for_clients_does_not_take_the_place_of_a_member_that_is_away() {
+    let authority = Authority::new("the shop");
+    let ada = member(&authority, &[]).await;
+    let bob = member(&authority, &[&ada]).await;
+    let issued = authority.issue_with(&["127.0.0.1"], |params| {
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    });
+    let laptop = builder(authority.identity_of(&issued)).advertise(bob.listens_on().to_string());
+    let laptop = laptop.standalone().start().await.unwrap();
+    assert_eq!(laptop.address(), bob.address());
+    // It does not leave, so it is a member for some seconds more.
+    bob.shutdown(Duration::ZERO).await;
+    let mut events = ada.events();
+    laptop.resolve(double(&ada)).unwrap().tell(&Double(4)).unwrap();
+    let is_let_in = event(&mut events, |event| match event {
+        NodeEvent::HandshakeRefused { uid, .. } if uid == Some(laptop.unique_address().uid()) => {
+            Some(false)
+        }
+        NodeEvent::AssociationUp { peer, .. } if peer == laptop.unique_address() => Some(true),
+        _ => None,
+    });
+    assert!(!is_let_in.await);
+}
+
+#[tokio::test]
 async fn who_does_not_answer_at_its_own_address_is_no_member() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;

@@ -85,6 +85,7 @@ impl Membership {
         match self.former_cluster(now) {
             Some(cluster) if theirs.is_none() && settings.is_marked() => {
                 let own = self.own.clone();
+                let cluster = if self.was_with(from) { cluster } else { ClusterId::WITHOUT_YOU };
                 self.send(from, MembershipPdu::Returning { from: own, cluster });
             }
             // A first seed of the first version must not take this for a sign that there is no

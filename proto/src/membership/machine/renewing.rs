@@ -35,6 +35,17 @@ impl Membership {
         }
     }
 
+    /// Returns whether a node at that address may have been in this node's former cluster at its
+    /// end. Who was not knows an older one, and must not count this node: of that it might have
+    /// more than half, while those go on who have won the later decision.
+    pub(super) fn was_with(&self, node: &UniqueAddress) -> bool {
+        if matches!(self.phase, Phase::Stopped(_)) {
+            return self.gossip.members_at(node.address()).next().is_some();
+        }
+        // Of very many, not all are remembered.
+        self.lost.len() >= MOST_LOST || self.lost.iter().any(|it| it == node.address())
+    }
+
     /// Returns the card of a cluster that goes on without this node, and of which it reaches a
     /// member.
     ///

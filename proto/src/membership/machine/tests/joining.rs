@@ -499,3 +499,30 @@ fn a_process_that_slept_does_not_end_the_cluster_that_was_formed_in_place_of_its
         }
     }
 }
+
+#[test]
+fn who_remembers_an_older_cluster_forms_none_with_those_that_have_lost_in_a_later_one() {
+    for (gone, lost) in [(&[5][..], &[3, 4][..]), (&[4, 5], &[3])] {
+        let mut world = World::formed(&[1, 2, 3, 4, 5]);
+        let cluster = world.nodes[&1].cluster().unwrap();
+        gone.iter().for_each(|n| world.crash(*n));
+        world.run(60);
+        world.cut_off(&[1, 2], &[3, 4, 5]);
+        world.run(60);
+        for n in lost {
+            let own = UniqueAddress::new(address(*n), Uid::new(100 + u64::from(*n)));
+            world.with(*n, |node, now| node.handle_renewal(now, own));
+        }
+        for n in gone {
+            world.launch(*n, settings(), Profile::default(), Box::new(KeepMajority::default()));
+            let (seed, former) = (seeds(&[1, 2, 3]), seeds(&[1, 2, 3, 4, 5]));
+            world.with(*n, |node, now| node.handle_remembered(now, seed, cluster, former)).unwrap();
+        }
+        world.run(120);
+        world.assert_agreed(&[1, 2]);
+        assert_eq!([3, 4, 5].map(|n| world.phase(n)), [Phase::Joining; 3], "{gone:?}");
+        world.heal();
+        world.run(60);
+        world.assert_agreed(&[1, 2, 3, 4, 5]);
+    }
+}

@@ -1,0 +1,41 @@
+"""stuck.py HOW: a node whose actor does not get on, with a deadline of 2 s. Prints its address."""
+
+import asyncio
+import sys
+import threading
+import time
+
+from shared import Text
+
+import tellwire
+
+node = tellwire.Node("Search")
+
+
+def sleeps(text: Text) -> None:
+    print("begun", flush=True)
+    time.sleep(600)
+
+
+async def waits(text: Text) -> None:
+    print("begun", flush=True)
+    await asyncio.sleep(600)
+
+
+async def blocks(text: Text) -> None:
+    sleeps(text)
+
+
+async def hands_on(text: Text) -> None:
+    await asyncio.to_thread(sleeps, text)
+
+
+def say() -> None:
+    while repr(node) == "<Node Search>":
+        time.sleep(0.01)
+    print(node.address, flush=True)
+
+
+node.spawn("/user/stuck", globals()[sys.argv[1]])
+threading.Thread(target=say, daemon=True).start()
+node.run(deadline=2.0)

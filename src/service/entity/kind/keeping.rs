@@ -1,0 +1,59 @@
+//! Which store has the states of a kind. The first host that keeps some says so in the shared
+//! states, and from then on nobody runs any with another store, or with none: it would begin them
+//! anew as soon as the others are away for a moment.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::{Hosting, Kind};
+use crate::node::core::Core;
+use crate::service::entity::homes::{Database, OwnFile, Whereabouts};
+
+impl Kind {
+    /// Offers to run entities, unless their states are in a store that this node lacks.
+    pub(super) fn look_at_store(&self, core: &Arc<Core>, hosting: &mut Hosting) {
+        let Some(hosted) = &hosting.hosted else { return };
+        if hosted.has_file && !self.is_informed(core, hosting) {
+            return;
+        }
+        let (own, has_shards) = (hosted.offer.store, !hosting.machine.stays().is_empty());
+        let file = self.whereabouts::<OwnFile>().map(|it| it.store);
+        match file.or_else(|| Some(self.whereabouts::<Database>()?.0)) {
+            Some(store) if store != own && (hosted.has_file || !has_shards) => {
+                hosting.machine.withdraw();
+            }
+            None if has_shards && hosted.has_file => {
+                self.announce(core, &OwnFile { store: own, node: core.address().clone() });
+            }
+            None if has_shards && own != 0 => self.announce(core, &Database(own)),
+            _ if !hosted.is_leaving => hosting.machine.offer(hosted.offer),
+            _ => {}
+        }
+    }
+
+    /// Returns whether this node has heard what the others know; if not, it asks them.
+    fn is_informed(&self, core: &Arc<Core>, hosting: &Hosting) -> bool {
+        let own = hosting.own.uid().get();
+        let is_informed = hosting.informed.load(Ordering::Acquire) == own;
+        if !is_informed && !hosting.is_asking.swap(true, Ordering::AcqRel) {
+            let (states, core_of_task) = (Arc::clone(&self.states), Arc::clone(core));
+            let (informed, is_asking) =
+                (Arc::clone(&hosting.informed), Arc::clone(&hosting.is_asking));
+            core.tasks.spawn(async move {
+                states.when_ready(&core_of_task).await;
+                informed.store(own, Ordering::Release);
+                is_asking.store(false, Ordering::Release);
+            });
+        }
+        is_informed
+    }
+
+    fn whereabouts<W: Whereabouts>(&self) -> Option<W> {
+        self.states.get(&self.state, W::KEY).and_then(|entry| W::read(&entry))
+    }
+
+    fn announce<W: Whereabouts>(&self, core: &Arc<Core>, whereabouts: &W) {
+        // Else at the next look.
+        drop(self.states.write(core, (&self.state, W::KEY), whereabouts.content(), None));
+    }
+}

@@ -1,0 +1,72 @@
+//! Transactions that a failover of a database has undone. The next one finds that out, and writes
+//! nothing. From there on it is as with a store that was [restored](super::super::restored): the
+//! journal goes back, and they are done again.
+
+use std::sync::Arc;
+
+use super::{AtHand, Followed, STORE_FAILED, Subscription};
+use crate::node::peer::reply_to::Unhandled;
+use crate::service::journal::store::{Store, StoreError, of_any_term};
+
+impl AtHand {
+    /// Returns the last record before this one whose transaction was committed; 0 if none.
+    pub(in crate::service::journal) fn behind(&self) -> u64 {
+        self.subscription.state.lock().committed
+    }
+
+    /// Notes what has become of the transaction of this record: written, or refused.
+    ///
+    /// # Errors
+    /// It was refused since earlier ones are undone, or nobody knows why.
+    pub(in crate::service::journal) async fn committed(
+        &self,
+        store: &Store,
+        is_refused: bool,
+    ) -> Result<(), StoreError> {
+        if !is_refused {
+            self.subscription.state.lock().committed = self.number;
+            return Ok(());
+        }
+        let behind = self.behind();
+        if behind == 0 || store.tables().shared().is_none() {
+            return Ok(());
+        }
+        let stopped = || store.tables().error_of("this node has stopped");
+        let followed = self.subscription.followed.upgrade().ok_or_else(stopped)?;
+        let (core, key) = followed.core.upgrade().zip(self.key_in(store)).ok_or_else(stopped)?;
+        let of_task = store.clone();
+        let read = move || of_task.tables().shared().map(|shared| shared.position(&key));
+        let (position, exact) = core.tasks.block(read).await.flatten().ok_or_else(stopped)??;
+        if position.1 >= behind {
+            return Ok(());
+        }
+        followed.go_back(&self.subscription, position, exact);
+        Err(store.tables().error_of(UNDONE))
+    }
+}
+
+impl Followed {
+    /// Forgets how far an actor has come but for what its store knows.
+    fn go_back(&self, of: &Arc<Subscription>, position: (u64, u64), exact: Option<u64>) {
+        let (journal, actor) = (of.key.split('\0').nth(1), &of.follower);
+        let (left, last) = (position.1, of.state.lock().committed);
+        let comes_again = self.store.get().is_some() && exact.is_some();
+        tracing::warn!(journal, actor, left, last, comes_again, "{UNDONE}");
+        of.state.lock().is_undone = true;
+        let mut subscriptions = self.subscriptions.lock();
+        subscriptions.remove(of);
+        if self.store.get().is_some() {
+            subscriptions.note_kept(&of.key, position);
+            if let Some((place, number)) = of_any_term(&of.key).zip(exact) {
+                self.remembered.lock().remember(place, number);
+            }
+        }
+    }
+}
+
+/// Says why the record at hand comes again.
+pub(super) fn unhandled() -> Unhandled {
+    Unhandled { reason: STORE_FAILED, why: Some(UNDONE.to_owned()) }
+}
+
+const UNDONE: &str = "a failover has undone the last transactions of an actor";
