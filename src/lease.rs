@@ -110,6 +110,11 @@ impl Holder {
         self.ask_until(Instant::now() + TO_ANSWER).await
     }
 
+    /// The same for a first time, which may include a connection to the engine.
+    pub(crate) async fn ask_first(&self) -> Result<Option<Held>, LeaseError> {
+        self.ask_until(Instant::now() + 5 * TO_ANSWER).await
+    }
+
     async fn ask_until(&self, until: Instant) -> Result<Option<Held>, LeaseError> {
         // From before the request is sent, so it is over here before it is there.
         let since = Instant::now();
@@ -117,7 +122,7 @@ impl Holder {
             Ok(Ok(Taken::Yours { number })) => Ok(Some(Held { number, since })),
             Ok(Ok(Taken::Others { .. })) => Ok(None),
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(LeaseError::new(format!("no answer within {TO_ANSWER:?}"))),
+            Err(_) => Err(LeaseError::new(format!("no answer within {:.0?}", until - since))),
         }
     }
 
@@ -156,11 +161,11 @@ impl Holder {
         }
     }
 
-    /// Lets the next one have it at once.
-    pub(crate) async fn give_back(&self) {
+    /// Lets the next one have it at once. Returns whether the engine has answered: else its time
+    /// ends it.
+    pub(crate) async fn give_back(&self) -> bool {
         let given = self.lease.give_back(&self.name, &self.holder);
-        // Else its time ends it.
-        drop(timeout_at(Instant::now() + TO_ANSWER, given).await);
+        matches!(timeout_at(Instant::now() + TO_ANSWER, given).await, Ok(Ok(())))
     }
 }
 

@@ -1,6 +1,8 @@
 //! What the journals of a node pass on: what keeps that up, what waits, and what was set aside. And
 //! what keeps their stores from being written.
 
+use std::time::Duration;
+
 use super::report::AsideReport;
 use crate::node::Node;
 #[cfg(any(feature = "metrics", feature = "page"))]
@@ -18,11 +20,15 @@ pub(super) async fn problems(node: &Node) -> Vec<String> {
     let others = others.chain(slow_actors(node.core()));
     let line = |why| format!("a store of {} cannot be written: {why}", node.address());
     let mut problems: Vec<_> = stores.iter().map(line).chain(others).take(MOST_LISTED).collect();
-    for outflow in all {
-        if problems.len() < MOST_LISTED {
-            problems.extend(outflow.aside_problem(node.core()).await);
+    let aside = async {
+        for outflow in all {
+            if problems.len() < MOST_LISTED {
+                problems.extend(outflow.aside_problem(node.core()).await);
+            }
         }
-    }
+    };
+    // A store that does not answer has its line above.
+    drop(tokio::time::timeout(FOR_STORES, aside).await);
     problems
 }
 
@@ -75,6 +81,8 @@ pub(super) async fn forget(node: &Node, journal: &str, follower: &str) -> Result
     Outflows::of(node.core()).forget(journal, follower).await
 }
 
+/// How long stores may take to say what was set aside.
+const FOR_STORES: Duration = Duration::from_secs(1);
 /// Lines about journals.
 const MOST_LISTED: usize = 16;
 /// Records that are shown.

@@ -90,24 +90,28 @@ async fn an_actor_elsewhere_gets_each_record_once_and_in_order() {
 async fn a_slow_actor_is_known_to_have_come_as_far_as_it_has() {
     // In the middle of a batch, as those double.
     const FAST: u64 = 2_500;
-    let node = node().await;
-    let (heard, mut inbox) = mpsc::unbounded_channel();
-    let actor = async |heard: &mut Heard, number: u64, _: &mut Context| {
-        if number > FAST {
-            tokio::time::sleep(Duration::from_millis(20)).await;
+    on_each_store(async |store| {
+        let node = node().await;
+        let (heard, mut inbox) = mpsc::unbounded_channel();
+        let actor = async |heard: &mut Heard, number: u64, _: &mut Context| {
+            if number > FAST {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            heard.send(number)
+        };
+        let actor = node.spawn_with("/user/slow", heard, actor).unwrap();
+        let numbers = node.journal::<u64>("numbers", &store).unwrap();
+        numbers.append_all(&(1..=5_000).collect::<Vec<_>>()).await.unwrap();
+        let follower =
+            numbers.follow(&node.resolve(actor.path().clone()).unwrap()).start().unwrap();
+        assert!(within("the fast ones", follower.when_confirmed(FAST)).await);
+        let mut handled = 0;
+        while inbox.try_recv().is_ok() {
+            handled += 1;
         }
-        heard.send(number)
-    };
-    let actor = node.spawn_with("/user/slow", heard, actor).unwrap();
-    let numbers = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
-    numbers.append_all(&(1..=5_000).collect::<Vec<_>>()).await.unwrap();
-    let follower = numbers.follow(&node.resolve(actor.path().clone()).unwrap()).start().unwrap();
-    assert!(within("the fast ones", follower.when_confirmed(FAST)).await);
-    let mut handled = 0;
-    while inbox.try_recv().is_ok() {
-        handled += 1;
-    }
-    assert!(handled < FAST + 300, "it was told after {handled}");
+        assert!(handled < FAST + 300, "it was told after {handled}");
+    })
+    .await;
 }
 
 async fn until_it_may_follow(journal: &Journal<u64>, actor: &RemoteRef) -> Follower {
@@ -333,29 +337,32 @@ async fn an_actor_that_runs_on_while_it_is_forgotten_gets_all_records_when_it_fo
 
 #[tokio::test]
 async fn records_are_kept_for_a_follower_that_has_not_handled_any() {
-    let node = node().await;
-    let numbers = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
-    let (listener, _inbox) = listener(&node);
-    // From the first one on, though it follows before there is any.
-    let absent = numbers.follow(&node.resolve("/user/absent").unwrap()).start().unwrap();
-    tokio::time::sleep(Duration::from_millis(20)).await;
-    numbers.append(&0).await.unwrap();
-    until("it to be tried", || absent.trouble().is_some()).await;
-    let follower = numbers.follow(&listener).start().unwrap();
-    numbers.keep(Keep::UntilConfirmed).await.unwrap();
-    for _ in 0..3 {
-        let last = numbers.append_all(&[0; 3_000]).await.unwrap();
-        assert!(within("all", follower.when_confirmed(last)).await);
-        // The store learns that each second.
-        tokio::time::sleep(Duration::from_millis(1_100)).await;
-    }
-    let first = async || numbers.records(1).next().await.unwrap().map(|record| record.number);
-    assert_eq!(first().await, Some(1));
-    assert!(!numbers.forget("nobody").await.unwrap());
-    assert!(numbers.forget(absent.name()).await.unwrap());
-    assert!(!absent.when_confirmed(1).await, "it follows no more");
-    numbers.append_all(&[0; 3_000]).await.unwrap();
-    assert!(first().await > Some(1), "nobody needs them any more");
+    on_each_store(async |store| {
+        let node = node().await;
+        let numbers = node.journal::<u64>("numbers", &store).unwrap();
+        let (listener, _inbox) = listener(&node);
+        // From the first one on, though it follows before there is any.
+        let absent = numbers.follow(&node.resolve("/user/absent").unwrap()).start().unwrap();
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        numbers.append(&0).await.unwrap();
+        until("it to be tried", || absent.trouble().is_some()).await;
+        let follower = numbers.follow(&listener).start().unwrap();
+        numbers.keep(Keep::UntilConfirmed).await.unwrap();
+        for _ in 0..3 {
+            let last = numbers.append_all(&[0; 3_000]).await.unwrap();
+            assert!(within("all", follower.when_confirmed(last)).await);
+            // The store learns that each second.
+            tokio::time::sleep(Duration::from_millis(1_100)).await;
+        }
+        let first = async || numbers.records(1).next().await.unwrap().map(|record| record.number);
+        assert_eq!(first().await, Some(1));
+        assert!(!numbers.forget("nobody").await.unwrap());
+        assert!(numbers.forget(absent.name()).await.unwrap());
+        assert!(!absent.when_confirmed(1).await, "it follows no more");
+        numbers.append_all(&[0; 3_000]).await.unwrap();
+        until_async(async || first().await > Some(1)).await;
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -521,40 +528,43 @@ async fn an_actor_gets_again_what_it_alone_has_failed_with() {
 
 #[tokio::test]
 async fn records_behind_one_that_fails_do_not_come_again_after_a_restart() {
-    let node = node().await;
-    let (heard, mut inbox) = mpsc::unbounded_channel();
-    let work = async |heard: &mut Heard, number: u64, _: &mut Context| {
-        if number == 1 {
-            Err("one")
-        } else {
-            heard.send(number).unwrap();
-            Ok(())
-        }
-    };
-    node.spawn_with("/user/worker", heard, work).unwrap();
-    let workers = node.group("workers");
-    workers.join("/user/worker").unwrap();
-    let numbers = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
-    let mut expected = 2;
-    for last in [100, 200] {
-        let all: Vec<_> = (numbers.last().unwrap() + 1..=last).collect();
-        numbers.append_all(&all).await.unwrap();
-        let follower = loop {
-            match numbers.share(&workers).start() {
-                Ok(follower) => break follower,
-                Err(FollowError::Twice { .. }) => {
-                    tokio::time::sleep(Duration::from_millis(5)).await
-                }
-                Err(error) => panic!("{error}"),
+    on_each_store(async |store| {
+        let node = node().await;
+        let (heard, mut inbox) = mpsc::unbounded_channel();
+        let work = async |heard: &mut Heard, number: u64, _: &mut Context| {
+            if number == 1 {
+                Err("one")
+            } else {
+                heard.send(number).unwrap();
+                Ok(())
             }
         };
-        hears(&mut inbox, expected..=last).await;
-        expected = last + 1;
-        // It hears of the last one too before it is stopped.
-        until("it to know", || format!("{follower:?}").ends_with("waiting: 1 }")).await;
-        follower.stop();
-    }
-    assert!(inbox.try_recv().is_err());
+        node.spawn_with("/user/worker", heard, work).unwrap();
+        let workers = node.group("workers");
+        workers.join("/user/worker").unwrap();
+        let numbers = node.journal::<u64>("numbers", &store).unwrap();
+        let mut expected = 2;
+        for last in [100, 200] {
+            let all: Vec<_> = (numbers.last().unwrap() + 1..=last).collect();
+            numbers.append_all(&all).await.unwrap();
+            let follower = loop {
+                match numbers.share(&workers).start() {
+                    Ok(follower) => break follower,
+                    Err(FollowError::Twice { .. }) => {
+                        tokio::time::sleep(Duration::from_millis(5)).await
+                    }
+                    Err(error) => panic!("{error}"),
+                }
+            };
+            hears(&mut inbox, expected..=last).await;
+            expected = last + 1;
+            // It hears of the last one too before it is stopped.
+            until("it to know", || format!("{follower:?}").ends_with("waiting: 1 }")).await;
+            follower.stop();
+        }
+        assert!(inbox.try_recv().is_err());
+    })
+    .await;
 }
 
 /// Appends the next numbers to a journal.
@@ -626,75 +636,86 @@ async fn a_group_does_no_record_again_after_an_orderly_stop_of_the_journal() {
 
 #[tokio::test]
 async fn only_what_a_member_has_at_the_deadline_comes_again_after_a_stop_of_the_journal() {
-    let there = cluster(1).await.remove(0);
-    let (heard, mut inbox) = mpsc::unbounded_channel();
-    let (mailbox, mut stuck) = mpsc::channel::<Delivery<u64>>(8);
-    there.register::<u64, _>("/user/stuck", mailbox).unwrap();
-    let pass_on = async |heard: &mut Heard, number: u64, _: &mut Context| heard.send(number);
-    there.spawn_with("/user/listener", heard, pass_on).unwrap();
-    let (store, workers) = (Store::in_memory(), there.group("workers"));
-    workers.join("/user/stuck").unwrap();
-    workers.join("/user/listener").unwrap();
-    let start = async |members| {
-        let here = join(&there).await;
-        within("the group", here.group("workers").when_members(members)).await.unwrap();
-        let numbers = here.journal::<u64>("numbers", &store).unwrap();
-        let follower = numbers.share(&here.group("workers")).start().unwrap();
-        (here, numbers, follower)
-    };
-    let (here, numbers, _follower) = start(2).await;
-    append_next(&numbers, 100).await.unwrap();
-    let held = within("a record", stuck.recv()).await.unwrap();
-    for _ in 0..99 {
-        assert_ne!(within("another one", inbox.recv()).await, Some(held.message));
-    }
-    within("the end", here.shutdown(Duration::from_secs(2))).await;
-    workers.leave("/user/stuck").unwrap();
-    let (_here, _numbers, follower) = start(1).await;
-    assert!(within("all", follower.when_confirmed(100)).await);
-    assert_eq!(inbox.try_recv(), Ok(held.message));
-    assert!(inbox.try_recv().is_err());
+    on_each_store(async |store| {
+        let there = cluster(1).await.remove(0);
+        let (heard, mut inbox) = mpsc::unbounded_channel();
+        let (mailbox, mut stuck) = mpsc::channel::<Delivery<u64>>(8);
+        there.register::<u64, _>("/user/stuck", mailbox).unwrap();
+        let pass_on = async |heard: &mut Heard, number: u64, _: &mut Context| heard.send(number);
+        there.spawn_with("/user/listener", heard, pass_on).unwrap();
+        let workers = there.group("workers");
+        workers.join("/user/stuck").unwrap();
+        workers.join("/user/listener").unwrap();
+        let start = async |members| {
+            let here = join(&there).await;
+            within("the group", here.group("workers").when_members(members)).await.unwrap();
+            let numbers = here.journal::<u64>("numbers", &store).unwrap();
+            let follower = numbers.share(&here.group("workers")).start().unwrap();
+            (here, numbers, follower)
+        };
+        let (here, numbers, _follower) = start(2).await;
+        append_next(&numbers, 100).await.unwrap();
+        let held = within("a record", stuck.recv()).await.unwrap();
+        for _ in 0..99 {
+            assert_ne!(within("another one", inbox.recv()).await, Some(held.message));
+        }
+        within("the end", here.shutdown(Duration::from_secs(2))).await;
+        workers.leave("/user/stuck").unwrap();
+        let (_here, _numbers, follower) = start(1).await;
+        assert!(within("all", follower.when_confirmed(100)).await);
+        assert_eq!(inbox.try_recv(), Ok(held.message));
+        assert!(inbox.try_recv().is_err());
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn after_an_orderly_stop_a_journal_knows_what_its_follower_has_handled() {
     const FAST: u64 = 4_000;
-    let (there, store) = (node().await, Store::in_memory());
-    let (heard, mut inbox) = mpsc::unbounded_channel();
-    let work = async |heard: &mut Heard, number: u64, _: &mut Context| {
-        if number > FAST {
-            tokio::time::sleep(Duration::from_millis(15)).await;
+    on_each_store(async |store| {
+        let there = node().await;
+        let (heard, mut inbox) = mpsc::unbounded_channel();
+        let work = async |heard: &mut Heard, number: u64, _: &mut Context| {
+            if number > FAST {
+                tokio::time::sleep(Duration::from_millis(15)).await;
+            }
+            heard.send(number)
+        };
+        there.spawn_with("/user/slow", heard, work).unwrap();
+        let path = there.path("/user/slow").unwrap();
+        let here = node().await;
+        let numbers = here.journal::<u64>("numbers", &store).unwrap();
+        append_next(&numbers, 20_000).await.unwrap();
+        let _follower = numbers.follow(&here.resolve(path.clone()).unwrap()).start().unwrap();
+        hears(&mut inbox, 1..=FAST + 3).await;
+        shut_down_amid(here, numbers).await;
+        let mut last = FAST + 3;
+        while let Ok(number) = inbox.try_recv() {
+            last = number;
         }
-        heard.send(number)
-    };
-    there.spawn_with("/user/slow", heard, work).unwrap();
-    let path = there.path("/user/slow").unwrap();
-    let here = node().await;
-    let numbers = here.journal::<u64>("numbers", &store).unwrap();
-    append_next(&numbers, 20_000).await.unwrap();
-    let _follower = numbers.follow(&here.resolve(path.clone()).unwrap()).start().unwrap();
-    hears(&mut inbox, 1..=FAST + 3).await;
-    shut_down_amid(here, numbers).await;
-    let mut last = FAST + 3;
-    while let Ok(number) = inbox.try_recv() {
-        last = number;
-    }
-    assert!(last < FAST + 300, "it had a long batch, and was to end with one record: {last}");
-    let here = node().await;
-    let numbers = here.journal::<u64>("numbers", &store).unwrap();
-    let follower = numbers.follow(&here.resolve(path).unwrap()).start().unwrap();
-    assert_eq!(follower.confirmed(), last);
+        assert!(last < FAST + 300, "it had a long batch, and was to end with one record: {last}");
+        let here = node().await;
+        let numbers = here.journal::<u64>("numbers", &store).unwrap();
+        let follower = numbers.follow(&here.resolve(path).unwrap()).start().unwrap();
+        // A database is asked by the follower's task.
+        until("its position", || follower.confirmed() > 0).await;
+        assert_eq!(follower.confirmed(), last);
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn a_follower_that_cannot_be_reached_does_not_hold_up_the_end_of_the_journal() {
-    let (here, there) = (node().await, node().await);
-    let numbers = here.journal::<u64>("numbers", &Store::in_memory()).unwrap();
-    let path = there.path("/user/gone").unwrap();
-    there.shutdown(LONG).await;
-    numbers.append(&0).await.unwrap();
-    let _follower = numbers.follow(&here.resolve(path).unwrap()).start().unwrap();
-    within("the end", here.shutdown(Duration::from_secs(3_600))).await;
+    on_each_store(async |store| {
+        let (here, there) = (node().await, node().await);
+        let numbers = here.journal::<u64>("numbers", &store).unwrap();
+        let path = there.path("/user/gone").unwrap();
+        there.shutdown(LONG).await;
+        numbers.append(&0).await.unwrap();
+        let _follower = numbers.follow(&here.resolve(path).unwrap()).start().unwrap();
+        within("the end", here.shutdown(Duration::from_secs(3_600))).await;
+    })
+    .await;
 }
 
 /// A member that has left is never talked to again, unless it has begun anew.
@@ -829,43 +850,49 @@ async fn wrong_use_has_its_own_answer() {
 
 #[tokio::test]
 async fn the_records_of_a_node_that_has_left_reach_no_actor_for_members() {
-    let node = || Net::Tcp.node_with(|settings| settings.cluster.quarantine_left_after = LONG);
-    let (here, there) = (node().await, node().await);
-    here.cluster().join([there.address()]).await.unwrap();
-    within("a member", here.cluster().when_up()).await.unwrap();
-    let (mailbox, mut taken) = mpsc::channel::<Delivery<u64>>(8);
-    let actor = there.registration("/user/members").accept::<u64, _>(mailbox);
-    let path = actor.only_from(Peers::Members).register().unwrap();
-    let numbers = here.journal::<u64>("numbers", &Store::in_memory()).unwrap();
-    numbers.append_all(&[1, 2]).await.unwrap();
-    let follower = numbers.follow(&here.resolve(path).unwrap()).start().unwrap();
-    let first = within("a record", taken.recv()).await.unwrap();
-    within("it to be out", here.cluster().leave()).await.unwrap();
-    until("the other to know", || there.cluster().members().len() == 1).await;
-    // The second one has come with the first.
-    first.envelope.reply.unwrap().confirm();
-    until("the reason", || follower.trouble().is_some()).await;
-    let why = "record 2: it takes messages of members only";
-    assert_eq!((follower.trouble().as_deref(), follower.confirmed()), (Some(why), 1));
-    assert!(taken.try_recv().is_err());
+    on_each_store(async |store| {
+        let node = || Net::Tcp.node_with(|settings| settings.cluster.quarantine_left_after = LONG);
+        let (here, there) = (node().await, node().await);
+        here.cluster().join([there.address()]).await.unwrap();
+        within("a member", here.cluster().when_up()).await.unwrap();
+        let (mailbox, mut taken) = mpsc::channel::<Delivery<u64>>(8);
+        let actor = there.registration("/user/members").accept::<u64, _>(mailbox);
+        let path = actor.only_from(Peers::Members).register().unwrap();
+        let numbers = here.journal::<u64>("numbers", &store).unwrap();
+        numbers.append_all(&[1, 2]).await.unwrap();
+        let follower = numbers.follow(&here.resolve(path).unwrap()).start().unwrap();
+        let first = within("a record", taken.recv()).await.unwrap();
+        within("it to be out", here.cluster().leave()).await.unwrap();
+        until("the other to know", || there.cluster().members().len() == 1).await;
+        // The second one has come with the first.
+        first.envelope.reply.unwrap().confirm();
+        until("the reason", || follower.trouble().is_some()).await;
+        let why = "record 2: it takes messages of members only";
+        assert_eq!((follower.trouble().as_deref(), follower.confirmed()), (Some(why), 1));
+        assert!(taken.try_recv().is_err());
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn no_journal_of_another_node_tells_an_actor_of_an_end() {
-    let (here, there) = (node().await, node().await);
-    let (mailbox, mut taken) = mpsc::channel::<Delivery<Terminated>>(8);
-    let path = there.register::<Terminated, _>("/user/watcher", mailbox).unwrap();
-    let end: Terminated = bincode::serde::decode_from_slice(
-        &spell_end(&there.path("/user/alive").unwrap().to_string()),
-        bincode::config::standard(),
-    )
-    .unwrap()
-    .0;
-    let ends = here.journal::<Terminated>("ends", &Store::in_memory()).unwrap();
-    ends.append(&end).await.unwrap();
-    let follower = ends.follow(&here.resolve(path).unwrap()).start().unwrap();
-    until("the reason", || follower.trouble().is_some()).await;
-    let why = "record 1: it takes such messages of its own node only";
-    assert_eq!(follower.trouble().as_deref(), Some(why));
-    assert!(taken.try_recv().is_err());
+    on_each_store(async |store| {
+        let (here, there) = (node().await, node().await);
+        let (mailbox, mut taken) = mpsc::channel::<Delivery<Terminated>>(8);
+        let path = there.register::<Terminated, _>("/user/watcher", mailbox).unwrap();
+        let end: Terminated = bincode::serde::decode_from_slice(
+            &spell_end(&there.path("/user/alive").unwrap().to_string()),
+            bincode::config::standard(),
+        )
+        .unwrap()
+        .0;
+        let ends = here.journal::<Terminated>("ends", &store).unwrap();
+        ends.append(&end).await.unwrap();
+        let follower = ends.follow(&here.resolve(path).unwrap()).start().unwrap();
+        until("the reason", || follower.trouble().is_some()).await;
+        let why = "record 1: it takes such messages of its own node only";
+        assert_eq!(follower.trouble().as_deref(), Some(why));
+        assert!(taken.try_recv().is_err());
+    })
+    .await;
 }

@@ -120,6 +120,8 @@ async fn a_journal_of_another_type_is_refused_when_it_is_first_used() {
     assert_eq!(texts.records(1).next().await.err(), refused.err());
     let transaction = other.transaction().append(&texts, &7).unwrap().commit().await;
     assert!(matches!(transaction, Err(StoreError::Away { .. })), "{transaction:?}");
+    let right = node.journal::<String>("texts", &other).unwrap();
+    assert_eq!(right.append(&"bob".to_owned()).await, Ok(2));
 }
 
 #[tokio::test]
@@ -144,6 +146,13 @@ async fn wrong_settings_are_named_and_passwords_are_not() {
         let refused = Store::connect(&server.url(who, database)).await.unwrap_err().to_string();
         assert!(refused.contains(words) && !refused.contains("secret"), "{refused}");
     }
+    let wrong = server.url("clerk:wrong-secret", database);
+    let (before, after) = wrong.rsplit_once('/').unwrap();
+    let of_two = Store::connect(&format!("{before},%2Fnowhere/{after}")).await.unwrap_err();
+    let of_two = of_two.to_string();
+    assert!(of_two.contains("password") && of_two.contains("/nowhere: "), "{of_two}");
+    let as_file = Store::open(&wrong).unwrap_err().to_string();
+    assert!(as_file.contains("Store::connect") && !as_file.contains("secret"), "{as_file}");
     assert_eq!(server.run(&url, "SELECT to_regnamespace('tellwire')").unwrap(), "");
     server.run(&url, "GRANT CREATE ON DATABASE postgres TO clerk").unwrap();
     drop(Store::connect(&server.url("clerk:secret", "postgres")).await.unwrap());

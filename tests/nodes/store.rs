@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use redb::TableDefinition;
 use tellwire::Node;
+use tellwire::codec::RemoteMessage;
 use tellwire::node::{Context, Peers};
 use tellwire::service::journal::{Journal, Keep, Store, StoreError};
 use tracing::Level;
 
 use crate::common::log::Log;
 use crate::common::{Net, until, within};
+use crate::stores::on_each_store;
 
 /// Opens a store, as soon as what used it before is gone.
 pub(crate) async fn open(path: impl AsRef<Path>) -> Store {
@@ -322,43 +324,53 @@ fn a_store_is_its_owners_alone_unless_its_owner_says_otherwise() {
     assert_eq!(mode(), 0o640);
 }
 
+/// Waits until the first record that a journal has is this one or a later one, and returns that.
+async fn until_first<M: RemoteMessage>(journal: &Journal<M>, least: u64) -> u64 {
+    let gone = async {
+        loop {
+            match journal.records(1).next().await.unwrap().unwrap().number {
+                first if first >= least => return first,
+                _ => tokio::time::sleep(Duration::from_millis(5)).await,
+            }
+        }
+    };
+    within("the old ones to go", gone).await
+}
+
 #[tokio::test]
 async fn what_is_no_longer_kept_goes_while_records_are_appended() {
-    let (node, store) = (node().await, Store::in_memory());
-    let first = async |journal: &Journal<String>| {
-        journal.records(1).next().await.unwrap().map(|record| record.number)
-    };
-    let logs = node.journal::<String>("logs", &store).unwrap();
-    logs.append_all(&vec!["x".repeat(99); 3_000]).await.unwrap();
-    assert_eq!(first(&logs).await, Some(1));
-    logs.keep(Keep::Bytes(100_000)).await.unwrap();
-    for _ in 0..5 {
-        logs.append_all(&vec!["x".repeat(99); 1_500]).await.unwrap();
-    }
-    let (kept, last) = (first(&logs).await.unwrap(), logs.last().unwrap());
-    assert_eq!(last, 10_500);
-    assert!((9_000..=last - 900).contains(&kept), "{kept} of {last}");
-    logs.keep(Keep::For(Duration::ZERO)).await.unwrap();
-    for _ in 0..3 {
-        logs.append_all(&vec!["x".repeat(99); 1_500]).await.unwrap();
-    }
-    assert_eq!(first(&logs).await, logs.last().ok(), "the last one stays");
+    on_each_store(async |store| {
+        let node = node().await;
+        let logs = node.journal::<String>("logs", &store).unwrap();
+        logs.append_all(&vec!["x".repeat(99); 3_000]).await.unwrap();
+        assert_eq!(until_first(&logs, 1).await, 1);
+        logs.keep(Keep::Bytes(100_000)).await.unwrap();
+        for _ in 0..5 {
+            logs.append_all(&vec!["x".repeat(99); 1_500]).await.unwrap();
+        }
+        let (kept, last) = (until_first(&logs, 9_000).await, logs.last().unwrap());
+        assert_eq!(last, 10_500);
+        assert!(kept <= last - 900, "{kept} of {last}");
+        logs.keep(Keep::For(Duration::ZERO)).await.unwrap();
+        for _ in 0..3 {
+            logs.append_all(&vec!["x".repeat(99); 1_500]).await.unwrap();
+        }
+        assert_eq!(until_first(&logs, 15_000).await, 15_000, "the last one stays");
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn records_go_when_their_time_is_over_though_nobody_writes() {
-    let folder = tempfile::tempdir().unwrap();
-    let (node, store) = (node().await, Store::open(folder.path().join("store")).unwrap());
-    let numbers = node.journal::<u64>("numbers", &store).unwrap();
-    numbers.keep(Keep::For(Duration::from_millis(1))).await.unwrap();
-    // More than one commit removes.
-    numbers.append_all(&(1..=5_000).collect::<Vec<_>>()).await.unwrap();
-    let gone = async {
-        while numbers.records(1).next().await.unwrap().unwrap().number < 5_000 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    within("the old ones to go", gone).await;
+    on_each_store(async |store| {
+        let node = node().await;
+        let numbers = node.journal::<u64>("numbers", &store).unwrap();
+        numbers.keep(Keep::For(Duration::from_millis(1))).await.unwrap();
+        // More than one commit removes.
+        numbers.append_all(&(1..=12_000).collect::<Vec<_>>()).await.unwrap();
+        until_first(&numbers, 12_000).await;
+    })
+    .await;
 }
 
 /// The format that this version writes.

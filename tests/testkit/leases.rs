@@ -142,6 +142,10 @@ async fn a_leased_singleton_stops_when_its_lease_cannot_be_renewed_and_runs_else
     assert!(stopped + begun < Duration::from_secs(18), "{begun:?}");
     let next = (0..3).find_map(runs);
     assert!(next > number && runs(first).is_none());
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!((0..3).find_map(runs), next, "who cannot ask takes it from nobody");
+    cluster.ways[first].set_away(false);
+    until("it to be back with the oldest", || runs(first) > next).await;
 }
 
 #[tokio::test(start_paused = true)]

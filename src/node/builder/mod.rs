@@ -448,7 +448,10 @@ impl NodeBuilder {
         if let Some(lease) = &lease {
             // Not first when it is needed.
             let holder = Holder::new(Arc::clone(lease), format!("start/{}", self.system), "start");
-            holder.ask().await.map_err(|error| StartError::Lease { why: error.to_string() })?;
+            holder
+                .ask_first()
+                .await
+                .map_err(|error| StartError::Lease { why: error.to_string() })?;
             holder.give_back().await;
         }
         self.cluster.has_lease = lease.is_some();

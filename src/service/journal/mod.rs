@@ -291,7 +291,9 @@ impl<M: RemoteMessage> Journal<M> {
             let read = self.core.tasks.block(move || store.first_format(&name)).await;
             format = read.transpose()?.flatten();
         }
-        self.check_type(format.as_ref())
+        // It must not keep out the right one.
+        let give_way = |_: &_| self.store.journals().is_not_of(&self.name, TypeId::of::<M>());
+        self.check_type(format.as_ref()).inspect_err(give_way)
     }
 
     fn check_type(&self, format: Option<&Arc<str>>) -> Result<(), JournalError> {

@@ -9,6 +9,8 @@
 //! Whoever learns that a record is handled gives the actor the next one, so no task has to be woken
 //! for it.
 
+mod undone;
+
 use std::any::Any;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -65,6 +67,10 @@ struct State {
     /// Time and number of the last record that is handled.
     position: (u64, u64),
     saved_at: Option<Instant>,
+    /// The last record whose transaction was committed; 0 if none.
+    committed: u64,
+    /// Whether the store has lost that.
+    is_undone: bool,
     /// The record that the actor has.
     at_hand: Option<(u64, u64)>,
     /// The records behind that.
@@ -468,6 +474,8 @@ impl Subscription {
             return;
         }
         state.at_hand = None;
+        // Whatever the actor has made of the error.
+        let how = if state.is_undone { Err(undone::unhandled()) } else { how };
         let answer = match how {
             Ok(()) => {
                 if !self.is_shared {
@@ -498,13 +506,15 @@ impl Subscription {
         let Some(store) = followed.as_ref().and_then(|it| it.store.get()) else { return };
         let mut state = self.state.lock();
         let (time, number) = state.position;
-        if self.is_shared || state.saved_at.is_some_and(|at| now() < at + SAVE_EVERY) {
+        // Else it might say so again after a failover has undone what the transaction did.
+        let is_noted = state.is_undone || number == state.committed;
+        if self.is_shared || is_noted || state.saved_at.is_some_and(|at| now() < at + SAVE_EVERY) {
             return;
         }
         let address = followed.as_ref().and_then(|it| it.core.upgrade());
         let key = address
             .map_or_else(|| Arc::clone(&self.key), |core| key_in(store, &self.key, core.address()));
-        if store.write_later(Step::Handled { key, time, number, is_first: false }) {
+        if store.write_later(Step::Handled { key, time, number, is_first: false, behind: 0 }) {
             state.saved_at = Some(now());
         }
     }

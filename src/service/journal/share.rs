@@ -76,6 +76,10 @@ impl Feed for Shared {
             if !self.queue.is_full() {
                 self.read(source).await;
             }
+            if begun != Some(source.begun) {
+                // A failover has lost what was read: none of that may be confirmed.
+                continue;
+            }
             self.give(source).await;
             self.note_wait(source);
             let (is_done, rest) = (self.is_done(), self.rest());

@@ -46,6 +46,8 @@ pub(super) struct Source {
     times: BTreeMap<u64, u64>,
     /// How often it has begun anew behind what is confirmed.
     pub(super) begun: u64,
+    /// Whether it is not this node's [turn](Turn): what it has of the follower may be old then.
+    stands_by: bool,
     confirmed: watch::Sender<u64>,
     outflow: Arc<Outflow>,
     /// What the store has been told last; none if it does not know the follower yet.
@@ -124,6 +126,7 @@ impl Source {
             missed: Missed::default(),
             times: BTreeMap::new(),
             begun: 0,
+            stands_by: false,
             confirmed: watch::Sender::new(last.unwrap_or(0)),
             outflow,
             saved: last.map(|last| (last, Instant::now())),
@@ -160,9 +163,25 @@ impl Source {
     pub(super) fn begin_behind(&mut self, number: u64) {
         self.begun += 1;
         self.times.clear();
+        (self.done, self.stands_by) = (None, false);
         self.saved = Some((number, Instant::now()));
         self.outflow.pass(number);
         self.confirmed.send_if_modified(|confirmed| std::mem::replace(confirmed, number) != number);
+    }
+
+    /// Notes that another node may feed the follower, and why it is not known whether one does.
+    pub(super) fn stand_by(&mut self, trouble: Option<String>) {
+        self.stands_by = true;
+        self.nobody_has();
+        let noted = self.store.tables().confirmed(&self.journal, &self.follower);
+        let number = noted.unwrap_or(0).max(self.confirmed());
+        self.confirmed.send_if_modified(|confirmed| std::mem::replace(confirmed, number) != number);
+        // What waits is counted by who feeds it.
+        self.outflow.pass(if trouble.is_some() { number } else { u64::MAX });
+        match trouble {
+            Some(why) => self.note(number + 1, why),
+            None => self.outflow.clear(|_| true),
+        }
     }
 
     /// Returns whether records may be handed out: no more once the node is about to stop. That
@@ -484,7 +503,7 @@ impl Source {
 
     /// Has it kept what is handled, and waits until that is durable: the process may end then.
     async fn save_all(&mut self) {
-        if self.store.tables().last(&self.journal) == 0 {
+        if self.stands_by || self.store.tables().last(&self.journal) == 0 {
             return;
         }
         let (number, whose) =

@@ -133,6 +133,13 @@ impl Subscriptions {
         }
     }
 
+    /// Removes an entry, without noting how far its actor has come.
+    pub(super) fn remove(&mut self, subscription: &Arc<Subscription>) {
+        for of_actor in self.by_actor.values_mut() {
+            of_actor.retain(|_, entry| !Arc::ptr_eq(&entry.subscription, subscription));
+        }
+    }
+
     /// Has an actor begin a journal anew; returns the record that it is still at work with, if
     /// there is one: then it has not.
     pub(super) fn begin_anew(&self, (actor, key): &Place) -> Option<u64> {

@@ -75,8 +75,8 @@ impl Transaction {
         let at_hand = handling.and_then(|it| it.as_any().downcast::<AtHand>().ok());
         let key = at_hand.as_ref().and_then(|it| it.key_in(&self.store));
         if let Some((at_hand, key)) = at_hand.as_ref().zip(key) {
-            let (time, number) = (at_hand.time, at_hand.number);
-            self.steps.push(Step::Handled { key, time, number, is_first: true });
+            let (time, number, behind) = (at_hand.time, at_hand.number, at_hand.behind());
+            self.steps.push(Step::Handled { key, time, number, is_first: true, behind });
         }
         self.at_hand = at_hand;
         self
@@ -97,7 +97,12 @@ impl Transaction {
                 self.store.tables().error_of(&error.to_string())
             })?;
         }
+        let is_noted = self.steps.iter().any(|step| matches!(step, Step::Handled { .. }));
         let outcome = self.store.write(self.steps).await.inspect_err(|_| note(Noted::Maybe))?;
+        if let Some(at_hand) = self.at_hand.as_ref().filter(|_| is_noted) {
+            let is_refused = matches!(outcome, Outcome::WasHandled);
+            at_hand.committed(&self.store, is_refused).await.inspect_err(|_| note(Noted::Maybe))?;
+        }
         note(Noted::Yes);
         Ok(match outcome {
             // A refused write is an error.

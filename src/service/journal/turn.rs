@@ -42,17 +42,12 @@ impl Turn {
     /// Feeds whenever it is this node's turn, until the follower is forgotten.
     pub(super) async fn feed(&self, source: &mut Source, feed: &mut impl Feed) {
         loop {
-            source.nobody_has();
-            let note = |error: Option<_>| {
-                error.into_iter().for_each(|error: crate::lease::LeaseError| {
-                    source.note(source.confirmed() + 1, error.to_string());
-                })
-            };
-            let held = self.holder.wait(note).await;
+            source.stand_by(None);
+            let held = self.holder.wait(|why| source.stand_by(why.map(|it| it.to_string()))).await;
             match self.begin().await {
                 Ok(number) => source.begin_behind(number),
                 Err(error) => {
-                    source.note(source.confirmed() + 1, error.to_string());
+                    source.stand_by(Some(error.to_string()));
                     sleep(LOOK_EVERY).await;
                     continue;
                 }

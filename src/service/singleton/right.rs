@@ -4,12 +4,12 @@
 use std::future::{Future, pending};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::lease::{Held, Holder, Lease, LeaseError};
-use crate::node::clock::now;
 use crate::node::core::Core;
 
 /// What a node has of the lease of a singleton.
@@ -20,12 +20,12 @@ pub(super) struct Right {
     /// A new one for each run, whose number is higher then.
     holder: Holder,
     phase: Phase,
-    /// Until when others are to try, as this node could not ask.
-    rests_until: Option<Instant>,
 }
 
 enum Phase {
     Idle,
+    /// Others are to try, as this node could not ask: until it reaches the engine again.
+    Resting(Pin<Box<dyn Future<Output = ()> + Send>>),
     Asking(Pin<Box<dyn Future<Output = Result<Option<Held>, LeaseError>> + Send>>),
     /// It is renewed until the guard is dropped.
     Held {
@@ -50,7 +50,7 @@ impl Right {
         let name = format!("run/{}/{singleton}", core.address().system());
         let holder = Holder::new(Arc::clone(&lease), &*name, &core.address().to_string());
         let (core, phase) = (Arc::clone(core), Phase::Idle);
-        Self { core, lease, name, holder, phase, rests_until: None }
+        Self { core, lease, name, holder, phase }
     }
 
     /// Asks for it once.
@@ -71,6 +71,11 @@ impl Right {
     async fn next(&mut self) -> News {
         let asked = match &mut self.phase {
             Phase::Idle => pending().await,
+            Phase::Resting(over) => {
+                over.await;
+                self.phase = Phase::Idle;
+                pending().await
+            }
             Phase::Asking(answer) => answer.await,
             Phase::Held { lost, .. } => {
                 lost.cancelled().await;
@@ -86,7 +91,8 @@ impl Right {
             Ok(None) => {
                 self.phase = Phase::Idle;
                 News::Refused {
-                    why: "another cluster has its lease, or had it just now".to_owned(),
+                    why: "the lease of its last run is not over yet, or another cluster has it"
+                        .to_owned(),
                 }
             }
             Err(error) => {
@@ -115,12 +121,19 @@ impl Right {
     }
 
     fn rest(&mut self) {
-        (self.phase, self.rests_until) = (Phase::Idle, Some(now() + REST));
+        let holder = self.holder.clone();
+        self.phase = Phase::Resting(Box::pin(async move {
+            sleep(REST).await;
+            // Else it would take the singleton from who runs it, only to find that it cannot.
+            while !holder.give_back().await {
+                sleep(LOOK_AGAIN).await;
+            }
+        }));
     }
 
     /// Returns whether others are to try.
     pub(super) fn rests(&self) -> bool {
-        self.rests_until.is_some_and(|until| now() < until)
+        matches!(self.phase, Phase::Resting(_))
     }
 
     /// Gives it back after a run; the next one needs it anew.
@@ -128,12 +141,16 @@ impl Right {
         let next =
             Holder::new(Arc::clone(&self.lease), &*self.name, &self.core.address().to_string());
         let holder = std::mem::replace(&mut self.holder, next);
-        if !matches!(self.phase, Phase::Idle) {
+        if !matches!(self.phase, Phase::Idle | Phase::Resting(_)) {
             self.phase = Phase::Idle;
-            self.core.tasks.spawn(async move { holder.give_back().await });
+            self.core.tasks.spawn(async move {
+                holder.give_back().await;
+            });
         }
     }
 }
 
-/// How long a node that cannot ask leaves it to others.
+/// How long a node that cannot ask leaves it to others at least, and the time between two looks
+/// whether it can again.
 const REST: Duration = Duration::from_secs(10);
+const LOOK_AGAIN: Duration = Duration::from_secs(1);

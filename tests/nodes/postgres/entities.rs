@@ -171,6 +171,29 @@ async fn a_home_that_a_failover_has_forgotten_is_noted_again_with_the_next_state
     assert_eq!(run("SELECT number > 0 FROM tellwire.shards"), "t");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_the_database_does_not_begin_its_entities_anew_while_the_others_are_away() {
+    let Some(url) = database() else { return };
+    let (node, entities) = start(None, &url).await;
+    let ask = async |wait| node.entity("sum", "a").ask::<u64, u64>(&1, wait).await;
+    assert_eq!(ask(WAIT).await, Ok(1));
+    let other = Node::builder("Test").preset(Preset::Local).listen("tcp://127.0.0.1:0");
+    let other = other.seeds([node.address()]).start().await.unwrap();
+    let add = async |sum: &mut u64, _: u64, cx: &mut Context| cx.reply(sum);
+    let in_memory = other.entities_with("sum", 0_u64, add).shards(16).start().unwrap();
+    let named = async {
+        while !other.cluster().explain().await.unwrap().to_string().contains("in a database") {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    crate::common::within("it to be named", named).await;
+    entities.stop(WAIT).await;
+    assert!(ask(Duration::from_secs(3)).await.is_err());
+    assert_eq!(in_memory.shards(), []);
+    let _again = start(Some(node.address()), &url).await;
+    assert_eq!(ask(WAIT).await, Ok(2));
+}
+
 /// While the server is away, messages wait.
 async fn is_away_for(time: Duration) {
     let Some(server) = Postgres::start().unwrap() else { return };
@@ -210,7 +233,6 @@ async fn asks_wait_for_a_database_that_is_away() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "waits for half a minute"]
 async fn asks_fail_with_a_database_that_is_away_for_long_and_lose_nothing() {
     is_away_for(Duration::from_secs(40)).await;
 }

@@ -63,6 +63,24 @@ async fn an_append_whose_answer_is_lost_is_done_once_and_has_its_number() {
     assert_eq!(all(&journal).await, (1..=last).collect::<Vec<_>>());
 }
 
+/// A system sends what a closed connection had in its buffer when the network is back. A state of
+/// an entity that came so late would take the place of a later one.
+#[tokio::test]
+async fn a_write_that_was_given_up_is_never_done_behind_a_later_one() {
+    let Some(server) = server() else { return };
+    let url = server.database().unwrap();
+    let relay = Relay::start(server.socket(), &url).await;
+    let (_node, journal) = numbers(relay.url()).await;
+    journal.append(&1).await.unwrap();
+    relay.set_closed(true);
+    relay.next(Fault::Late);
+    tokio::time::timeout(LONG, journal.append(&2)).await.unwrap().unwrap_err();
+    relay.set_closed(false);
+    assert_eq!(within("the next one", journal.append(&3)).await, Ok(2));
+    relay.let_arrive().await;
+    assert_eq!(all(&journal).await, [1, 3]);
+}
+
 #[tokio::test]
 async fn who_is_cut_off_without_a_word_holds_up_nobody() {
     let Some(server) = server() else { return };
@@ -258,7 +276,6 @@ async fn formats_that_a_failover_has_lost_are_taken_for_no_others() {
 }
 
 #[tokio::test]
-#[ignore = "waits for half a minute"]
 async fn a_write_ends_after_half_a_minute_without_an_answer() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();

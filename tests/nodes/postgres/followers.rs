@@ -1,12 +1,16 @@
 //! Followers of journals that nodes share.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tellwire::Node;
 use tellwire::node::Context;
 use tellwire::service::journal::{Committed, Journal, JournalError, Store};
+use tellwire::testkit::Postgres;
 use tokio::sync::mpsc;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio_util::sync::CancellationToken;
 
 use super::{node, numbers, rounds};
 use crate::common::{Net, until, within};
@@ -93,41 +97,162 @@ async fn each_node_has_each_effect_once_though_all_crash_again_and_again() {
     assert_eq!(entered.len() as u64, 2 * last);
 }
 
+/// With `TELLWIRE_ROUNDS=100` the server is killed a hundred times.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_record_is_lost_and_no_effect_doubled_though_the_server_is_killed_again_and_again() {
+    let Some(server) = Postgres::start_with(&["fsync=on"]).unwrap() else { return };
+    let (server, (heard, mut inbox)) = (Arc::new(server), mpsc::unbounded_channel());
+    let url = server.database().unwrap();
+    let there = ledger(&url, 0, &heard).await;
+    let (here, journal) = numbers(&url).await;
+    let ledger = here.resolve(there.path("/user/ledger").unwrap()).unwrap();
+    let follower = journal.follow(&ledger).start().unwrap();
+    let (is_over, mut writers) = (CancellationToken::new(), JoinSet::new());
+    for writer in 0..4 {
+        let (journal, is_over) = (journal.clone(), is_over.clone());
+        writers.spawn(async move {
+            let mut acknowledged = Vec::new();
+            for message in (writer..).step_by(4).take_while(|_| !is_over.is_cancelled()) {
+                acknowledged.push((journal.append(&message).await.unwrap(), message));
+                // The ledger has one commit for each record, and is to keep up.
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            acknowledged
+        });
+    }
+    for _ in 0..rounds(3) {
+        while inbox.try_recv().is_ok() {}
+        for _ in 0..fastrand::u32(20..100) {
+            within("some to be entered", inbox.recv()).await.unwrap();
+        }
+        let server = Arc::clone(&server);
+        spawn_blocking(move || server.crash().and(server.start_again())).await.unwrap().unwrap();
+    }
+    is_over.cancel();
+    let mut acknowledged = writers.join_all().await.concat();
+    acknowledged.sort_unstable();
+    while follower.confirmed() < acknowledged.len() as u64 {
+        let next = follower.confirmed() + 1;
+        assert!(within("the next one", follower.when_confirmed(next)).await);
+    }
+    let entries = there.journal::<u64>("entries", &Store::connect(&url).await.unwrap()).unwrap();
+    let (mut records, mut entries) = (journal.records(1), entries.records(1));
+    let port = u64::from(there.listens_on().port());
+    for (number, message) in acknowledged {
+        let record = records.next().await.unwrap().unwrap();
+        assert_eq!((record.number, record.message), (number, message));
+        assert_eq!(entries.next().await.unwrap().unwrap().message, port * 1_000 + message);
+    }
+    assert_eq!((records.next().await, entries.next().await), (Ok(None), Ok(None)));
+}
+
 /// The records are there, but not what came of the last ones.
 #[tokio::test]
-async fn what_a_failover_has_undone_is_done_again_when_the_node_has_started_anew() {
+async fn what_a_failover_has_undone_is_done_again_with_a_restart_and_without() {
+    for is_restarted in [false, true] {
+        let Some(url) = database() else { return };
+        let (heard, _inbox) = mpsc::unbounded_channel();
+        let of_ledger = format!("{url}?application_name=ledger");
+        let mut there = ledger(&of_ledger, 0, &heard).await;
+        let port = there.listens_on().port();
+        let (here, journal) = numbers(&url).await;
+        let path = format!("tcp://{}@127.0.0.1:{port}/user/ledger", here.address().system());
+        let follower = journal.follow(&here.resolve(path).unwrap()).start().unwrap();
+        journal.append_all(&(1..=20).collect::<Vec<_>>()).await.unwrap();
+        assert!(within("all", follower.when_confirmed(20)).await);
+        let run = |sql: &str| server().unwrap().run(&url, sql).unwrap();
+        let of_it = "FROM pg_stat_activity \
+            WHERE datname = current_database() AND application_name = 'ledger'";
+        if is_restarted {
+            there.shutdown(Duration::ZERO).await;
+            there = node().await;
+            until("its connections to end", || run(&format!("SELECT count(*) {of_it}")) == "0")
+                .await;
+        }
+        run("DELETE FROM tellwire.records it USING tellwire.journals journal \
+                WHERE it.journal = journal.id AND journal.name = 'entries' AND it.number > 15; \
+            UPDATE tellwire.handled it SET time = record.time, number = record.number \
+                FROM tellwire.records record JOIN tellwire.journals journal ON record.journal = journal.id \
+                WHERE journal.name = 'numbers' AND record.number = 15");
+        if is_restarted {
+            there = ledger(&of_ledger, port, &heard).await;
+        }
+        journal.append(&21).await.unwrap();
+        assert!(within("all", follower.when_confirmed(21)).await);
+        let entries =
+            there.journal::<u64>("entries", &Store::connect(&url).await.unwrap()).unwrap();
+        let mut records = entries.records(1);
+        for number in 1..=21 {
+            let record = records.next().await.unwrap().unwrap();
+            assert_eq!(record.message, u64::from(port) * 1_000 + number, "{is_restarted}");
+        }
+        assert_eq!(records.next().await, Ok(None));
+    }
+}
+
+#[tokio::test]
+async fn a_group_gets_what_takes_the_place_of_records_that_a_failover_has_lost() {
     let Some(url) = database() else { return };
-    let (heard, _inbox) = mpsc::unbounded_channel();
-    let of_ledger = format!("{url}?application_name=ledger");
-    let before = ledger(&of_ledger, 0, &heard).await;
-    let port = before.listens_on().port();
-    let (here, journal) = numbers(&url).await;
-    let path = format!("tcp://{}@127.0.0.1:{port}/user/ledger", here.address().system());
-    let follower = journal.follow(&here.resolve(path).unwrap()).start().unwrap();
+    let (node, journal) = numbers(&url).await;
+    let (heard, mut inbox) = mpsc::unbounded_channel();
+    let pass_on = async |heard: &mut mpsc::UnboundedSender<u64>, number: u64, _: &mut Context| {
+        heard.send(number)
+    };
+    node.spawn_with("/user/worker", heard, pass_on).unwrap();
+    node.group("workers").join("/user/worker").unwrap();
+    let follower = journal.share(&node.group("workers")).start().unwrap();
     journal.append_all(&(1..=20).collect::<Vec<_>>()).await.unwrap();
     assert!(within("all", follower.when_confirmed(20)).await);
-    before.shutdown(Duration::ZERO).await;
-    drop(before);
     let run = |sql| server().unwrap().run(&url, sql).unwrap();
-    let open = "SELECT count(*) FROM pg_stat_activity \
-        WHERE datname = current_database() AND application_name = 'ledger'";
-    until("its connections to end", || run(open) == "0").await;
-    run("DELETE FROM tellwire.records it USING tellwire.journals journal \
-            WHERE it.journal = journal.id AND journal.name = 'entries' AND it.number > 15; \
-        UPDATE tellwire.handled it SET time = record.time, number = record.number \
-            FROM tellwire.records record JOIN tellwire.journals journal ON record.journal = journal.id \
-            WHERE journal.name = 'numbers' AND record.number = 15");
-
-    let after = ledger(&of_ledger, port, &heard).await;
-    journal.append(&21).await.unwrap();
-    assert!(within("all", follower.when_confirmed(21)).await);
-    let entries = after.journal::<u64>("entries", &Store::connect(&url).await.unwrap()).unwrap();
-    let mut records = entries.records(1);
-    for number in 1..=21 {
-        let record = records.next().await.unwrap().unwrap();
-        assert_eq!(record.message, u64::from(port) * 1_000 + number);
+    until("that to be noted", || run("SELECT number FROM tellwire.confirmed") == "20").await;
+    run(
+        "DELETE FROM tellwire.records WHERE number > 10; UPDATE tellwire.confirmed SET number = 10",
+    );
+    journal.append_all(&(101..=115).collect::<Vec<_>>()).await.unwrap();
+    for expected in (1..=20).chain(101..=115) {
+        assert_eq!(within("a record", inbox.recv()).await, Some(expected));
     }
-    assert_eq!(records.next().await, Ok(None));
+}
+
+#[tokio::test]
+async fn a_node_that_stands_by_knows_how_far_the_follower_is_and_counts_nothing_as_waiting() {
+    let Some(url) = database() else { return };
+    let (first, second) = (numbers(&url).await, numbers(&url).await);
+    let actor = first.0.spawn("/user/reader", async |_: u64, _: &mut Context| {}).unwrap();
+    let follow = |(node, journal): &(Node, Journal<u64>)| {
+        journal.follow(&node.resolve(actor.path().clone()).unwrap()).start().unwrap()
+    };
+    let feeding = follow(&first);
+    first.1.append(&1).await.unwrap();
+    assert!(within("the first one", feeding.when_confirmed(1)).await);
+    let standing_by = follow(&second);
+    second.1.append_all(&[2, 3]).await.unwrap();
+    assert!(within("the others", standing_by.when_confirmed(3)).await);
+    assert!(format!("{standing_by:?}").ends_with("waiting: 0 }"), "{standing_by:?}");
+    assert_eq!(standing_by.trouble(), None);
+}
+
+#[cfg(feature = "admin")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_followers_says_at_once_that_its_database_is_away() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let node = Net::Tcp.builder().admin(tellwire::node::Peers::Trusted).start().await.unwrap();
+    let store = Store::connect(&server.database().unwrap()).await.unwrap();
+    let journal = node.journal::<u64>("numbers", &store).unwrap();
+    let _follower = journal.share(&node.group("workers")).start().unwrap();
+    server.crash().unwrap();
+    let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
+    let is_named = |problem: &String| problem.contains("the store postgres:");
+    let named = async {
+        // Each question has an answer in its time, which is shorter than that of a read.
+        while !admin.problems().await.unwrap().iter().any(is_named) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        () = named => {}
+        appended = journal.append(&1) => panic!("it is not named before {appended:?}"),
+    }
 }
 
 #[tokio::test]
@@ -146,7 +271,6 @@ async fn a_state_is_folded_on_and_forgotten_followers_stop_on_all_nodes() {
 }
 
 #[tokio::test]
-#[ignore = "waits until a lease is over"]
 async fn another_node_goes_on_when_the_one_that_feeds_a_follower_dies() {
     let Some(url) = database() else { return };
     let there = node().await;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,6 +18,9 @@ pub(super) enum Fault {
     BrokenSoon,
     /// It is done, and nobody says anything any more.
     Silence,
+    /// The connection breaks for the store, and the call is on its way until
+    /// [`Relay::let_arrive`].
+    Late,
 }
 
 /// Passes on what a store and its server say to each other.
@@ -34,6 +37,9 @@ struct Passed {
     calls: AtomicUsize,
     /// Bytes that the server has said.
     said: AtomicUsize,
+    is_closed: AtomicBool,
+    /// A call that is late, and its connection.
+    late: Mutex<Option<(Vec<u8>, UnixStream)>>,
 }
 
 impl Relay {
@@ -46,6 +52,9 @@ impl Relay {
         let of_all = (Arc::clone(&fault), Arc::clone(&passed));
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
+                if of_all.1.is_closed.load(Ordering::Relaxed) {
+                    continue;
+                }
                 let Ok(server) = UnixStream::connect(&socket).await else { continue };
                 tokio::spawn(pass(client, server, of_all.clone()));
             }
@@ -64,6 +73,19 @@ impl Relay {
 
     pub(super) fn said(&self) -> usize {
         self.passed.said.load(Ordering::Relaxed)
+    }
+
+    /// Lets the call arrive that is late, and waits until the server is done with it.
+    pub(super) async fn let_arrive(&self) {
+        let (call, mut server) = self.passed.late.lock().unwrap().take().unwrap();
+        server.write_all(&call).await.unwrap();
+        server.shutdown().await.unwrap();
+        server.read_to_end(&mut Vec::new()).await.unwrap();
+    }
+
+    /// Has the server refuse new connections, or take them again.
+    pub(super) fn set_closed(&self, is_closed: bool) {
+        self.passed.is_closed.store(is_closed, Ordering::Relaxed);
     }
 
     pub(super) fn next(&self, fault: Fault) {
@@ -86,6 +108,10 @@ async fn pass(
                 if asked.windows(8).any(|part| part == b"write_2(") {
                     fault = next.lock().unwrap().take();
                     passed.calls.fetch_add(1, Ordering::Relaxed);
+                }
+                if fault == Some(Fault::Late) {
+                    *passed.late.lock().unwrap() = Some((asked.to_vec(), server));
+                    return;
                 }
                 if server.write_all(asked).await.is_err() {
                     return;

@@ -21,7 +21,7 @@ impl Writer {
         steps: &[Step],
     ) -> Result<Outcome, Failure> {
         for step in steps {
-            if let Step::Handled { key, time, number, is_first: true } = step {
+            if let Step::Handled { key, time, number, is_first: true, .. } = step {
                 let handled = open.handled.get(&**key)?;
                 if handled.is_some_and(|it| was_handled(it.value(), (*time, *number))) {
                     return Ok(Outcome::WasHandled);
@@ -66,7 +66,7 @@ impl Writer {
                 self.go_back(open, (journal, follower), *number)
             }
             Step::Forget { journal, follower } => self.forget_follower(open, journal, follower),
-            Step::Handled { key, time, number, is_first } => {
+            Step::Handled { key, time, number, is_first, .. } => {
                 Self::note_handled(open, key, (*time, *number), *is_first)
             }
             Step::Keep { journal, .. } => self.tidy_soon(open, journal),
@@ -169,10 +169,12 @@ impl Writer {
             self.begin_term(open, &tail)?;
         }
         // Later than the one before, also if the clock was set back.
-        let time = present().max(tail.head.time + 1 + tail.lead);
+        let present = present();
+        let time = present.max(tail.head.time + 1 + tail.lead);
+        let is_ahead = note_clock(journal, tail.head.time.saturating_sub(present), tail.is_ahead);
         let (end, written) = (tail.head.end + message.len() as u64, written.unwrap_or(time));
         let head = Head { time, end, format, written };
-        let tail = Tail { last: tail.last + 1, head, lead: 0, ..tail };
+        let tail = Tail { last: tail.last + 1, head, lead: 0, is_ahead, ..tail };
         head.write(message, &mut self.value);
         open.records.insert((tail.journal, tail.last), &*self.value)?;
         if tail.last == 1 {
@@ -197,7 +199,15 @@ impl Writer {
             number = number.max(other?.1.value().0 + 1);
         }
         let head = Head { time: 0, end: 0, format: 0, written: 0 };
-        Ok(Tail { journal: number, last: 0, before: 0, head, lead: 0, tidied: None })
+        Ok(Tail {
+            journal: number,
+            last: 0,
+            before: 0,
+            head,
+            lead: 0,
+            is_ahead: false,
+            tidied: None,
+        })
     }
 
     /// Returns the end of a journal; none if it has no records.
@@ -216,13 +226,10 @@ impl Writer {
         let last = last.and_then(|(key, value)| Some((key.value().1, Head::of(value.value())?.0)));
         let Some((last, head)) = last else { return Ok(None) };
         let behind = head.time.saturating_sub(present());
-        if behind > SET_BACK {
-            let behind = Duration::from_micros(behind);
-            tracing::warn!(%journal, ?behind, "the clock is behind the last record, whose time goes on");
-        }
+        let is_ahead = note_clock(journal, behind, false);
         // Copies of one file are told apart by their times, also where the clock is of no help.
         let lead = if behind > 0 { fastrand::u64(..SET_BACK) } else { 0 };
-        let tail = Tail { journal: number, last, before: last, head, lead, tidied: None };
+        let tail = Tail { journal: number, last, before: last, head, lead, is_ahead, tidied: None };
         self.journals.insert(Arc::clone(journal), tail);
         Ok(Some(tail))
     }
@@ -261,6 +268,16 @@ impl Writer {
 
 fn wire_name((codec, manifest): (&str, &str)) -> String {
     format!("{codec}:{manifest}")
+}
+
+/// Returns whether the last record is so many microseconds ahead of the clock that the log has to
+/// say so, which it does once.
+fn note_clock(journal: &str, behind: u64, was_ahead: bool) -> bool {
+    if behind > SET_BACK && !was_ahead {
+        let behind = Duration::from_micros(behind);
+        tracing::warn!(%journal, ?behind, "the clock is behind the last record, whose time goes on");
+    }
+    behind > SET_BACK || was_ahead && behind > 0
 }
 
 /// Microseconds that a clock may be behind the last record before that is said.

@@ -120,7 +120,7 @@ mod tests {
         let (tables, mut writer) = (Tables::in_memory(), Writer::default());
         let mut note = |term: u8, number: u64, is_first: bool| {
             let key = format!("{:016x}{term:016x}\0visits\0/user/billing", 7).into();
-            let steps = vec![Step::Handled { key, time: 10 * number, number, is_first }];
+            let steps = vec![Step::Handled { key, time: 10 * number, number, is_first, behind: 0 }];
             writer.write_all(&tables, &mut vec![Write { steps, done: None }]);
             // What the file has, also after it has moved.
             let copy = tables.beside().unwrap();

@@ -52,7 +52,7 @@ impl Health {
 const REPEATED_WITHIN: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::sync::Arc;
 
     use tracing::{Event, Subscriber};
@@ -64,7 +64,7 @@ mod tests {
 
     /// The levels of the lines in the log.
     #[derive(Clone, Default)]
-    struct Levels(Arc<Mutex<Vec<tracing::Level>>>);
+    pub(crate) struct Levels(pub(crate) Arc<Mutex<Vec<tracing::Level>>>);
 
     impl<S: Subscriber> Layer<S> for Levels {
         fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {

@@ -30,6 +30,11 @@ impl Journals {
         *self.used.lock().types.entry(Arc::clone(journal)).or_insert(message) == message
     }
 
+    /// Notes that a journal is not of the type for which it was taken here.
+    pub(crate) fn is_not_of(&self, journal: &Arc<str>, message: TypeId) {
+        self.used.lock().types.retain(|name, known| name != journal || *known != message);
+    }
+
     /// Notes a follower, which `stop` ends; returns whether it is a new one.
     pub(crate) fn begin(
         &self,

@@ -103,7 +103,7 @@ impl Tables {
                 Step::Snapshot { journal, name, number, .. } => {
                     self.note_confirmed(journal, &snapshot_follower(name).into(), Some(*number));
                 }
-                Step::Handled { key, time, number, is_first } => {
+                Step::Handled { key, time, number, is_first, .. } => {
                     let mut contents = self.known.contents_mut();
                     let handled = contents.handled.entry(Arc::clone(key)).or_default();
                     if !was_handled(*handled, (*time, *number)) {

@@ -32,6 +32,7 @@ mod passed;
 mod postgres;
 mod shrink;
 mod skipped;
+mod stall;
 mod steps;
 mod tables;
 mod terms;
@@ -150,7 +151,14 @@ impl Store {
     /// # Errors
     /// [`StoreError`]; the file stays as it is.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
-        Ok(Self::new(Tables::open(path.as_ref())?))
+        let path = path.as_ref();
+        if ["postgres://", "postgresql://"].iter().any(|it| path.to_string_lossy().starts_with(it))
+        {
+            // Without the rest, which may have a password.
+            let why = "that is no file: `Store::connect` opens a database".to_owned();
+            return Err(StoreError::File { path: "postgres://…".into(), why });
+        }
+        Ok(Self::new(Tables::open(path)?))
     }
 
     /// Makes a store that ends with the process.

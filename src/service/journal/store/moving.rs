@@ -54,7 +54,7 @@ impl Tables {
             self.disk.clear();
             let why = match error {
                 StoreError::Full { .. } => {
-                    format!("{} bytes must be free on that disk", bytes + ROOM)
+                    format!("{} bytes must be free on that disk, and an inode", bytes + ROOM)
                 }
                 StoreError::File { why, .. } => why,
                 error => return error,

@@ -37,8 +37,15 @@ pub(crate) enum Step {
     /// Forgets a follower.
     Forget { journal: Arc<str>, follower: Arc<str> },
     /// Notes what an actor here has handled; with `is_first`, nothing of the write is done if that
-    /// was noted before.
-    Handled { key: Arc<str>, time: u64, number: u64, is_first: bool },
+    /// was noted before. Nor is it in a shared store that has lost that the record `behind` was.
+    Handled {
+        key: Arc<str>,
+        time: u64,
+        number: u64,
+        is_first: bool,
+        #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "a file loses nothing"))]
+        behind: u64,
+    },
     /// Sets which records are kept from now on.
     Keep { journal: Arc<str>, keep: Keep },
     /// Appends records of other stores, which refer to the formats by their place here. Not to be

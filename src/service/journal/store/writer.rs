@@ -15,6 +15,7 @@ use super::ages::{Ages, Day};
 use super::clock::now;
 use super::keeping::PAUSE;
 use super::shrink::Shrinking;
+use super::stall::Stall;
 use super::steps::{Outcome, Step, Write};
 use super::tables::{CONFIRMED, FORMATS, Failure, HANDLED, Head, JOURNALS, RECORDS, Tables};
 use super::waiting::receive;
@@ -69,6 +70,8 @@ pub(super) struct Tail {
     pub(super) head: Head,
     /// Microseconds that the next record is later at least.
     pub(super) lead: u64,
+    /// Whether the log has said that its time is ahead of the clock.
+    pub(super) is_ahead: bool,
     /// The last record and its end when it was last looked what is no longer kept; none if that is
     /// due.
     pub(super) tidied: Option<(u64, u64)>,
@@ -91,15 +94,23 @@ pub(super) fn run(tables: &Tables, mut writes: mpsc::Receiver<Write>, commits: w
     let mut writer = Writer { store: tables.id, commits, ..Writer::default() };
     let mut gathered = Vec::new();
     let mut before = 0;
-    while !gathered.is_empty() || receive(&mut writes, &mut gathered, MOST_TOGETHER, writer.look) {
-        gather(&mut writes, &mut gathered, before);
-        before = gathered.len();
-        writer.write_all(tables, &mut gathered);
-        // A part at least, and more as long as nobody wants to write.
-        while writer.shrink(tables) && gathered.is_empty() && !writes.is_closed() {
-            gathered.extend(writes.try_recv());
+    let slow = "a write has taken more than 10 s: its disk does not answer, or is very slow";
+    Stall::watch(&tables.health, tables.error_of(slow), |stall| {
+        while !gathered.is_empty()
+            || receive(&mut writes, &mut gathered, MOST_TOGETHER, writer.look)
+        {
+            gather(&mut writes, &mut gathered, before);
+            before = gathered.len();
+            stall.during(|| writer.write_all(tables, &mut gathered));
+            // A part at least, and more as long as nobody wants to write.
+            while stall.during(|| writer.shrink(tables))
+                && gathered.is_empty()
+                && !writes.is_closed()
+            {
+                gathered.extend(writes.try_recv());
+            }
         }
-    }
+    });
     writer.stop_to_shrink(tables);
     if !writer.later.is_empty() {
         // What nobody waits for can be found out again.

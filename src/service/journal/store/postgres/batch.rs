@@ -65,6 +65,7 @@ struct Positions {
     times: Vec<u64>,
     numbers: Vec<u64>,
     are_first: Vec<bool>,
+    behind: Vec<u64>,
 }
 
 #[derive(Default)]
@@ -236,12 +237,13 @@ impl Batch {
                 self.numbers.journals.push(journal);
                 self.numbers.numbers.push(number);
             }
-            Step::Handled { key, time, number, is_first } => {
+            Step::Handled { key, time, number, is_first, behind } => {
                 self.positions.writes.push(write);
                 self.positions.keys.push(text(&key));
                 self.positions.times.push(time);
                 self.positions.numbers.push(number);
                 self.positions.are_first.push(is_first);
+                self.positions.behind.push(behind);
                 self.keys.insert(key);
             }
             Step::Merge { journal, formats, passed } => {
@@ -306,7 +308,13 @@ impl Batch {
                 let (part, new) = (Arg::text(name_of(part)), Arg::text(name_of(new)));
                 (SPLIT, vec![Arg::text(text(&journal)), part, Arg::number(after), new])
             }
-            _ => (WRITE, self.args(store, number)),
+            _ if self.positions.behind.iter().all(|it| *it == 0) => {
+                (WRITE, self.args(store, number))
+            }
+            _ => {
+                let behind = Arg::numbers(std::mem::take(&mut self.positions.behind));
+                (WRITE_BEHIND, self.args(store, number).into_iter().chain([behind]).collect())
+            }
         }
     }
 
@@ -402,11 +410,12 @@ impl Step {
                 number: *number,
                 time: *time,
             }),
-            Self::Handled { key, time, number, is_first: false } => Some(Self::Handled {
+            Self::Handled { key, time, number, is_first: false, .. } => Some(Self::Handled {
                 key: Arc::clone(key),
                 time: *time,
                 number: *number,
                 is_first: false,
+                behind: 0,
             }),
             _ => None,
         }
@@ -424,6 +433,14 @@ pub(super) fn place(index: usize) -> i32 {
 
 const WRITE: &str = "SELECT tellwire.write_2($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, \
     $13, $14, $15, $16, $17, $18, $19, $20, $21, $22, $23, $24, $25, $26, $27)";
+/// A position before the one that the node has written last comes as 0, which counts as handled:
+/// so nothing of its write is done.
+const WRITE_BEHIND: &str = "SELECT tellwire.write_2($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, \
+    $12, $13, $14, h.times, h.numbers, $17, $18, $19, $20, $21, $22, $23, $24, $25, $26, $27) \
+    FROM (SELECT array_agg(time * is_whole ORDER BY place) AS times, \
+    array_agg(number * is_whole ORDER BY place) AS numbers FROM (SELECT h.*, (h.behind <= \
+    coalesce((SELECT it.number FROM tellwire.handled it WHERE it.key = h.key), 0))::int AS is_whole \
+    FROM unnest($14, $15, $16, $28) WITH ORDINALITY h (key, time, number, behind, place)) h) h";
 const MERGE: &str = "SELECT tellwire.merge_2($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 const SPLIT: &str = "SELECT tellwire.split_2($1, $2, $3, $4)";
 /// Writes that share one call at most.

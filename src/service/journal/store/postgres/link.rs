@@ -1,5 +1,6 @@
 //! One connection to the server, and what can be wrong with it.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -7,9 +8,9 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, Error, Row};
+use tokio_postgres::{Client, Config, Error, Row};
 
-use super::target::{TO_ANSWER, TO_CONNECT, Target, cause};
+use super::target::{TO_ANSWER, TO_CONNECT, Target, cause, hosts_of};
 
 /// A connection. Nothing of it lasts longer than one call, so it may lead through a pooler.
 pub(super) struct Link {
@@ -32,8 +33,28 @@ pub(super) struct Arg(Box<dyn ToSql + Send + Sync>, Type);
 impl Target {
     /// Connects to the first server of those named that can be written.
     pub(super) async fn connect(&self) -> Result<Link, Failure> {
-        let hosts = u32::try_from(self.config.get_hosts().len()).unwrap_or(u32::MAX);
-        let connected = timeout(TO_CONNECT * hosts.max(1), self.config.connect(self.tls.clone()));
+        let (last, count) = (self.last.load(Ordering::Relaxed), self.servers.len());
+        let mut failures = Vec::new();
+        for (place, server) in self.servers.iter().enumerate().cycle().skip(last).take(count) {
+            match self.connect_to(server).await {
+                Ok(link) => {
+                    self.last.store(place, Ordering::Relaxed);
+                    return Ok(link);
+                }
+                Err(failure) if count == 1 => return Err(failure),
+                Err(failure) => failures.push((hosts_of(server), failure)),
+            }
+        }
+        failures.sort_by(|one, other| one.0.cmp(&other.0));
+        let each = failures.iter().map(|(host, failure)| format!("{host}: {}", failure.why()));
+        let why = each.collect::<Vec<_>>().join("; ");
+        let may_pass = failures.iter().any(|(_, failure)| matches!(failure, Failure::Lost(_)));
+        Err(if may_pass { Failure::Lost(why) } else { Failure::Refused(why) })
+    }
+
+    async fn connect_to(&self, server: &Config) -> Result<Link, Failure> {
+        let hosts = u32::try_from(server.get_hosts().len()).unwrap_or(u32::MAX);
+        let connected = timeout(TO_CONNECT * hosts.max(1), server.connect(self.tls.clone()));
         match connected.await {
             Ok(Ok((client, connection))) => {
                 // The connection ends with the client.
@@ -47,14 +68,16 @@ impl Target {
 
     /// Says what a failed call means.
     pub(super) fn failure(&self, error: &Error) -> Failure {
-        let user = self.config.get_user().unwrap_or("postgres");
+        let user = self.servers.first().and_then(Config::get_user).unwrap_or("postgres");
         let Some(fault) = error.as_db_error() else {
             let why = cause(error);
             return Failure::Lost(match why.as_str() {
                 "database does not allow writes" => {
-                    "it can only be read: none of the servers in the URL is the primary one \
-                     (`target_session_attrs=read-write`)"
+                    "it can only be read: it is a standby, or `default_transaction_read_only` is on"
                         .to_owned()
+                }
+                "server does not support TLS" => {
+                    "it does not speak TLS; `sslmode=disable` talks to it in the clear".to_owned()
                 }
                 _ => why,
             });
@@ -78,10 +101,17 @@ fn refusal(code: &SqlState, message: &str, user: &str) -> Option<String> {
         SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
             Some(format!("it does not let the user `{user}` in (`pg_hba.conf`): {message}"))
         }
-        SqlState::INSUFFICIENT_PRIVILEGE => Some(format!(
-            "{message}: the user `{user}` needs `GRANT CREATE ON DATABASE`, or all rights to the \
-                 schema `tellwire` and what is in it"
+        SqlState::INSUFFICIENT_PRIVILEGE if message.contains("database") => Some(format!(
+            "{message}: the user `{user}` needs `GRANT CREATE ON DATABASE`, or a schema `tellwire` \
+             of its own"
         )),
+        SqlState::INSUFFICIENT_PRIVILEGE => Some(format!(
+            "{message}: the user `{user}` needs `GRANT USAGE ON SCHEMA tellwire`, and `GRANT SELECT, \
+             INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA tellwire`"
+        )),
+        SqlState::UNIQUE_VIOLATION if message.contains("records_pkey") => {
+            Some(format!("{message}: `default_transaction_isolation` has to be `read committed`"))
+        }
         SqlState::READ_ONLY_SQL_TRANSACTION => {
             Some("it can only be read (`default_transaction_read_only`, or a standby)".to_owned())
         }

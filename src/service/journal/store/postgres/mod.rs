@@ -23,6 +23,7 @@ mod watching;
 mod writer;
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -58,6 +59,8 @@ pub(super) struct Shared {
     turns: Semaphore,
     known: Known,
     health: Health,
+    /// Whether it is by a read that the server is known to be away.
+    is_unread: AtomicBool,
     keeping: Keeping,
     /// Nobody can write any more.
     closed: Notify,
@@ -150,6 +153,7 @@ impl Shared {
             turns: Semaphore::new(READERS),
             known: Known::default(),
             health: Health::default(),
+            is_unread: AtomicBool::new(false),
             keeping: Keeping::default(),
             closed: Notify::new(),
         }
@@ -162,7 +166,9 @@ impl Shared {
         };
         let (until, mut pause) = (Instant::now() + PATIENCE, SHORTEST_PAUSE);
         loop {
-            let failure = match self.rows_once(sql, &args).await {
+            let rows = self.rows_once(sql, &args).await;
+            self.note_read(rows.as_ref().err());
+            let failure = match rows {
                 Ok(rows) => return Ok(rows),
                 Err(failure) => failure,
             };
@@ -171,6 +177,19 @@ impl Shared {
             }
             sleep(fastrand::u32(1..=8) * pause / 8).await;
             pause = (2 * pause).min(LONGEST_PAUSE);
+        }
+    }
+
+    /// Notes that the server is away, also if nobody writes, and that it is back. What else is
+    /// wrong with writing, no read shows.
+    fn note_read(&self, failure: Option<&Failure>) {
+        match failure {
+            Some(Failure::Lost(why)) if self.health.trouble().is_none() => {
+                self.is_unread.store(true, Ordering::Relaxed);
+                self.health.note(Some(self.target.away(why)));
+            }
+            None if self.is_unread.swap(false, Ordering::Relaxed) => self.health.note(None),
+            _ => {}
         }
     }
 

@@ -179,7 +179,16 @@ impl Backend for Arc<Shared> {
     #[cfg(feature = "admin")]
     fn count_aside(&self, journal: &str, follower: &str, most: usize) -> Result<usize, StoreError> {
         let args = vec![Arg::text(text(journal)), Arg::text(text(follower)), Arg::count(most)];
-        let count = self.ask(COUNT_ASIDE, args)?.first().map_or(0, |row| number(row, 0));
+        // Once, and briefly: who asks wants to know what is wrong while the server is away, too.
+        let shared = Arc::clone(self);
+        let rows = self.wait(async move {
+            let rows = tokio::time::timeout(AT_A_GLANCE, async {
+                let _turn = shared.turns.acquire().await;
+                shared.rows_once(COUNT_ASIDE, &args).await.ok()
+            });
+            rows.await.ok().flatten().ok_or_else(|| shared.target.away("it does not answer"))
+        })?;
+        let count = rows.first().map_or(0, |row| number(row, 0));
         Ok(usize::try_from(count).unwrap_or(usize::MAX))
     }
 
@@ -385,6 +394,8 @@ const ASIDE: &str = "SELECT follower, at, why, number, time, format::int8, messa
     WHERE j.name = $1 AND ($2 IS NULL OR a.follower = $2) ORDER BY a.follower, a.number LIMIT $3) a \
     WINDOW w AS (ORDER BY a.follower, a.number)) a WHERE place = 1 OR bytes <= $4 \
     ORDER BY follower, number";
+#[cfg(feature = "admin")]
+const AT_A_GLANCE: std::time::Duration = std::time::Duration::from_secs(1);
 #[cfg(feature = "admin")]
 const COUNT_ASIDE: &str = "SELECT count(*) FROM (SELECT FROM tellwire.aside a \
     JOIN tellwire.journals j ON j.id = a.journal WHERE j.name = $1 AND a.follower = $2 LIMIT $3) a";

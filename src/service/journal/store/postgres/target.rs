@@ -5,6 +5,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -21,7 +22,11 @@ use crate::service::journal::StoreError;
 /// A database, and who asks it.
 #[derive(Clone)]
 pub(super) struct Target {
-    pub(super) config: Config,
+    /// Its servers, in the order in which they are tried.
+    pub(super) servers: Vec<Config>,
+    /// The place of the one that was reached last, which is tried first: one that is gone takes
+    /// longer to say nothing than a lease can wait.
+    pub(super) last: Arc<AtomicUsize>,
     pub(super) tls: MakeRustlsConnect,
     /// Names it in errors and in the log, without its password.
     pub(super) name: String,
@@ -38,11 +43,24 @@ impl Target {
     /// # Errors
     /// [`StoreError::Away`] names what is wrong in it, but never its password.
     pub(super) fn read(url: &str) -> Result<Self, StoreError> {
-        let (rest, [mode, roots]) = without(url, ["sslmode", "sslrootcert"]);
-        let refused = |why: String| StoreError::Away { store: "postgres://…".to_owned(), why };
-        let mut config: Config = rest
-            .parse()
-            .map_err(|error| refused(format!("its URL is wrong: {}", cause(&error))))?;
+        let refused = |why: &str| {
+            let why = format!("its URL is wrong: {why}");
+            StoreError::Away { store: "postgres://…".to_owned(), why }
+        };
+        let url = tidy(url).map_err(refused)?;
+        let (rest, [mode, roots]) = without(&url, ["sslmode", "sslrootcert"]);
+        let parse = |url: &str| {
+            url.parse::<Config>().map_err(|error| match cause(&error) {
+                // That may be the rest of a password.
+                why if why.starts_with("unknown option") && url.contains("password=") => {
+                    refused("it has an unknown option; write `&` in a password as `%26`")
+                }
+                why => refused(&why),
+            })
+        };
+        let config = parse(&rest)?;
+        let servers = one_for_each_host(&rest).into_iter().map(|url| parse(&url));
+        let mut servers = servers.collect::<Result<Vec<_>, _>>()?;
         let name = name_of(&config);
         let refused = |why: String| StoreError::Away { store: name.clone(), why };
         let is_far = config.get_hosts().iter().any(|host| !is_here(host));
@@ -60,18 +78,54 @@ impl Target {
                 return Err(refused(format!("`sslmode={other}` is none of {known}")));
             }
         };
-        config.ssl_mode(ssl_mode).target_session_attrs(TargetSessionAttrs::ReadWrite);
-        config.connect_timeout(TO_CONNECT).tcp_user_timeout(TO_ANSWER);
-        if config.get_application_name().is_none() {
-            config.application_name("tellwire");
+        for server in &mut servers {
+            server.ssl_mode(ssl_mode).target_session_attrs(TargetSessionAttrs::ReadWrite);
+            server.connect_timeout(TO_CONNECT).tcp_user_timeout(TO_ANSWER);
+            if server.get_application_name().is_none() {
+                server.application_name("tellwire");
+            }
         }
         let tls = client_config(roots.as_deref().map(Path::new)).map_err(refused)?;
-        Ok(Self { config, tls: MakeRustlsConnect::new(tls), name: name.clone() })
+        let (tls, last) = (MakeRustlsConnect::new(tls), Arc::default());
+        Ok(Self { servers, last, tls, name: name.clone() })
     }
 
     pub(super) fn away(&self, why: impl Into<String>) -> StoreError {
         StoreError::Away { store: self.name.clone(), why: why.into() }
     }
+}
+
+/// Takes a URL as people write it: in quotes, with spaces around it, with an `@` in its password.
+fn tidy(url: &str) -> Result<String, &'static str> {
+    let url = url.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
+    let quoted = |quote| url.strip_prefix(quote)?.strip_suffix(quote);
+    let url = quoted('"').or_else(|| quoted('\'')).unwrap_or(url);
+    let Some((scheme, rest)) = url.split_once("://") else {
+        return if url.contains('=') { Ok(url.to_owned()) } else { Err(NO_URL) };
+    };
+    if !["postgres", "postgresql"].contains(&scheme) {
+        return Err(NO_URL);
+    }
+    let Some((who, place)) = rest.rsplit_once('@') else { return Ok(url.to_owned()) };
+    if who.split_once('@').is_some_and(|(_, between)| between.contains(['/', '?'])) {
+        return Err("write each `@` but the one before the host as `%40`");
+    }
+    Ok(format!("{scheme}://{}@{place}", who.replace('@', "%40")))
+}
+
+/// Makes a URL for each host that one names, since the client tells what is wrong with the last one
+/// alone.
+fn one_for_each_host(url: &str) -> Vec<String> {
+    let Some(begin) = url.find('@').map(|at| at + 1).or_else(|| Some(url.find("://")? + 3)) else {
+        return vec![url.to_owned()];
+    };
+    let (before, rest) = url.split_at(begin);
+    let (hosts, after) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    // These go with the hosts by their places.
+    if !url.contains("://") || after.contains("hostaddr=") || after.contains("port=") {
+        return vec![url.to_owned()];
+    }
+    hosts.split(',').map(|host| format!("{before}{host}{after}")).collect()
 }
 
 /// Takes two settings out of a URL that the client does not know, or not wholly.
@@ -92,6 +146,11 @@ fn without(url: &str, names: [&str; 2]) -> (String, [Option<String>; 2]) {
 
 fn name_of(config: &Config) -> String {
     let user = config.get_user().map(|user| format!("{user}@")).unwrap_or_default();
+    let base = config.get_dbname().or(config.get_user()).unwrap_or_default();
+    format!("postgres://{user}{}/{base}", hosts_of(config))
+}
+
+pub(super) fn hosts_of(config: &Config) -> String {
     let ports = config.get_ports();
     let port = |index: usize| ports.get(index).or(ports.first()).filter(|port| **port != 5_432);
     let host = |(index, host): (usize, &Host)| {
@@ -102,9 +161,7 @@ fn name_of(config: &Config) -> String {
             Host::Unix(path) => format!("{}{port}", path.display()),
         }
     };
-    let hosts: Vec<_> = config.get_hosts().iter().enumerate().map(host).collect();
-    let base = config.get_dbname().or(config.get_user()).unwrap_or_default();
-    format!("postgres://{user}{}/{base}", hosts.join(","))
+    config.get_hosts().iter().enumerate().map(host).collect::<Vec<_>>().join(",")
 }
 
 fn is_here(host: &Host) -> bool {
@@ -183,6 +240,7 @@ impl ServerCertVerifier for AnyServer {
     }
 }
 
+const NO_URL: &str = "it does not begin with `postgres://`";
 /// How long a connection may take, and an answer.
 pub(super) const TO_CONNECT: Duration = Duration::from_secs(5);
 pub(super) const TO_ANSWER: Duration = Duration::from_secs(10);
@@ -200,12 +258,22 @@ mod tests {
             ("postgres://shop:secret@%2Frun%2Fpostgresql/shop?connect_timeout=3", SslMode::Prefer),
         ] {
             let target = Target::read(url).unwrap();
-            assert_eq!(target.config.get_ssl_mode(), mode, "{url}");
-            assert_eq!(target.config.get_target_session_attrs(), TargetSessionAttrs::ReadWrite);
+            for server in &target.servers {
+                assert_eq!(server.get_ssl_mode(), mode, "{url}");
+                assert_eq!(server.get_target_session_attrs(), TargetSessionAttrs::ReadWrite);
+            }
             assert!(!target.name.contains("secret"), "{}", target.name);
         }
         let target = Target::read("postgres://shop:secret@db-1:5433,db-2/shop").map(|it| it.name);
         assert_eq!(target.as_deref(), Ok("postgres://shop@db-1:5433,db-2/shop"));
+    }
+
+    #[test]
+    fn a_url_is_taken_as_people_write_it() {
+        let target = Target::read(" \"postgres://shop:a@secret@db-1:5433,db-2/shop\"\n").unwrap();
+        assert_eq!(target.name, "postgres://shop@db-1:5433,db-2/shop");
+        assert_eq!(target.servers.iter().map(hosts_of).collect::<Vec<_>>(), ["db-1:5433", "db-2"]);
+        assert!(target.servers.iter().all(|it| it.get_password() == Some(b"a@secret")));
     }
 
     #[test]
@@ -216,6 +284,10 @@ mod tests {
             ("postgres://shop:secret@db/shop?sslrootcert=/nowhere/ca.pem", "/nowhere/ca.pem"),
             ("postgres://shop:secret@db/shop?colour=red", "colour"),
             ("postgres://shop:secret@db:port/shop", "port"),
+            ("postgres://shop:a@secret/b@db/shop", "%40"),
+            ("postgres://db/shop?password=a&secret=1", "%26"),
+            ("mysql://shop:secret@db/shop", "postgres://"),
+            ("shop:secret@db/shop", "postgres://"),
         ] {
             let error = Target::read(url).err().unwrap().to_string();
             assert!(error.contains(words) && !error.contains("secret"), "{error}");

@@ -6,6 +6,9 @@
 //!             │          └─────────────┤
 //!             └── next to come         └─ nobody waits any more: given up
 //! ```
+//! A call that was given up may still be on its way, as a system sends what a closed connection had
+//! when the network is back. So the server is told to do it no more before it gets the next one:
+//! else an old state of an entity could take the place of a later one.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::pin;
@@ -36,6 +39,8 @@ pub(super) struct Writer {
     /// Random, so that the server tells the calls of this store from all others.
     name: String,
     number: u64,
+    /// The call that was given up, until the server has done it or never will.
+    given_up: Option<u64>,
     /// What nobody waits for, and could not be written yet, by whom it is about.
     later: HashMap<(Arc<str>, Option<Arc<str>>), Step>,
 }
@@ -56,6 +61,7 @@ impl Writer {
             link: Some(link),
             name,
             number: 0,
+            given_up: None,
             later: HashMap::new(),
         }
     }
@@ -139,6 +145,8 @@ impl Writer {
             let before = if is_refused { Some(now) } else { now.checked_sub(PATIENCE) };
             let waits = before.is_none_or(|before| batch.give_up(before, &error));
             if is_refused || !waits || !self.is_open {
+                // If there is one already, this one has not left.
+                self.given_up.get_or_insert(number);
                 return self.keep_for_later(batch, is_refused);
             }
             self.link = None;
@@ -160,15 +168,12 @@ impl Writer {
         batch: &mut Batch,
         (sql, args): &(&str, Vec<Arg>),
     ) -> Result<Vec<i64>, Failure> {
-        let (shared, link) = (Arc::clone(&self.shared), self.link.take());
+        let link = self.ready(batch).await?;
+        let shared = Arc::clone(&self.shared);
         let (journals, formats) = batch.names();
         let formats = formats.to_vec();
         let call = async move {
             let target = &shared.target;
-            let link = match link.filter(|link| !link.is_closed()) {
-                Some(link) => link,
-                None => target.connect().await?,
-            };
             let ask = async || -> Result<Option<Vec<i64>>, Failure> {
                 let rows = link.rows(target, sql, args).await?;
                 Ok(rows.first().and_then(|row| row.try_get(0).ok().flatten()))
@@ -184,6 +189,25 @@ impl Writer {
         let (link, outcomes) = self.meanwhile(batch, call).await?;
         self.link = Some(link);
         Ok(outcomes)
+    }
+
+    /// Returns a connection to a server that will do no earlier call any more.
+    async fn ready(&mut self, batch: &mut Batch) -> Result<Link, Failure> {
+        let (shared, link) = (Arc::clone(&self.shared), self.link.take());
+        let given_up = self.given_up.map(|it| [Arg::text(self.name.clone()), Arg::number(it)]);
+        let ready = async move {
+            let link = match link.filter(|link| !link.is_closed()) {
+                Some(link) => link,
+                None => shared.target.connect().await?,
+            };
+            if let Some(given_up) = given_up {
+                link.rows(&shared.target, CALL_OFF, &given_up).await?;
+            }
+            Ok(link)
+        };
+        let link = self.meanwhile(batch, ready).await?;
+        self.given_up = None;
+        Ok(link)
     }
 
     /// Waits for something, while others come, and some give up.
@@ -224,6 +248,9 @@ impl Writer {
     }
 }
 
+/// Notes a call as done unless it is, which waits for one that is under way.
+const CALL_OFF: &str = "INSERT INTO tellwire.batches (store, number, outcome, time) \
+    VALUES ($1, $2, '{}', now()) ON CONFLICT DO NOTHING";
 /// The time between two looks who has waited for so long.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 

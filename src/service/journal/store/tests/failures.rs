@@ -164,7 +164,13 @@ fn a_failed_sync_is_remembered_also_where_it_cannot_be_noted() {
 fn a_transaction_counts_as_done_for_its_very_record() {
     let desk = Desk::new(0);
     let handle = |time, number| {
-        desk.write(vec![Step::Handled { key: "key".into(), time, number, is_first: true }])
+        desk.write(vec![Step::Handled {
+            key: "key".into(),
+            time,
+            number,
+            is_first: true,
+            behind: 0,
+        }])
     };
     for (time, number) in [(900, 2), (20, 2), (30, 3)] {
         assert_eq!(handle(time, number), Ok(Outcome::Written(0)));

@@ -5,10 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tracing_subscriber::layer::SubscriberExt;
 
 use crate::Node;
 use crate::node::{Context, RemoteRef};
 use crate::service::journal::store::clock::testing::set_ahead;
+use crate::service::journal::store::health::tests::Levels;
 use crate::service::journal::store::tables::Tables;
 use crate::service::journal::store::writer::Writer;
 use crate::service::journal::store::{Step, Store, StoreError, Write};
@@ -75,4 +77,20 @@ async fn what_a_restored_journal_appends_is_new_also_if_its_clock_is_behind_what
     }
     let again = (1..=3).chain(21..=23);
     assert_eq!(all, (1..=3).chain(11..=19).chain(21..=23).chain(again).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_clock_that_is_set_back_under_a_running_program_is_one_line_in_the_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let (tables, mut writer) = (Tables::open(&folder.path().join("a")).unwrap(), Writer::default());
+    let levels = Levels::default();
+    let _guard =
+        tracing::subscriber::set_default(tracing_subscriber::registry().with(levels.clone()));
+    for ahead in [0, 3_600, 0, 0] {
+        set_ahead(ahead);
+        let format = ("bincode", "tellwire.v1.u64");
+        let steps = vec![Step::Append { journal: "numbers".into(), format, message: vec![1] }];
+        writer.write_all(&tables, &mut vec![Write { steps, done: None }]);
+    }
+    assert_eq!(levels.0.lock().iter().filter(|it| **it == tracing::Level::WARN).count(), 1);
 }
