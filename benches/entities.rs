@@ -1,11 +1,12 @@
 //! What entities cost: resting, asked, and leaving a node.
 //!
-//! `cargo bench --features entities --bench entities [-- idle | ask | leave]`
+//! `cargo bench --features entities --bench entities [-- idle | many | ask | leave]`
 //!
 //! `idle` counts the bytes that resting entities take, beside their keys and states, and fails
-//! above 256 for each. `ask` compares an ask to an active entity with one to a plain actor on the
-//! same nodes, in turns. `leave` has 100 000 entities of 1 KiB leave a node, and asks some of them
-//! meanwhile. All nodes are in this process, over TCP.
+//! above 256 for each; `many` does so with ten million on ten nodes. `ask` compares an ask to an
+//! active entity with one to a plain actor on the same nodes, in turns. `leave` has 100 000
+//! entities of 1 KiB leave a node, and asks some of them meanwhile. All nodes are in this process,
+//! over TCP.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -21,6 +22,7 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use tellwire::Node;
 use tellwire::node::Context;
 use tellwire::service::entity::Entities;
+use tokio::task::JoinSet;
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
@@ -28,40 +30,74 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
     let arguments = Arguments::read();
-    let wants =
-        |part| !["idle", "ask", "leave"].iter().any(|it| arguments.is(it)) || arguments.is(part);
+    let parts = ["idle", "many", "ask", "leave"];
+    let wants = |part| !parts.iter().any(|it| arguments.is(it)) || arguments.is(part);
     let divisor = arguments.divisor();
     if wants("idle") {
-        idle(1_000_000 / divisor).await?;
+        idle(1, 1_000_000 / divisor).await?;
+    }
+    if wants("many") {
+        idle(10, 10_000_000 / divisor).await?;
     }
     if wants("ask") {
         ask(20_000 / divisor).await?;
     }
     if wants("leave") {
-        leave(100_000 / divisor).await?;
+        let (mut times, mut waits) = (Vec::new(), Vec::new());
+        for _ in 0..5 {
+            let (took, longest) = leave(100_000 / divisor).await?;
+            times.push(took.as_secs_f64());
+            waits.push(1e3 * longest.as_secs_f64());
+        }
+        let longest = waits.iter().copied().fold(0.0, f64::max);
+        println!(
+            "{} entities of 1 KiB left a node in {:.2} s; the key that waited longest took {:.0} \
+             ms, in the worst of 5 runs {longest:.0} ms",
+            100_000 / divisor,
+            median(times),
+            median(waits)
+        );
     }
     Ok(())
 }
 
-/// Counts what resting entities take.
-async fn idle(entities: u64) -> Result<(), Failure> {
-    let node = node(None).await?;
-    let _host = host(&node).await?;
-    begin(&node, 1_000).await?;
-    let region = Region::new(ALLOCATOR);
-    let begun = Instant::now();
-    begin(&node, entities).await?;
+/// Counts what resting entities take on so many nodes.
+async fn idle(nodes: usize, entities: u64) -> Result<(), Failure> {
+    let mut all = vec![node(None).await?];
+    for _ in 1..nodes {
+        all.push(node(all.first()).await?);
+    }
+    let mut hosts = Vec::new();
+    for node in &all {
+        hosts.push(host(node).await?);
+    }
+    let shards = || hosts.iter().map(|host| host.shards().len());
+    until(|| shards().all(|shards| shards >= 1_024 / nodes)).await;
+    let (region, begun) = (Region::new(ALLOCATOR), Instant::now());
+    for key in 0..entities {
+        all[0].entity("sum", &key.to_string()).send(&1_u64).await?;
+    }
+    let counts = || hosts.iter().map(|host| host.here() as u64);
+    // One more has said that there is a host.
+    until(|| counts().sum::<u64>() > entities).await;
     let took = begun.elapsed();
+    // Their tasks end.
+    tokio::time::sleep(Duration::from_secs(1)).await;
     let change = region.change();
     let held = change.bytes_allocated - change.bytes_deallocated;
     // Keys have as many bytes as digits, and each state is a number in its actor.
     let keys: usize = (0..entities).map(|key| key.to_string().len()).sum();
     let each = (held - keys) as f64 / entities as f64 - 8.0;
+    let (fewest, most) = (counts().min().unwrap_or(0), counts().max().unwrap_or(0));
     println!(
-        "{entities} resting entities take {each:.0} bytes each, beside key and state; they began \
-         in {took:.1?}"
+        "{entities} resting entities, {fewest} to {most} on each of {nodes} nodes, take {each:.0} \
+         bytes each, beside key and state; they began in {took:.1?}"
     );
-    if each > 256.0 { Err("that is more than 256".into()) } else { Ok(()) }
+    for node in all {
+        node.shutdown(Duration::ZERO).await;
+    }
+    // Few have the tables of the shards to share among them.
+    if each > 256.0 && entities >= 100_000 { Err("that is more than 256".into()) } else { Ok(()) }
 }
 
 /// Compares an ask to an entity with one to an actor.
@@ -102,8 +138,8 @@ async fn ask(asks: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Has entities leave a node, and measures how long that takes and how long a key waits.
-async fn leave(entities: u64) -> Result<(), Failure> {
+/// Has entities leave a node, and returns how long that takes and the longest that a key waits.
+async fn leave(entities: u64) -> Result<(Duration, Duration), Failure> {
     let first = node(None).await?;
     let second = node(Some(&first)).await?;
     let keep = async |state: &mut String, size: u64, cx: &mut Context| {
@@ -125,32 +161,38 @@ async fn leave(entities: u64) -> Result<(), Failure> {
             asked.await??;
         }
     }
-    let _staying = host(&second)?;
-    while second.entity("text", "0").home().is_none() {
-        tokio::task::yield_now().await;
-    }
-    let watching = tokio::spawn({
-        let second = second.clone();
-        async move {
-            let (mut longest, mut key) = (Duration::ZERO, 0);
-            while second.entity("text", "0").home() != Some(second.address()) || key < 1_000 {
-                let (begun, entity) = (Instant::now(), second.entity("text", &key.to_string()));
-                let size = entity.ask::<u64, u64>(&0, wait).await;
-                assert_eq!(size, Ok(1_024), "{key}");
-                longest = longest.max(begun.elapsed());
-                key = (key + 1) % entities;
-            }
-            longest
+    let staying = host(&second)?;
+    let has_all = async || {
+        let mut askers = JoinSet::new();
+        // Several, so that one waits for each batch of shards from its beginning.
+        for _ in 0..32 {
+            askers.spawn(longest_wait(second.clone(), staying.clone(), entities));
         }
-    });
+        askers.join_all().await.into_iter().max().unwrap_or_default()
+    };
     let begun = Instant::now();
-    leaving.stop(wait).await;
-    let took = begun.elapsed();
-    let longest = watching.await?;
-    println!(
-        "{entities} entities of 1 KiB left a node in {took:.2?}; a key waited {longest:.0?} at most"
-    );
-    Ok(())
+    let (longest, took) = tokio::join!(has_all(), async {
+        leaving.stop(wait).await;
+        begun.elapsed()
+    });
+    if staying.here() as u64 != entities {
+        return Err(format!("{} have arrived", staying.here()).into());
+    }
+    tokio::join!(first.shutdown(Duration::ZERO), second.shutdown(Duration::ZERO));
+    Ok((took, longest))
+}
+
+/// Asks any keys until a host has all entities; returns the longest time that one has taken.
+async fn longest_wait(node: Node, host: Entities, entities: u64) -> Duration {
+    let mut longest = Duration::ZERO;
+    while (host.here() as u64) < entities {
+        let key = fastrand::u64(..entities).to_string();
+        let (begun, entity) = (Instant::now(), node.entity("text", &key));
+        assert_eq!(entity.ask::<u64, u64>(&0, Duration::from_secs(30)).await, Ok(1_024), "{key}");
+        longest = longest.max(begun.elapsed());
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    longest
 }
 
 async fn node(seed: Option<&Node>) -> Result<Node, Failure> {
@@ -172,14 +214,8 @@ async fn host(node: &Node) -> Result<Entities, Failure> {
     Ok(host)
 }
 
-/// Begins entities with a message each, and waits until all have handled it.
-async fn begin(node: &Node, entities: u64) -> Result<(), Failure> {
-    for key in 0..entities {
-        node.entity("sum", &key.to_string()).send(&1_u64).await?;
+async fn until(is_so: impl Fn() -> bool) {
+    while !is_so() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    for key in [0, entities / 2, entities - 1] {
-        let _: u64 =
-            node.entity("sum", &key.to_string()).ask(&0_u64, Duration::from_secs(60)).await?;
-    }
-    Ok(())
 }

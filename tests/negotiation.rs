@@ -242,6 +242,42 @@ async fn the_first_messages_to_a_peer_arrive_in_a_format_that_it_takes() {
     .await;
 }
 
+#[cfg(feature = "entities")]
+#[tokio::test]
+async fn states_of_entities_reach_each_build_as_the_type_that_it_has() {
+    let (ada, bob) = (node(&Net::Tcp, old::SHOP).await, node(&Net::Tcp, new::SHOP).await);
+    for node in [&ada, &bob] {
+        node.cluster().join([ada.address()]).await.unwrap();
+        within("it to be up", node.cluster().when_up()).await.unwrap();
+    }
+    let add_old = async |item: &mut old::Item, number: u64, cx: &mut Context| {
+        item.seq += number;
+        cx.reply(&format!("{} before", item.seq))
+    };
+    let add_new = async |item: &mut new::Item, number: u64, cx: &mut Context| {
+        item.seq += number;
+        cx.reply(&format!("{} {}", item.seq, item.note))
+    };
+    let at_ada = || ada.entities_with("item", old::Item { seq: 0 }, add_old).start().unwrap();
+    let all_say = async |expected: &str| {
+        for key in 0..50 {
+            let said = ada.entity("item", &key.to_string()).ask(&1_u64, common::LONG).await;
+            assert_eq!(said, Ok(expected.to_owned()), "{key}");
+        }
+    };
+    let before = at_ada();
+    all_say("1 before").await;
+    let first = new::Item { seq: 0, count: 0, note: "new".to_owned() };
+    let after = bob.entities_with("item", first, add_new).start().unwrap();
+    until("some to move", || !after.shards().is_empty()).await;
+    before.stop(common::LONG).await;
+    all_say("2 old").await;
+    let before = at_ada();
+    until("some to move back", || !before.shards().is_empty()).await;
+    after.stop(common::LONG).await;
+    all_say("3 before").await;
+}
+
 type Take = Arc<dyn Fn(terse::Picture) + Send + Sync>;
 
 #[tokio::test]

@@ -72,7 +72,7 @@ impl Node {
     /// Has a service of yours do something before this node leaves its cluster, in a shutdown too:
     /// hand over what it alone has, while all actors still run.
     ///
-    /// All such work together gets half of the time that the node has for leaving. What takes
+    /// All such work together gets about half of the time that the node has for leaving. What takes
     /// longer, or panics, is logged, and the [report](crate::node::ShutdownReport) is not
     /// `in_time`. A node that is in no cluster has nobody to hand anything to, and does none. It is
     /// done again if a shutdown begins before the node has left. Like
@@ -115,6 +115,12 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     core.directory.services().handing_over(farewell(service, give));
+}
+
+/// Has the report of the shutdown say that a service could not hand over all.
+#[cfg(feature = "entities")]
+pub(crate) fn leave_undone(core: &Core) {
+    core.directory.services().leave_undone();
 }
 
 /// Gives a service each of its messages, with who has sent it.

@@ -85,7 +85,7 @@ impl Losses {
         target: &str,
         manifest: String,
     ) {
-        if self.services.has_path(target) {
+        if self.services.is_theirs(target, &manifest) {
             return tracing::debug!(peer = %peer.address, %reason, target, manifest, "refused");
         }
         let count = count.min(peer.outbox.counts().tells);
@@ -116,7 +116,7 @@ impl Losses {
     /// again what was lost, so nobody misses it.
     fn is_of_service(&self, undelivered: &Undelivered<'_>) -> bool {
         match undelivered {
-            Undelivered::Tell { target, .. } => self.services.has_path(target),
+            Undelivered::Tell { target, manifest, .. } => self.services.is_theirs(target, manifest),
             Undelivered::Reply { manifest, .. } => self.services.say(manifest),
         }
     }

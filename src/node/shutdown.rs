@@ -151,8 +151,11 @@ impl Shutdown {
         Self { begun, deadline, asking, unhandled_before, is_handed_over, ending }
     }
 
-    /// Has services hand over what this node alone has.
+    /// Has services hand over what this node alone has: for so long, or for longer if the deadline
+    /// allows, as what they do not hand over is lost.
     pub(crate) async fn hand_over(&self, core: &Core, time: Duration) {
+        let until = self.begun + self.deadline / 8 * 5;
+        let time = time.max(until.saturating_duration_since(Instant::now()));
         let is_whole = core.directory.services().hand_over(time).await;
         self.is_handed_over.store(is_whole, Ordering::Relaxed);
     }

@@ -45,6 +45,8 @@ pub struct Coordinator {
     seats: BTreeMap<UniqueAddress, Seat>,
     /// Orders without an answer. No shard is in two of them.
     orders: Vec<Pending>,
+    /// Hosts, and others to which their shards could not go: another program may run there.
+    balked: BTreeSet<(UniqueAddress, UniqueAddress)>,
 }
 
 /// Seat of a member: what it has, once all orders are carried out.
@@ -72,6 +74,8 @@ struct Pending {
     to: UniqueAddress,
     order: Order,
     again_at: Instant,
+    /// Whether it only waits for slow entities, so that the next one need not wait for it.
+    is_stalled: bool,
 }
 
 /// Order that a [`Coordinator`] wants to be sent, with the number of its run. The answer goes to
@@ -101,6 +105,7 @@ impl Coordinator {
             moved_at: None,
             seats: BTreeMap::new(),
             orders: Vec::new(),
+            balked: BTreeSet::new(),
         }
     }
 
@@ -125,6 +130,8 @@ impl Coordinator {
             self.give_way(now);
         }
         self.seats.retain(|member, _| self.view.members.contains_key(member));
+        self.balked
+            .retain(|(from, to)| self.seats.contains_key(from) && self.seats.contains_key(to));
         if self.ask_at.is_some_and(|at| at <= now) {
             self.ask(now, clock);
         }
@@ -205,10 +212,19 @@ impl Coordinator {
                 }
             }
             EntityAnswer::Refused { highest, .. } if is_question || place.is_some() => {
+                if let Order::Give { to, .. } = order {
+                    self.balked.insert((from.clone(), to.clone()));
+                }
                 self.highest = self.highest.max(highest);
                 self.ask_by(now + AGAIN_AFTER);
             }
-            EntityAnswer::Has(_) | EntityAnswer::Refused { .. } => {}
+            EntityAnswer::Has(_) => {
+                place
+                    .and_then(|it| self.orders.get_mut(it))
+                    .into_iter()
+                    .for_each(|it| it.is_stalled = true);
+            }
+            EntityAnswer::Refused { .. } => {}
         }
     }
 

@@ -11,11 +11,13 @@
 //!     └─────────────────────────── the new home has it, or somebody a later stay ───────────┘
 //! ```
 
+mod alone;
 mod hand_off;
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use self::alone::Alone;
 use self::hand_off::HandOff;
 use super::pdu::{EntityAnswer, Holdings, Order, Shards};
 use super::view::View;
@@ -41,6 +43,7 @@ pub struct Host {
     staying: BTreeMap<u16, Instant>,
     /// Later stays than all that members have told of, as a store says.
     overtaken: BTreeMap<u16, u64>,
+    alone: Alone,
 }
 
 /// Offer of a host: all hosts of a kind have to make the same.
@@ -95,6 +98,7 @@ impl Host {
             hand_offs: Vec::new(),
             staying: BTreeMap::new(),
             overtaken: BTreeMap::new(),
+            alone: Alone::default(),
         }
     }
 
@@ -155,13 +159,19 @@ impl Host {
             return Some(self.refuse(order.shards().iter().map(|(shard, _)| *shard).collect()));
         }
         self.run = run;
+        self.alone.ordered();
         match order {
             Order::Report { number } if *number < self.floor => Some(self.refuse(Vec::new())),
             Order::Report { number } => {
                 self.floor = *number;
+                self.alone.reported();
                 Some(EntityAnswer::Has(self.holdings(now)))
             }
             Order::Take { shards } => Some(self.take(shards, steps)),
+            // Its coordinator does not know where they are, and has to ask again.
+            Order::Give { shards, .. } if self.alone.has_given() => {
+                Some(self.refuse(shards.iter().map(|(shard, _)| *shard).collect()))
+            }
             Order::Give { shards, to } => self.give(now, shards, to, steps),
         }
     }

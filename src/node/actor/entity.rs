@@ -147,7 +147,9 @@ impl Context {
     #[cold]
     pub(crate) fn give_up_on(&mut self, reason: Reason, why: &str) {
         self.mark_failed();
-        if let Some(asker) = self.reply.take() {
+        // A reply that waits for the state would speak of one that is never kept.
+        let held = self.held.reply.take().map(|(asker, _)| asker);
+        if let Some(asker) = self.reply.take().or(held) {
             asker.fail(reason);
         } else if let Some(source) = self.source.take() {
             let why = DeliverError { reason, detail: Some(why.to_owned()) };

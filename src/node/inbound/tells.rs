@@ -234,7 +234,8 @@ impl Tells {
                 continue;
             }
             let services = self.core.directory.services();
-            if tell.reason() == Reason::NotAccepted && services.has_path(&tell.target) {
+            let is_of_service = services.is_theirs(&tell.target, &tell.wire_name);
+            if tell.reason() == Reason::NotAccepted && is_of_service {
                 // A member may speak before this node has heard that it is one, and says all of it
                 // again.
                 tracing::debug!(peer = %peer.address, target = tell.target, "no member");

@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ pub(crate) struct Services {
     on_end: Calls<OnEnd>,
     /// What the services of users hand over first, while all actors run.
     handing_over: Calls<BeforeLeaving>,
+    /// Whether one of the node's own could not.
+    is_undone: AtomicBool,
     before_leaving: Calls<BeforeLeaving>,
 }
 
@@ -90,7 +93,13 @@ impl Services {
             tracing::warn!(why, "a service has not handed over all before its node leaves");
             is_whole = false;
         }
-        is_whole
+        is_whole && !self.is_undone.load(Ordering::Relaxed)
+    }
+
+    /// Notes that a service could not hand over all, and has said why.
+    #[cfg(feature = "entities")]
+    pub(crate) fn leave_undone(&self) {
+        self.is_undone.store(true, Ordering::Relaxed);
     }
 
     /// Has them do what they do before the node leaves its cluster.
@@ -105,6 +114,11 @@ impl Services {
     /// what was lost.
     pub(crate) fn has_path(&self, local: &str) -> bool {
         local.starts_with(SYSTEM) && self.all().any(|service| service.path == Some(local))
+    }
+
+    /// Returns whether a message is of a service, wherever it is told to.
+    pub(crate) fn is_theirs(&self, local: &str, wire_name: &str) -> bool {
+        self.has_path(local) || local.starts_with(ENTITIES) && self.say(wire_name)
     }
 
     /// Returns whether a wire name is that of one of their own messages.
@@ -141,3 +155,5 @@ debug_by!(Services, |it| services: it.all().count());
 
 /// How the paths of services begin.
 pub(crate) const SYSTEM: &str = "/system/";
+/// How those of kinds of entities do.
+const ENTITIES: &str = "/entity/";

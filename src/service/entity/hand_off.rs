@@ -130,13 +130,14 @@ impl Kind {
             let mut states = Vec::new();
             shards.retain(|(shard, _)| match running.pack(*shard, &service) {
                 Ok(packed) => {
-                    let state = |(key, it): (_, crate::node::Encoded)| (key, it.wire_name, it.payload);
+                    let state =
+                        |(key, it): (_, crate::node::Encoded)| (key, it.wire_name, it.payload);
                     states.extend(packed.into_iter().map(state));
                     true
                 }
                 Err(error) => {
-                    let kind = &self.name;
-                    tracing::warn!(%kind, shard, %to, %error, "a shard stays here: a state cannot go");
+                    let why = format!("a shard stays here: a state cannot go to {to}: {error}");
+                    self.trouble.note(&core, &self.name, why);
                     self.act(&core, |host, now, steps| host.cannot_go(now, &[*shard], steps));
                     false
                 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::shard_of;
@@ -26,7 +27,13 @@ pub(super) struct Homes {
     /// Who has the states in a file of its own, if it is like that: nobody else can run any, even
     /// while that node is away.
     pub(super) file: Option<OwnFile>,
+    /// The database that has them, if it is like that: nobody runs any without it.
+    pub(super) database: Option<Database>,
 }
+
+/// The id of the database that has the states of a kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Database(pub(super) u128);
 
 /// The file that has the states of a kind.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,11 +117,21 @@ impl Homes {
         homes.for_each(|home| home.is_lost.store(is_lost(&home.node), Ordering::Relaxed));
     }
 
-    /// Returns whether other hosts could have what this one has.
-    pub(super) fn has_heirs(&self, own: &Address) -> bool {
+    /// Returns the other hosts that could have what this one has.
+    pub(super) fn heirs(&self, own: &Address) -> impl Iterator<Item = &UniqueAddress> {
         let own_offer = self.hosts.get(own).map(|it| it.said.offer());
-        let is_heir = |it: &Host| !it.said.is_leaving && Some(it.said.offer()) == own_offer;
-        self.hosts.iter().any(|(address, it)| address != own && is_heir(it))
+        self.others(own)
+            .filter(move |it| Some(it.said.offer()) == own_offer)
+            .map(|it| &it.home.node)
+    }
+
+    /// Returns whether the kind goes on elsewhere, with what this host has or without.
+    pub(super) fn goes_on_without(&self, own: &Address) -> bool {
+        self.others(own).next().is_some()
+    }
+
+    fn others(&self, own: &Address) -> impl Iterator<Item = &Host> {
+        self.hosts.values().filter(move |it| it.home.node.address() != own && !it.said.is_leaving)
     }
 
     /// Returns how many shards have no home, and how many there are.
@@ -300,22 +317,33 @@ impl Said {
     }
 }
 
-impl OwnFile {
+/// Says where the states of a kind are, for as long as the cluster lasts.
+pub(super) trait Whereabouts: Serialize + DeserializeOwned + 'static {
     /// The key of its entry, where others have the addresses of hosts.
-    pub(super) const KEY: &'static str = "file";
-    const NAME: &'static str = "bincode:tellwire.v1.HostFile";
+    const KEY: &'static str;
+    const NAME: &'static str;
 
-    pub(super) fn read(entry: &Entry) -> Option<Self> {
+    fn read(entry: &Entry) -> Option<Self> {
         let Content::Value { by, bytes } = &entry.content else { return None };
         (by == Self::NAME).then(|| Bincode::decode(bytes).ok())?
     }
 
-    pub(super) fn content(&self) -> Content {
+    fn content(&self) -> Content {
         let mut bytes = Vec::new();
         // A number and a text always can.
         drop(Bincode::encode(self, &mut bytes));
         Content::Value { by: Self::NAME.to_owned(), bytes }
     }
+}
+
+impl Whereabouts for OwnFile {
+    const KEY: &'static str = "file";
+    const NAME: &'static str = "bincode:tellwire.v1.HostFile";
+}
+
+impl Whereabouts for Database {
+    const KEY: &'static str = "database";
+    const NAME: &'static str = "bincode:tellwire.v1.HostDatabase";
 }
 
 /// The wire name of [`Said`].

@@ -13,7 +13,8 @@ use crate::codec::RemoteMessage;
 use crate::event::Reason;
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
-use crate::node::{Actor, Delivery, Envelope, Mailbox, Refused};
+use crate::node::{Actor, Delivery, Envelope, Mailbox, Refused, TellError};
+use crate::service::group::AnyError;
 
 /// Takes messages `M` for entities that handle `T`.
 pub(super) struct Inbox<M, T, A> {
@@ -70,10 +71,21 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
         }
         let entity = EntityRef::new(&core, Some(Arc::clone(&self.kind)), &self.kind.name, &key);
         let entity = entity.sent_by_local(self.kind.path.as_str().into());
-        if envelope.reply.is_none() && !is_passed && entity.tell(&message).is_ok() {
-            return Ok(());
+        if envelope.reply.is_none() && !is_passed {
+            return match entity.pass(&message) {
+                Ok(()) => Ok(()),
+                Err(AnyError::Tell(TellError::Full)) => {
+                    Err(Refused::Overflow(Delivery::new(message, envelope)))
+                }
+                Err(_) => Err(Refused::Gone(Delivery::new(message, envelope))),
+            };
         }
+        let cost = u32::try_from(envelope.bytes + TASK_BYTES).unwrap_or(u32::MAX);
+        let Ok(room) = Arc::clone(&self.kind.passing).try_acquire_many_owned(cost) else {
+            return Err(Refused::Overflow(Delivery::new(message, envelope)));
+        };
         core.tasks.spawn(async move {
+            let _room = room;
             if is_passed {
                 // So that two hosts that each take the other one for its home are not kept busy.
                 sleep(PAUSE).await;
@@ -101,3 +113,5 @@ fn nameless(mut envelope: Envelope) {
 
 /// The time before a message is passed on once more.
 const PAUSE: Duration = Duration::from_millis(50);
+/// What a task takes that waits with a message, roughly.
+const TASK_BYTES: usize = 1_024;

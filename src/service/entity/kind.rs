@@ -1,17 +1,20 @@
 //! What one node knows and has of a kind of entities: where its shards are, what waits for them,
 //! and the machine that says which are here.
 
+mod keeping;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
 use super::held::Waiting;
-use super::homes::{Home, Homes, OwnFile, Said};
+use super::homes::{Database, Home, Homes, OwnFile, Said, Whereabouts};
+use super::remarks::Trouble;
 use super::run::Runs;
 use super::shard_of;
 use crate::address::{Address, UniqueAddress};
@@ -34,10 +37,15 @@ pub(super) struct Kind {
     states: Arc<States>,
     pub(super) homes: RwLock<Homes>,
     pub(super) waiting: Waiting,
+    /// The bytes that asks of others may take which wait here to be passed on.
+    pub(super) passing: Arc<Semaphore>,
     /// Wakes who waits for a home.
     pub(super) changes: watch::Sender<()>,
     /// Whether somebody here wanted an entity of it, and there was no host.
     pub(super) is_wanted: AtomicBool,
+    /// Where this node has said that they run, if not everywhere.
+    pub(super) among: Mutex<String>,
+    pub(super) trouble: Arc<Trouble>,
     /// The members whose answers the coordinator waits for, if it runs here.
     pub(super) missing: Mutex<Vec<UniqueAddress>>,
     pub(super) hosting: Mutex<Hosting>,
@@ -111,8 +119,11 @@ impl Kind {
             states,
             homes: RwLock::default(),
             waiting: Waiting::default(),
+            passing: Arc::new(Semaphore::new(PASSING)),
             changes: watch::Sender::default(),
             is_wanted: AtomicBool::new(false),
+            among: Mutex::default(),
+            trouble: Arc::default(),
             missing: Mutex::default(),
             hosting: Mutex::new(hosting),
         }
@@ -161,10 +172,10 @@ impl Kind {
         self.hosting.lock().hosted.as_ref().map(|it| Arc::clone(&it.running))
     }
 
-    /// Returns whether this node would run some, if their states were not in the file of another.
-    pub(super) fn lacks_file(&self) -> bool {
+    /// Returns whether this node would run some, if their states were not in a store that it lacks.
+    pub(super) fn lacks_store(&self) -> bool {
         let hosting = self.hosting.lock();
-        hosting.hosted.as_ref().is_some_and(|it| it.has_file && !hosting.machine.is_host())
+        hosting.hosted.is_some() && !hosting.machine.is_host()
     }
 
     /// Returns the shards that are here, with the numbers of their stays.
@@ -184,8 +195,8 @@ impl Kind {
     /// some moment a host may yet be heard of.
     pub(super) fn has_to_give(&self, core: &Core, heard_by: Instant) -> bool {
         let has_entities = || self.running().is_some_and(|running| running.here() > 0);
-        !self.shards().is_empty()
-            && (self.homes.read().has_heirs(core.address()) || now() < heard_by && has_entities())
+        let has_heirs = || self.homes.read().heirs(core.address()).next().is_some();
+        !self.shards().is_empty() && (has_heirs() || now() < heard_by && has_entities())
     }
 
     /// Returns this node, if it has the shard of a key and is about to give it away.
@@ -209,6 +220,8 @@ impl Kind {
             for entry in self.states.of_state(&self.state) {
                 if entry.key == OwnFile::KEY {
                     homes.file = OwnFile::read(&entry);
+                } else if entry.key == Database::KEY {
+                    homes.database = Database::read(&entry);
                 }
                 let Ok(address) = entry.key.parse::<Address>() else { continue };
                 if address == *own.address() {
@@ -228,17 +241,21 @@ impl Kind {
             self.changes.send_replace(());
         }
         let view = self.view(members);
+        let heirs: Vec<_> = self.homes.read().heirs(own.address()).cloned().collect();
         let mut hosting = self.hosting.lock();
         if hosting.own != own {
             hosting.begin_anew(own.clone());
         }
         hosting.said = there;
-        self.look_at_file(core, &mut hosting, view.members.contains_key(&own));
+        if view.members.contains_key(&own) {
+            self.look_at_store(core, &mut hosting);
+        }
         let overtaken = hosting.hosted.as_ref().map(|it| it.running.take_overtaken());
         let overtaken = overtaken.unwrap_or_default();
         hosting.arriving.retain(|from, _| view.members.keys().any(|it| it.address() == from));
         self.act_on(core, &mut hosting, |host, now, steps| {
             host.look(now, view, steps);
+            host.give_unasked(now, &heirs, steps);
             if !overtaken.is_empty() {
                 host.refused(&overtaken, steps);
             }
@@ -250,39 +267,6 @@ impl Kind {
         let running = hosting.hosted.as_ref().map(|it| Arc::clone(&it.running));
         drop(hosting);
         running.into_iter().for_each(|running| running.end_idle());
-    }
-
-    /// Offers to run entities whose states are in a file of this node, unless they are in one of
-    /// another: that one has them, also while it is away.
-    fn look_at_file(&self, core: &Arc<Core>, hosting: &mut Hosting, is_member: bool) {
-        let Some(hosted) = hosting.hosted.as_ref().filter(|it| it.has_file && is_member) else {
-            return;
-        };
-        let own = hosting.own.uid().get();
-        if hosting.informed.load(Ordering::Acquire) != own {
-            if !hosting.is_asking.swap(true, Ordering::AcqRel) {
-                let (states, core_of_task) = (Arc::clone(&self.states), Arc::clone(core));
-                let (informed, is_asking) =
-                    (Arc::clone(&hosting.informed), Arc::clone(&hosting.is_asking));
-                core.tasks.spawn(async move {
-                    states.when_ready(&core_of_task).await;
-                    informed.store(own, Ordering::Release);
-                    is_asking.store(false, Ordering::Release);
-                });
-            }
-            return;
-        }
-        let known = self.states.get(&self.state, OwnFile::KEY);
-        match known.and_then(|entry| OwnFile::read(&entry)) {
-            Some(file) if file.store != hosted.offer.store => hosting.machine.withdraw(),
-            None if !hosting.machine.stays().is_empty() => {
-                let file = OwnFile { store: hosted.offer.store, node: core.address().clone() };
-                let place = (&*self.state, OwnFile::KEY);
-                drop(self.states.write(core, place, file.content(), None));
-            }
-            _ if !hosted.is_leaving => hosting.machine.offer(hosted.offer),
-            _ => {}
-        }
     }
 
     /// Returns the cluster as it stands to this kind.
@@ -364,7 +348,7 @@ impl Kind {
         let states = hosting.arriving.remove(from.address())?.states;
         let read = running.unpack(states);
         if let Err(error) = &read {
-            tracing::warn!(kind = %self.name, %from, %error, "entities cannot move here");
+            self.trouble.note(core, &self.name, format!("states cannot move here: {error}"));
         }
         let sender = read.is_ok().then_some(from);
         let shards = &cargo.shards;
@@ -387,7 +371,7 @@ impl Kind {
                 let said = Said::read(&entry).is_some_and(|said| said.uid == node.uid().get());
                 said && entry.key == node.address().as_str()
             };
-            if entry.key == OwnFile::KEY
+            if [OwnFile::KEY, Database::KEY].contains(&&*entry.key)
                 || matches!(entry.content, Content::Removed { .. })
                 || view.members.keys().any(is_there)
             {
@@ -506,3 +490,5 @@ pub(super) const PREFIX: &str = "\0entity/";
 const GRACE: Duration = Duration::from_secs(30);
 /// The time before it is tried again to tell what waits.
 const AGAIN_AFTER: Duration = Duration::from_millis(10);
+/// Room for what is passed on: some 60 000 small asks, or four of the largest.
+const PASSING: usize = 65 << 20;

@@ -351,8 +351,9 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// states, in place of waiting until it is removed: five seconds are enough for most networks.
     /// By default nobody takes over.
     ///
-    /// The old node may still run them, as it may only be cut off. It can write no states any more,
-    /// and its askers get errors; but what its entities do outside of the store they may do twice.
+    /// The old node may still run them, as it may only be cut off. It can write no states any more:
+    /// who would change one gets an error, and who only reads may get an old answer. What its
+    /// entities do outside of the store they may do twice.
     /// Nobody takes over without more than half of the members, so there have to be three. All
     /// hosts should say the same.
     #[cfg(feature = "store")]
@@ -390,6 +391,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         let kinds: Arc<Kinds> = core.slots.get().ok_or(EntitiesError::Stopped)?;
         let kind = kinds.kind(&core, &self.kind).ok_or(EntitiesError::Stopped)?;
         let (node, selector) = (self.node.clone(), self.selector.clone());
+        *kind.among.lock() = selector.to_string();
         let takes_over_after = self.takes_over_after;
         let running = match selector.includes(kinds.cluster.profile()) {
             true => Some(self.host(&kind, &kinds, path)?),
@@ -433,7 +435,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         let (keep, store, idle) = (None, (0, false), self.idle);
         let recipe = (self.recipe, keep, self.shards);
         let shared = (&core, Arc::clone(&kinds.pulse), Arc::clone(&kinds.waiting));
-        let running = Running::new(shared, (name, whole), recipe, (bounds, idle));
+        let running =
+            Running::new(shared, (name, whole, Arc::clone(&kind.trouble)), recipe, (bounds, idle));
         let place = Place {
             core: Arc::clone(&core),
             kind: Arc::clone(kind),

@@ -9,7 +9,6 @@ pub(super) enum Keep {}
 
 /// Why a state is not read or kept.
 pub(super) enum NotKept {
-    #[expect(dead_code, reason = "as with the feature")]
     Failed(String),
     #[expect(dead_code, reason = "as with the feature")]
     Overtaken(u64),

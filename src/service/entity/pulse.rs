@@ -2,9 +2,11 @@
 //!
 //! A process that has stood still for long, or its whole machine, may have been declared dead
 //! meanwhile, and what it had may run elsewhere. It does not know that at first. So it begins with
-//! no message before another member has told it that it still is one.
+//! no message before another member has told it that it still is one; or all have, which have stood
+//! still as well, as on a machine that was suspended.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -13,10 +15,10 @@ use tokio::sync::Notify;
 use super::service::SERVICE_PATH;
 use crate::address::UniqueAddress;
 use crate::entity::pdu::{Body, EntityAnswer, EntityPdu};
-use crate::node::RemoteRef;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::errands::Errands;
+use crate::node::{AskError, RemoteRef, TellError};
 
 /// When this node was last known to be where it believes to be.
 #[derive(Debug)]
@@ -25,11 +27,12 @@ pub(super) struct Pulse {
     margin: Duration,
     last: Mutex<Instant>,
     beats: Notify,
+    is_doubted: AtomicBool,
 }
 
 impl Pulse {
     pub(super) fn new(margin: Duration) -> Self {
-        Self { margin, last: Mutex::new(now()), beats: Notify::new() }
+        Self { margin, last: Mutex::new(now()), beats: Notify::new(), is_doubted: false.into() }
     }
 
     /// Returns whether it has not stood still since it last beat.
@@ -39,7 +42,13 @@ impl Pulse {
 
     pub(super) fn beat(&self) {
         *self.last.lock() = now();
+        self.is_doubted.store(false, Ordering::Relaxed);
         self.beats.notify_waiters();
+    }
+
+    /// Returns whether this is the first doubt since it last beat.
+    pub(super) fn doubts_anew(&self) -> bool {
+        !self.is_doubted.swap(true, Ordering::Relaxed)
     }
 
     /// Waits until it beats again, if it does not.
@@ -54,28 +63,36 @@ impl Pulse {
     }
 }
 
-/// Asks all others whether this node still is a member; returns true as soon as one says so, or if
-/// there are none.
+/// Asks all others whether this node still is a member; returns true as soon as one is sure of it,
+/// or all take it for one: then none has declared it dead.
 pub(super) async fn is_member(core: &Arc<Core>, others: Vec<UniqueAddress>) -> bool {
     let mut answers = Errands::default();
-    let is_alone = others.is_empty();
+    let mut missing = others.len();
     for member in others {
         let service = RemoteRef::to_service(core, SERVICE_PATH, member.address());
         let ask = async move {
             // Members alone are answered.
             let pdu = EntityPdu { kind: String::new(), body: Body::Member };
-            service?.ask::<_, EntityAnswer>(&pdu, ANSWER_WITHIN).await.ok()
+            match service?.ask::<_, EntityAnswer>(&pdu, ANSWER_WITHIN).await {
+                // One without entities cannot say, and has taken none over.
+                Err(AskError::Tell(TellError::UnknownToPeer { .. })) => Some(UNSURE),
+                answer => answer.ok(),
+            }
         };
         answers.spawn_on(ask, &core.tasks.runtime);
     }
     while let Some(answer) = answers.join_next().await {
-        if matches!(answer, Ok(Some(_))) {
-            return true;
+        match answer {
+            Ok(Some(EntityAnswer::Done)) => return true,
+            Ok(Some(_)) => missing -= 1,
+            Ok(None) | Err(_) => {}
         }
     }
-    is_alone
+    missing == 0
 }
 
+/// What a member says that has stood still itself.
+pub(super) const UNSURE: EntityAnswer = EntityAnswer::Refused { highest: 0, shards: Vec::new() };
 /// How long the others may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 

@@ -7,9 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::Entity;
-#[cfg(feature = "store")]
-use crate::codec::{Codec, CodecError, encode};
-use crate::codec::{DecodeError, RemoteMessage, decode_reply};
+use crate::codec::{Codec, CodecError, DecodeError, RemoteMessage, decode_reply, encode};
 use crate::node::core::Core;
 use crate::node::stateful::Stateful;
 use crate::node::{Encoded, RemoteRef, TellError};
@@ -33,7 +31,6 @@ pub(super) struct Travel<A> {
     pub(super) pack: Box<Pack<A>>,
     pub(super) unpack: Box<Unpack<A>>,
     /// Encodes a state as this node does, for a store.
-    #[cfg(feature = "store")]
     pub(super) write: fn(&A) -> Result<Encoded, CodecError>,
 }
 
@@ -61,7 +58,6 @@ where
             travel: Some(Travel {
                 pack: Box::new(pack),
                 unpack: Box::new(unpack),
-                #[cfg(feature = "store")]
                 write: |it| {
                     let mut payload = Vec::new();
                     encode(&it.state, &mut payload)?;

@@ -51,6 +51,10 @@ impl EntityRef {
         &self.core
     }
 
+    pub(super) fn is_via(&self) -> bool {
+        self.via.is_some()
+    }
+
     /// Returns its kind.
     #[must_use]
     pub fn kind(&self) -> &str {
@@ -92,7 +96,8 @@ impl EntityRef {
     }
 
     pub(super) fn sent_by_local(self, sender: Arc<str>) -> Self {
-        Self { sender: Some(sender), way: Mutex::default(), ..self }
+        let via = self.via.map(|via| Arc::new((*via).clone().sent_by_local(Arc::clone(&sender))));
+        Self { sender: Some(sender), way: Mutex::default(), via, ..self }
     }
 
     /// Has [`ask`](Self::ask) ask again if the entity goes before it replies: for work that may be
@@ -103,11 +108,17 @@ impl EntityRef {
     }
 
     /// Sends everything through this host, which passes it on: for clients, who do not know where
-    /// entities are.
+    /// entities are. What it passes on comes without its sender.
     #[must_use]
     pub fn via(self, host: &Address) -> Self {
         let path = format!("/entity/{}", self.name).parse::<ActorPath>();
-        let located = path.ok().and_then(|path| self.core.locate(path.at(host).ok()?).ok());
+        let located = path.ok().and_then(|path| Some(self.core.locate(path.at(host).ok()?)));
+        let located = located.transpose().unwrap_or_else(|error| {
+            if let Some(held_back) = self.core.log.admit() {
+                tracing::warn!(%host, %error, held_back, "no entity can be reached via this node");
+            }
+            None
+        });
         let via = located.map(|(path, peer)| {
             let way = RemoteRef::new(Arc::clone(&self.core), peer, path);
             Arc::new(self.name_sender(way.with_key(Arc::clone(&self.key))))
@@ -193,7 +204,7 @@ impl EntityRef {
         let (until, mut refused) = (now() + wait, None);
         loop {
             let Some(way) = self.way_to_ask(until).await? else {
-                return Err(refused.map_or_else(|| self.no_host().into(), AskAnyError::Ask));
+                return Err(refused.map_or_else(|| self.no_home(), AskAnyError::Ask));
             };
             let (begun, left) = (now(), until.saturating_duration_since(now()));
             let answer = tokio::select! { biased;
@@ -220,7 +231,18 @@ impl EntityRef {
         }
     }
 
-    /// Hands on a message that has come to this node.
+    /// Passes on a tell that has come to this node. Its sender cannot be held back without all
+    /// others that tell entities here, so it waits if there is no room, and later ones behind it.
+    pub(super) fn pass<M: Message>(&self, message: &M) -> Result<(), AnyError> {
+        match self.tell_it(message) {
+            Err(AnyError::Tell(TellError::Full) | AnyError::NoHost { .. }) => {
+                self.keep(self.known_kind()?, message)
+            }
+            told => told,
+        }
+    }
+
+    /// Hands on a message that has come to this node, as soon as it has a home.
     pub(super) async fn hand_on<M: RemoteMessage + Sync>(
         &self,
         message: &M,
@@ -328,6 +350,15 @@ impl EntityRef {
             return Err(AnyError::Key { length: self.key.len() });
         }
         self.kind.as_ref().ok_or_else(|| self.no_host())
+    }
+
+    #[cold]
+    fn no_home(&self) -> AskAnyError {
+        let has_hosts = self.kind.as_ref().is_some_and(|kind| kind.homes.read().has_hosts());
+        match has_hosts && !self.core.tasks.closing.is_cancelled() {
+            true => AskAnyError::NoHome { kind: self.name.to_string() },
+            false => self.no_host().into(),
+        }
     }
 
     #[cold]

@@ -1,20 +1,60 @@
 //! What `explain` says about entities: why some run nowhere, or not on a host.
 
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::homes::OwnFile;
 use super::kind::Kind;
 use crate::address::{Address, UniqueAddress};
+use crate::event::OneLine;
+use crate::node::clock::now;
+use crate::node::core::Core;
+
+/// What has gone wrong last with the states of a kind, and when.
+#[derive(Debug, Default)]
+pub(super) struct Trouble(Mutex<Option<(String, Instant)>>);
+
+impl Trouble {
+    /// Notes it, and logs it unless that was done a moment ago.
+    pub(super) fn note(&self, core: &Core, kind: &str, why: String) {
+        let mut last = self.0.lock();
+        if last.as_ref().is_some_and(|(known, at)| *known == why && now() < *at + LASTS / 2) {
+            return;
+        }
+        if let Some(held_back) = core.log.admit() {
+            tracing::warn!(kind, held_back, "{}", OneLine(&why));
+        }
+        *last = Some((why, now()));
+    }
+
+    fn present(&self) -> Option<String> {
+        self.0.lock().clone().filter(|(_, at)| now() < *at + LASTS).map(|(why, _)| why)
+    }
+}
 
 impl Kind {
     /// Says what is not as it should be, one line for each cause.
     pub(super) fn remarks(&self) -> Vec<String> {
-        let lacks_file = self.lacks_file();
+        let lacks_store = self.lacks_store();
         let (name, homes) = (&self.name, self.homes.read());
         let mut remarks = Vec::new();
-        if !homes.has_hosts() && self.is_wanted.load(Ordering::Relaxed) {
-            remarks.push(format!("entities `{name}`: this node wants one, and no member runs any"));
+        if homes.database.is_some() && lacks_store {
+            remarks.push(format!(
+                "entities `{name}`: this node runs none, since their states are in a database \
+                 that it does not keep them in"
+            ));
+        } else if !homes.has_hosts() && self.is_wanted.load(Ordering::Relaxed) {
+            let among = self.among.lock();
+            let among = if among.is_empty() { String::new() } else { format!(" with {among}") };
+            remarks.push(format!(
+                "entities `{name}`: this node wants one, and no member{among} runs any"
+            ));
         }
+        remarks.extend(
+            self.trouble.present().map(|why| format!("entities `{name}`: {}", OneLine(why))),
+        );
         if let Some(offer) = homes.offer() {
             for (node, other) in homes.misfits(offer) {
                 let why = if offer.of == other.of {
@@ -32,7 +72,7 @@ impl Kind {
             if homes.host(node).is_none() {
                 let why = format!("their states are in a file of {node}, which is away");
                 remarks.push(format!("entities `{name}`: {why}"));
-            } else if lacks_file {
+            } else if lacks_store {
                 let why = format!("their states are in a file of {node}");
                 remarks.push(format!("entities `{name}`: this node runs none, since {why}"));
             }
@@ -76,3 +116,5 @@ impl Kind {
 
 /// Members that are listed in a remark.
 const MOST_LISTED: usize = 8;
+/// How long a trouble is named that has not come again.
+const LASTS: Duration = Duration::from_secs(60);

@@ -35,6 +35,7 @@ use super::idle::{Idle, Rest};
 use super::keep::Keep;
 use super::pulse::Pulse;
 use super::recipe::Recipe;
+use super::remarks::Trouble;
 use super::watch::Watchers;
 use super::watching::Targets;
 use crate::event::Reason;
@@ -60,6 +61,7 @@ pub(super) struct Running<T, A> {
     /// Shards of which other nodes have begun a later stay, as the store says.
     overtaken: Mutex<Vec<(u16, u64)>>,
     pulse: Arc<Pulse>,
+    trouble: Arc<Trouble>,
     bounds: Bounds,
     /// One place for each shard, empty unless that is here.
     shards: Box<[Place<T, A>]>,
@@ -113,7 +115,7 @@ pub(super) enum Room {
 impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
     pub(super) fn new(
         (core, pulse, waiting): (&Arc<Core>, Arc<Pulse>, Arc<AtomicUsize>),
-        (kind, path): (Arc<str>, ActorPath),
+        (kind, path, trouble): (Arc<str>, ActorPath, Arc<Trouble>),
         (recipe, keep, of): (Recipe<A>, Option<Keep>, u16),
         (bounds, idle): (Bounds, Idle),
     ) -> Arc<Self> {
@@ -127,6 +129,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
             keep,
             overtaken: Mutex::default(),
             pulse,
+            trouble,
             bounds,
             shards: (0..of).map(|_| Mutex::new(None)).collect(),
             idle,
@@ -234,7 +237,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
     ) {
         let (at, mut kept) = ((shard, &entity), None);
         if let Some(actor) = &actor {
-            kept = self.state_of(actor);
+            kept = self.state_of(actor).unwrap_or_default();
         }
         let registration = self.registration.get().copied().unwrap_or_default();
         let mut cx = Context::of_entity(core, self.path.clone(), registration, entity.clone());

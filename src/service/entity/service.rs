@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout, timeout_at};
 
 use super::kind::{Kind, PREFIX};
-use super::pulse::{Pulse, is_member};
+use super::pulse::{Pulse, UNSURE, is_member};
 use super::watching;
 use crate::address::{Address, UniqueAddress};
 use crate::entity::pdu::{Body, EntityAnswer, EntityPdu};
@@ -131,8 +131,9 @@ impl Kinds {
         let EntityPdu { kind, body } = pdu;
         if body == Body::Member {
             // Who is none gets no further than the door. Who has stood still as well does not know.
-            let asker = asker.filter(|_| self.pulse.is_sure());
-            return asker.into_iter().for_each(|asker| drop(asker.reply(&EntityAnswer::Done)));
+            let is_sure = !self.is_awake.load(Ordering::Acquire) || self.pulse.is_sure();
+            let answer = if is_sure { EntityAnswer::Done } else { UNSURE };
+            return asker.into_iter().for_each(|asker| drop(asker.reply(&answer)));
         }
         let node = if from == core.address() {
             Some(core.local())
@@ -168,6 +169,8 @@ impl Kinds {
     /// Starts the task that looks at the cluster, if it does not run yet.
     fn wake(self: &Arc<Self>, core: &Arc<Core>) {
         if !self.is_awake.swap(true, Ordering::AcqRel) {
+            // Nobody has felt it so far, and there was nothing that others could have taken.
+            self.pulse.beat();
             self.states.wake(core);
             core.tasks.spawn(Arc::clone(self).run());
         }
@@ -207,7 +210,9 @@ impl Kinds {
         if self.is_asking.swap(true, Ordering::AcqRel) {
             return;
         }
-        tracing::warn!("this node has stood still: its entities wait until it is known again");
+        if self.pulse.doubts_anew() {
+            tracing::warn!("this node has stood still: its entities wait until it is known again");
+        }
         let own = core.local();
         let others = members.members.keys().filter(|it| **it != own).cloned().collect();
         let (kinds, core_of_task) = (Arc::clone(self), Arc::clone(core));
@@ -262,7 +267,7 @@ impl Kinds {
                 sleep(LOOK_AGAIN).await;
             }
         };
-        let is_whole = timeout(time * 4 / 5, giving).await.is_ok();
+        let is_in_time = timeout(time * 4 / 5, giving).await.is_ok();
         // What is left begins elsewhere later, and so do messages that nobody has sent yet.
         hosted.retain(|kind| kind.close(&core));
         if !hosted.is_empty() {
@@ -274,13 +279,21 @@ impl Kinds {
             }
         };
         drop(timeout_at((begun + time * 9 / 10).into(), ending).await);
+        let mut is_whole = true;
+        for kind in hosted {
+            let states = kind.running().map_or(0, |running| running.states());
+            let why = match kind.homes.read().goes_on_without(core.address()) {
+                // The kind ends with this node, as it does with its cluster.
+                false => continue,
+                _ if states == 0 => continue,
+                true if is_in_time => "no other host can take them, as its shards or store differ",
+                true => "they were not given away in time; what is on its way may still arrive",
+            };
+            tracing::warn!(kind = %kind.name, states, why, "states of entities end with this node");
+            is_whole = false;
+        }
         if !is_whole {
-            for kind in hosted {
-                let (kind, shards) = (&kind.name, kind.shards().len());
-                tracing::warn!(%kind, shards, "not given away in time: their entities begin anew");
-            }
-            // Whoever waits for this learns that not all is done.
-            std::future::pending().await
+            door::leave_undone(&core);
         }
     }
 }

@@ -83,6 +83,9 @@ impl EntityRef {
 
     async fn ended_at_home(&self) -> Result<Terminated, WatchError> {
         let core = self.core();
+        if self.is_via() {
+            return Err(WatchError::Via);
+        }
         let stopped = || WatchError::Stopped;
         let of_this = |end| Terminated { key: Some(self.key().into()), ..end };
         let home = self.way_to_ask(now() + ASK_AGAIN).await.ok().flatten();

@@ -165,6 +165,17 @@ pub enum AskAnyError {
         /// Its length in bytes.
         length: usize,
     },
+    /// It is for an entity that could not be reached in that time, while others of its kind run;
+    /// nothing was done.
+    #[cfg(feature = "entities")]
+    #[error(
+        "an entity of the kind `{}` moves, or its node is lost; `cluster().explain()` says more",
+        crate::event::OneLine(.kind)
+    )]
+    NoHome {
+        /// The kind.
+        kind: String,
+    },
     /// What became of the ask to the last member.
     #[error(transparent)]
     Ask(#[from] AskError),
@@ -473,9 +484,10 @@ debug_by!(Group, |it| it.topic.name);
 
 #[cfg(feature = "entities")]
 fn no_host(kind: &str) -> String {
+    let kind = crate::event::OneLine(kind);
     format!(
-        "no member runs entities of the kind `{kind}`, as far as this node knows; clients reach them \
-         `via` a host"
+        "no member runs entities of the kind `{kind}`, as far as this node knows: it has to be in \
+         their cluster, or go `via` a node that runs them"
     )
 }
 

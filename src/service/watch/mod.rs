@@ -103,6 +103,11 @@ pub enum WatchError {
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
+    /// It is of an entity that is reached [via](crate::service::entity::EntityRef::via) a host; the
+    /// caller's fault.
+    #[cfg(feature = "entities")]
+    #[error("members alone watch entities, and not `via` a host")]
+    Via,
 }
 
 debug_in_words!(WatchError);

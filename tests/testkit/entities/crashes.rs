@@ -199,3 +199,16 @@ async fn a_node_that_comes_back_at_its_address_at_once_gets_new_entities() {
     let (anew, kept) = sums.iter().partition::<Vec<u64>, _>(|sum| **sum == 1);
     assert!(kept.iter().all(|sum| *sum == 2) && anew.len() > 50, "{anew:?} {kept:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn who_asks_an_entity_whose_node_is_lost_is_not_told_that_nobody_runs_its_kind() {
+    let (network, hosts) = start(3).await;
+    settle(&hosts, &[21, 21, 22]).await;
+    let nodes = network.nodes();
+    let mut all = (0..100).map(|key| nodes[0].entity("k", &key.to_string()));
+    let entity = all.find(|it| it.home() == Some(nodes[2].address())).unwrap();
+    network.crash(2).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    let failed = entity.ask::<u64, u64>(&1, Duration::from_secs(1)).await.unwrap_err();
+    assert!(failed.to_string().contains("its node is lost") && !failed.may_have_run(), "{failed}");
+}

@@ -168,3 +168,86 @@ async fn a_hand_off_ends_though_its_coordinator_has_crashed() {
         assert_eq!(sum, u64::from(!lost.contains(&key)), "{key}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn of_a_node_that_is_killed_while_it_leaves_what_was_confirmed_goes_on() {
+    let (network, mut hosts) = start(3).await;
+    settle(&hosts, &[21, 21, 22]).await;
+    let nodes = network.nodes();
+    add_to(&nodes[0], KEYS, 1).await;
+    let home = |key: usize| nodes[0].entity("k", &key.to_string()).home();
+    let own: Vec<_> = (0..KEYS).filter(|key| home(*key) == Some(nodes[2].address())).collect();
+    // Its states reach one of the others long after the other one.
+    let mut slow = Conditions::default();
+    slow.latency = Duration::from_millis(300);
+    network.set_conditions(2, 1, slow).unwrap();
+    let (leaving, had) = (nodes[2].clone(), hosts[0].shards().len());
+    tokio::spawn(async move { leaving.shutdown(6 * WAIT).await });
+    while hosts[0].shards().len() == had {
+        sleep(Duration::from_millis(1)).await;
+    }
+    sleep(Duration::from_millis(10)).await;
+    network.crash(2).await.unwrap();
+    let (crashed, first) = (Instant::now(), Some(nodes[0].address()));
+    let (moved, lost): (Vec<_>, Vec<_>) = own.into_iter().partition(|key| home(*key) == first);
+    assert!(moved.len() > 50 && lost.len() > 50, "{} and {}", moved.len(), lost.len());
+    let ask = async |key: &usize| {
+        nodes[0].entity("k", &key.to_string()).ask::<u64, u64>(&0, 10 * WAIT).await
+    };
+    for key in &moved {
+        assert_eq!(ask(key).await, Ok(1), "{key}");
+    }
+    assert!(crashed.elapsed() < Duration::from_secs(1), "{:?}", crashed.elapsed());
+    for key in &lost {
+        assert_eq!(ask(key).await, Ok(0), "{key}");
+        assert!(crashed.elapsed() > WAIT, "{key} after {:?}", crashed.elapsed());
+    }
+    hosts.pop();
+    settle(&hosts, &[32, 32]).await;
+}
+
+/// Returns how long a node takes to give its states away, and checks that all have arrived.
+async fn time_to_leave(is_another_one_silent: bool) -> Duration {
+    const KEYS: usize = 500;
+    let (network, _hosts) = start(5).await;
+    let nodes = network.nodes();
+    let grow = async |text: &mut String, size: u64, cx: &mut Context| {
+        text.extend((0..size).map(|_| 'x'));
+        cx.reply(&(text.len() as u64))
+    };
+    let host = |node: &tellwire::Node| {
+        node.entities_with("t", String::new(), grow).shards(64).start().unwrap()
+    };
+    let hosts: Vec<_> = nodes.iter().map(host).collect();
+    settle(&hosts, &[12, 13, 13, 13, 13]).await;
+    let all = async |size: u64| {
+        for key in 0..KEYS {
+            let entity = nodes[0].entity("t", &key.to_string());
+            assert_eq!(entity.ask::<u64, u64>(&size, 10 * WAIT).await, Ok(1_024), "{key}");
+        }
+    };
+    all(1_024).await;
+    if is_another_one_silent {
+        network.isolate(3).unwrap();
+        // Until others take it for unreachable, what is given to it waits for it.
+        while nodes[0].cluster().state().unreachable().is_empty() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+    let (leaving, begun) = (nodes[4].clone(), Instant::now());
+    let leaving = tokio::spawn(async move { leaving.shutdown(6 * WAIT).await });
+    while !hosts[4].shards().is_empty() {
+        sleep(Duration::from_millis(1)).await;
+    }
+    let took = begun.elapsed();
+    network.recover();
+    leaving.await.unwrap();
+    all(0).await;
+    took
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_stands_still_hardly_delays_another_one_that_leaves() {
+    let (usual, delayed) = (time_to_leave(false).await, time_to_leave(true).await);
+    assert!(delayed < usual + Duration::from_secs(2), "{delayed:?} in place of {usual:?}");
+}

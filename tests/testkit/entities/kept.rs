@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::Node;
-use tellwire::node::Context;
+use tellwire::event::Reason;
+use tellwire::node::{AskError, Context};
 use tellwire::service::entity::{Entities, EntitiesBuilder, EntitiesError, Entity};
 use tellwire::service::journal::Store;
 use tokio::time::{Instant, sleep};
@@ -333,4 +334,60 @@ async fn an_actor_of_yours_is_remembered_until_it_is_forgotten() {
     }
     sleep(WAIT).await;
     assert_eq!(*made.lock().unwrap(), ["a", "c"].map(str::to_owned).into());
+}
+
+/// A sum that cannot be encoded while it is 13.
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+struct Fussy(#[serde(serialize_with = "but_13")] u64);
+
+fn but_13<S: serde::Serializer>(sum: &u64, to: S) -> Result<S::Ok, S::Error> {
+    if *sum == 13 { Err(serde::ser::Error::custom("unlucky")) } else { to.serialize_u64(*sum) }
+}
+
+tellwire::remote_messages! {
+    table FUSSY, codec = tellwire::codec::Bincode;
+    "kept.v1.Fussy" => Fussy,
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_state_that_cannot_be_encoded_fails_its_message_and_the_last_one_stays() {
+    let (network, _hosts) = start(1).await;
+    let node = network.node(0).unwrap();
+    let count = async |Fussy(sum): &mut Fussy, number: u64, cx: &mut Context| {
+        *sum += number;
+        cx.reply(sum)
+    };
+    let entities = node.entities_with("s", Fussy(0), count).shards(16);
+    let _host = entities.kept_in(&Store::in_memory()).start().unwrap();
+    assert_eq!(add(&node, 1, 12).await, 12);
+    let failed = node.entity("s", "1").ask::<u64, u64>(&1, WAIT).await.unwrap_err().to_string();
+    assert!(failed.contains("its state cannot be kept"), "{failed}");
+    assert_eq!(add(&node, 1, 2).await, 14);
+    let explained = async || node.cluster().explain().await.unwrap().to_string();
+    assert!(explained().await.contains("a state cannot be kept"), "{}", explained().await);
+    sleep(Duration::from_secs(61)).await;
+    assert!(!explained().await.contains("state"), "{}", explained().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reply_before_a_panic_never_leaves() {
+    let (network, _hosts) = start(1).await;
+    let node = network.node(0).unwrap();
+    let count = async |sum: &mut u64, number: u64, cx: &mut Context| {
+        *sum += number;
+        drop(cx.reply(sum));
+        // So that the next message waits.
+        sleep(Duration::from_millis(100)).await;
+        assert_ne!(number, 200, "by order");
+    };
+    let entities = node.entities_with("s", 0_u64, count).shards(16);
+    let _host = entities.kept_in(&Store::in_memory()).start().unwrap();
+    assert_eq!(add(&node, 1, 1).await, 1);
+    let entity = node.entity("s", "1");
+    let (failed, ()) = tokio::join!(entity.ask::<u64, u64>(&200, WAIT), async {
+        sleep(Duration::from_millis(50)).await;
+        entity.tell(&1_u64).unwrap();
+    });
+    assert_eq!(failed, Err(AskError::Failed(Reason::Panicked).into()));
+    assert_eq!(add(&node, 1, 0).await, 2);
 }

@@ -8,6 +8,7 @@ use tellwire::node::{Context, Encoded, NodeBuilder};
 use tellwire::service::group::AnyError;
 use tellwire::settings::Preset;
 use tellwire::testkit::Network;
+use tellwire::testkit::network::Conditions;
 use tokio::time::{Instant, sleep};
 
 use super::{SLOW, WAIT, add, add_to, dead_letters, host, join, settle, start};
@@ -144,19 +145,76 @@ async fn senders_are_held_back_when_too_much_waits_on_a_node() {
     assert_eq!(dead_letters(&network), 0);
 }
 
+async fn client(network: &Network) -> tellwire::Node {
+    let client = tellwire::Node::builder("Test").preset(Preset::Lan).client();
+    client.transport(network.transport(0).unwrap()).start().await.unwrap()
+}
+
+/// Returns a key of a kind that a node has.
+fn key_at(node: &tellwire::Node, kind: &str) -> String {
+    let is_here = |key: &String| node.entity(kind, key).home() == Some(node.address());
+    (0..1_000).map(|key| key.to_string()).find(is_here).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn tells_of_a_client_stay_in_order_where_their_host_has_to_wait_for_their_home() {
+    const TOLD: u64 = 30_000;
+    let (network, _hosts) = start(3).await;
+    let nodes = network.nodes();
+    let host = |node: &tellwire::Node| {
+        node.entities_with("o", vec![0_u64, 0], follow).shards(16).start().unwrap()
+    };
+    settle(&[host(&nodes[1]), host(&nodes[2])], &[8, 8]).await;
+    let client = client(&network).await;
+    let entity = client.entity("o", &key_at(&nodes[2], "o")).via(&nodes[1].address());
+    let mut slow = Conditions::default();
+    slow.latency = Duration::from_millis(200);
+    network.set_conditions(1, 2, slow).unwrap();
+    for number in 1..=TOLD {
+        entity.send(&number).await.unwrap();
+        if number % 100 == 0 {
+            sleep(Duration::from_millis(2)).await;
+        }
+    }
+    assert_eq!(entity.ask::<u64, u64>(&0, 10 * WAIT).await, Ok(0));
+    assert_eq!(client.stats().dead_letters_total() + dead_letters(&network), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_a_host_cannot_pass_on_has_a_bound_and_holds_up_none_of_its_own() {
+    const TELLS: u64 = 70_000;
+    let (network, hosts) = start(3).await;
+    settle(&hosts, &[21, 21, 22]).await;
+    let (nodes, client) = (network.nodes(), client(&network).await);
+    let [own, lost] = [1, 2].map(|node| key_at(&nodes[node], "k"));
+    let via = |key: &str| client.entity("k", key).via(&nodes[1].address());
+    network.crash(2).await.unwrap();
+    while nodes[1].cluster().state().unreachable().is_empty() {
+        sleep(Duration::from_millis(100)).await;
+    }
+    sleep(Duration::from_millis(500)).await;
+    let lost = via(&lost);
+    for _ in 0..TELLS {
+        lost.send(&1_u64).await.unwrap();
+    }
+    assert_eq!(via(&own).ask::<u64, u64>(&1, WAIT).await, Ok(1));
+    sleep(Duration::from_secs(1)).await;
+    let refused = client.stats().dead_letters_total();
+    assert!(refused >= TELLS - 65_536, "{refused}");
+    assert_eq!(lost.ask::<u64, u64>(&0, 20 * WAIT).await, Ok(TELLS - refused));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_client_reaches_them_through_any_host() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
-    let transport = network.transport(0).unwrap();
-    drop(transport);
-    let client = tellwire::Node::builder("Test").preset(Preset::Lan).client();
-    let client = client.transport(network.transport(0).unwrap()).start().await.unwrap();
+    let client = client(&network).await;
     for key in 0..20 {
         let entity = client.entity("k", &key.to_string()).via(&network.address(0).unwrap());
         assert_eq!(entity.ask::<u64, u64>(&1, WAIT).await, Ok(1), "{key}");
         entity.tell(&1_u64).unwrap();
         assert_eq!(entity.ask::<u64, u64>(&1, WAIT).await, Ok(3), "{key}");
+        assert_eq!(entity.watch().await, Err(tellwire::service::watch::WatchError::Via));
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tellwire::node::Context;
 use tokio::time::{Instant, sleep};
 
-use super::{SLOW, WAIT, add_to, counts, dead_letters, forget_all, host, settle, start};
+use super::{SLOW, WAIT, add, add_to, counts, dead_letters, forget_all, host, settle, start};
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_shuts_down_hands_all_over_at_once() {
@@ -136,5 +136,51 @@ async fn a_state_that_fits_into_no_message_keeps_its_shard() {
     assert_eq!(ask("large", 0).await, 20 << 20);
     for key in 0..100 {
         assert_eq!(ask(&key.to_string(), 0).await, 1_000);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_hands_all_over_though_that_of_the_coordinator_has_just_crashed() {
+    let (network, hosts) = start(5).await;
+    settle(&hosts, &[12, 13, 13, 13, 13]).await;
+    let nodes = network.nodes();
+    add_to(&nodes[1], 500, 1).await;
+    let home = |key: usize| nodes[1].entity("k", &key.to_string()).home();
+    let lost: Vec<_> = (0..500).filter(|key| home(*key) == Some(nodes[0].address())).collect();
+    network.crash(0).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    let report = nodes[2].shutdown(Duration::from_secs(20)).await;
+    assert_eq!(hosts[2].shards(), [], "{report}");
+    for (key, sum) in add_to(&nodes[1], 500, 0).await.into_iter().enumerate() {
+        assert_eq!(sum, u64::from(!lost.contains(&key)), "{key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_entities_of_a_node_that_leaves_hold_up_no_others_and_get_a_long_deadline() {
+    for (seconds, deadline) in [(7, 20), (25, 120)] {
+        forget_all();
+        let (network, _hosts) = start(2).await;
+        let nodes = network.nodes();
+        let hosts = [0, 1].map(|node| nodes[node].entities_with("w", 0_u64, add).start().unwrap());
+        settle(&hosts, &[512, 512]).await;
+        let entity = |key: u64| nodes[0].entity("w", &key.to_string());
+        for key in 0..400 {
+            entity(key).tell(&1_u64).unwrap();
+        }
+        // Some in each batch of shards.
+        for key in 0..60 {
+            entity(key).tell(&(seconds * 1_000 * SLOW)).unwrap();
+        }
+        sleep(Duration::from_millis(100)).await;
+        let leaving = nodes[1].shutdown(Duration::from_secs(deadline));
+        let (report, ()) = tokio::join!(leaving, async {
+            sleep(Duration::from_secs(6)).await;
+            assert!(hosts[1].shards().len() <= 60, "{} are left", hosts[1].shards().len());
+        });
+        assert!(report.is_whole(), "{report}");
+        for key in 0..400 {
+            assert_eq!(entity(key).ask::<u64, u64>(&0, WAIT).await, Ok(1), "{key}");
+        }
     }
 }

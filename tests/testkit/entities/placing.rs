@@ -107,3 +107,48 @@ async fn what_cannot_be_is_refused() {
         assert!(told.contains("1 to 512"), "{told}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_first_kind_may_be_started_long_after_its_nodes() {
+    let network = Network::builder(3).seeds([0]).start().await.unwrap();
+    network.members().all_up(3).await;
+    sleep(Duration::from_secs(60)).await;
+    let _hosts = [0, 1].map(|node| host(&network.node(node).unwrap()));
+    assert_eq!(add_to(&network.node(0).unwrap(), 20, 1).await, [1; 20]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_that_have_all_stood_still_go_on() {
+    let (network, hosts) = start(3).await;
+    settle(&hosts, &[21, 21, 22]).await;
+    let node = network.node(0).unwrap();
+    assert_eq!(add_to(&node, 20, 1).await, [1; 20]);
+    // As on a machine that was suspended.
+    tokio::time::advance(Duration::from_secs(6)).await;
+    assert_eq!(add_to(&node, 20, 1).await, [2; 20]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn explain_names_the_role_that_no_member_has() {
+    let (network, _hosts) = start(1).await;
+    let node = network.node(0).unwrap();
+    let _none = node.entities_with("r", 0_u64, add).role("bakend").start().unwrap();
+    assert!(node.entity("r", "a").tell(&1_u64).is_err());
+    let explained = node.cluster().explain().await.unwrap().to_string();
+    assert!(explained.contains("no member with the role `bakend` runs any"), "{explained}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_ends_with_states_that_no_other_host_can_take_reports_that() {
+    let (network, _hosts) = start(2).await;
+    let nodes = network.nodes();
+    let host =
+        |node: usize, shards| nodes[node].entities_with("r", 0_u64, add).shards(shards).start();
+    let _first = host(0, 16).unwrap();
+    assert_eq!(nodes[0].entity("r", "a").ask::<u64, u64>(&1, WAIT).await, Ok(1));
+    let _second = host(1, 32).unwrap();
+    sleep(Duration::from_secs(1)).await;
+    assert!(!nodes[0].shutdown(6 * WAIT).await.is_whole());
+    assert_eq!(nodes[1].entity("r", "b").ask::<u64, u64>(&1, 10 * WAIT).await, Ok(1));
+    assert!(nodes[1].shutdown(6 * WAIT).await.is_whole(), "the last one ends with its cluster");
+}

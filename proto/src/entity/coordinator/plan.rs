@@ -41,7 +41,9 @@ impl Coordinator {
         if now < self.asked_at + AGAIN_AFTER && self.waits_for().any(is_awaited) {
             return;
         }
-        let is_busy = |member: &UniqueAddress| self.orders.iter().any(|it| it.to == *member);
+        let is_busy = |member: &UniqueAddress| {
+            self.orders.iter().any(|it| it.to == *member && !it.is_stalled)
+        };
         let leaving = self.answers().filter(|(member, it)| it.is_leaving && !is_busy(member));
         let batch = |(member, it): (&UniqueAddress, &Answer)| {
             let shards: Vec<_> = it.shards.keys().take(BATCH).copied().collect();
@@ -49,6 +51,10 @@ impl Coordinator {
         };
         for (from, offer, shards) in leaving.map(batch).collect::<Vec<_>>() {
             let mut loads = self.loads(offer);
+            let has_balked = |to: &UniqueAddress| self.balked.contains(&(from.clone(), to.clone()));
+            if !loads.keys().all(has_balked) {
+                loads.retain(|to, _| !has_balked(to));
+            }
             let moves = shards
                 .into_iter()
                 .filter_map(|shard| Some((shard, self.least(&mut loads, offer)?)));
@@ -80,7 +86,12 @@ impl Coordinator {
         for (to, shards) in taken {
             let Some(answer) = self.answer_of(&to) else { continue };
             answer.shards.extend(shards.iter().copied());
-            self.orders.push(Pending { to, order: Order::Take { shards }, again_at: now });
+            self.orders.push(Pending {
+                to,
+                order: Order::Take { shards },
+                again_at: now,
+                is_stalled: false,
+            });
         }
     }
 
@@ -158,7 +169,7 @@ impl Coordinator {
         }
         for (to, shards) in given {
             let order = Order::Give { shards, to };
-            self.orders.push(Pending { to: from.clone(), order, again_at: now });
+            self.orders.push(Pending { to: from.clone(), order, again_at: now, is_stalled: false });
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::{Host, HostStep};
 use crate::address::UniqueAddress;
-use crate::entity::pdu::{EntityAnswer, Shards};
+use crate::entity::pdu::{EntityAnswer, Holdings, Shards};
 
 /// Hand-off of some shards to a new home. No shard is in two of them, so there are no more than
 /// shards.
@@ -56,11 +56,23 @@ impl Host {
             self.begin(now, given, to, steps);
         } else if given.is_empty() && !is_under_way {
             return Some(self.answer(refused));
+        } else if given.is_empty() && self.is_leaving && self.waits_for_entities(now, shards) {
+            return Some(EntityAnswer::Has(Holdings::default()));
         }
         None
     }
 
-    fn begin(
+    /// Returns whether all that has not gone of these shards has waited a while for its entities.
+    fn waits_for_entities(&self, now: Instant, shards: &[(u16, u64)]) -> bool {
+        let has_some =
+            |it: &&HandOff| shards.iter().any(|(shard, _)| it.shards.contains_key(shard));
+        let is_slow = |it: &HandOff| {
+            matches!(it.phase, Phase::Finishing) && it.until + SLOW <= now + PATIENCE
+        };
+        self.hand_offs.iter().filter(has_some).all(is_slow)
+    }
+
+    pub(super) fn begin(
         &mut self,
         now: Instant,
         shards: BTreeMap<u16, u64>,
@@ -208,3 +220,5 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const REST: Duration = Duration::from_secs(60);
 /// How long it waits for members if the host leaves.
 const PATIENCE_LEAVING: Duration = Duration::from_secs(1);
+/// How long it waits for entities then, before the next shards may begin to go.
+const SLOW: Duration = Duration::from_millis(100);

@@ -283,22 +283,31 @@ fn what_another_cluster_takes_is_left_to_it_for_longer_each_time() {
     }
 }
 
-#[test]
-fn a_crash_costs_one_question_to_each_and_one_order_to_each_new_home() {
-    const HOSTS: u32 = 200;
-    let mut cluster = Cluster::of(HOSTS, 4_096);
+/// Lets one of so many hosts crash, and holds the messages to what that has to cost: a question to
+/// each host and an order to each new home, with their answers, and news of each new home to all.
+fn crash_among(hosts: u32, of: u16) {
+    let mut cluster = Cluster::of(hosts, of);
     // At first no host knows the others.
     cluster.run_for(100);
     cluster.now += Duration::from_secs(1);
     cluster.run_for(200);
-    assert!(cluster.counts().iter().all(|count| [20, 21].contains(count)));
-    cluster.remove(HOSTS - 1);
+    let (share, others) = (usize::from(of) / hosts as usize, hosts as usize - 1);
+    assert!(cluster.counts().iter().all(|count| [share, share + 1].contains(count)));
+    cluster.remove(hosts - 1);
     cluster.now += MARGIN;
     (cluster.orders, cluster.news) = (0, 0);
     cluster.run_for(200);
-    assert_eq!(cluster.counts().iter().sum::<usize>(), 4_096);
-    assert!(cluster.news <= 21, "{} hosts have told all others what is new", cluster.news);
-    assert!(cluster.orders <= HOSTS as usize + 21, "{} orders", cluster.orders);
+    assert_eq!(cluster.counts().iter().sum::<usize>(), usize::from(of));
+    let (orders, news) = (cluster.orders, cluster.news);
+    assert!(news <= share + 1, "{news} hosts have told all others what is new");
+    assert!(orders <= others + share + 1, "{orders} orders");
+    eprintln!("{hosts} hosts: {} messages", 2 * orders + news * (others - 1));
+}
+
+#[test]
+fn a_crash_costs_one_question_to_each_and_one_order_to_each_new_home() {
+    crash_among(10, 1_024);
+    crash_among(1_000, 16_384);
 }
 
 #[test]

@@ -330,7 +330,10 @@ impl World {
         if let Some((_, coordinator)) = &mut it.coordinator {
             coordinator.look(self.now, clock + it.skew, view.clone(), &mut asks);
         }
+        let hosts = view.members.iter().filter(|(_, it)| it.duty == Duty::Host);
+        let heirs: Vec<_> = hosts.map(|(heir, _)| heir.clone()).collect();
         it.host.look(self.now, view, &mut steps);
+        it.host.give_unasked(self.now, &heirs, &mut steps);
         self.order(member, asks);
         self.carry_out(member, steps);
         if is_out {

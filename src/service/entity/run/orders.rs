@@ -45,6 +45,8 @@ pub(in crate::service::entity) trait Runs: Send + Sync {
     fn active(&self) -> Vec<(u16, u32)>;
     /// Returns how many there are in all.
     fn here(&self) -> usize;
+    /// Returns how many of them have a state that is nowhere else.
+    fn states(&self) -> usize;
     /// Ends those that have rested for too long.
     fn end_idle(&self);
     /// Returns whether its actors are to end in order, and not just to be dropped.
@@ -216,6 +218,10 @@ impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
 
     fn here(&self) -> usize {
         self.idle.count()
+    }
+
+    fn states(&self) -> usize {
+        if self.keep.is_none() && self.recipe.travel.is_some() { self.here() } else { 0 }
     }
 
     fn end_idle(&self) {

@@ -3,6 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::Running;
+use crate::codec::CodecError;
 use crate::node::actor::entity::Handled;
 use crate::node::core::Core;
 use crate::node::{Actor, Context, Encoded, Entity};
@@ -29,8 +30,12 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
     ) -> Result<A, String> {
         let travel = self.recipe.travel.as_ref();
         if let Some((state, travel)) = state.as_ref().zip(travel) {
-            let actor = (travel.unpack)(core, state).map_err(|error| error.to_string())?;
-            *kept = self.state_of(&actor);
+            let actor = (travel.unpack)(core, state).map_err(|error| {
+                let why = format!("a kept state cannot be read by this program: {error}");
+                self.trouble.note(core, &self.kind, why.clone());
+                why
+            })?;
+            *kept = self.state_of(&actor).unwrap_or_default();
             return Ok(actor);
         }
         let begun = catch_unwind(AssertUnwindSafe(|| (self.recipe.begin)(entity.clone())));
@@ -40,7 +45,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         };
         // What it begins with need not be kept, but that it has begun.
         let is_kept = travel.is_some() || state.is_some();
-        *kept = self.state_of(&actor).filter(|_| is_kept);
+        *kept = self.state_of(&actor).unwrap_or_default().filter(|_| is_kept);
         Ok(actor)
     }
 
@@ -55,16 +60,28 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
     ) -> Option<A> {
         if let Some(keep) = self.keep.as_ref().filter(|_| how != Handled::Failed) {
             let forgets = how == Handled::Stops { forgets: true };
-            let state = self.state_of(&actor).filter(|_| !forgets);
-            if state != *kept || forgets {
-                if let Err(why) = keep.write(at, state.as_ref()).await {
+            let state = if forgets { Ok(None) } else { self.state_of(&actor) };
+            let written = match state {
+                Ok(state) if state == *kept && !forgets => Ok(state),
+                Ok(state) => keep.write(at, state.as_ref()).await.map(|()| state),
+                Err(why) => {
+                    self.trouble.note(
+                        cx.core(),
+                        &self.kind,
+                        format!("a state cannot be kept: {why}"),
+                    );
+                    Err(NotKept::Failed(format!("its state cannot be kept: {why}")))
+                }
+            };
+            match written {
+                Ok(state) => *kept = state,
+                Err(why) => {
                     let why = self.not_kept(at.0, why);
                     tracing::warn!(entity = ?at.1, why, "the state of an entity is not kept");
                     cx.held().release(Err(why));
                     // The next one goes on from the last state that is.
                     return None;
                 }
-                *kept = state;
             }
             if forgets {
                 self.forget_watches(at.0, &at.1.key);
@@ -76,19 +93,12 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
 
     /// Returns the state of an entity as a store has it; none if none is kept. Of an actor of yours
     /// that is its key alone.
-    #[cfg(feature = "store")]
-    pub(super) fn state_of(&self, actor: &A) -> Option<Encoded> {
-        self.keep.as_ref()?;
-        match &self.recipe.travel {
-            Some(travel) => (travel.write)(actor).ok(),
-            None => Some(Encoded { wire_name: String::new(), payload: Vec::new() }),
+    pub(super) fn state_of(&self, actor: &A) -> Result<Option<Encoded>, CodecError> {
+        match (&self.keep, &self.recipe.travel) {
+            (None, _) => Ok(None),
+            (Some(_), Some(travel)) => (travel.write)(actor).map(Some),
+            (Some(_), None) => Ok(Some(Encoded { wire_name: String::new(), payload: Vec::new() })),
         }
-    }
-
-    #[cfg(not(feature = "store"))]
-    #[expect(clippy::unused_self, reason = "as with the feature")]
-    pub(super) fn state_of(&self, _: &A) -> Option<Encoded> {
-        None
     }
 
     /// Says why a state is not kept or read. If another node has the shard by now, it ends here.
