@@ -1,14 +1,14 @@
-"""Embeds texts with the model MiniLM, for whoever asks the group `embedders`, in Rust or Python.
+"""Embeds texts with the model MiniLM, for whoever asks the group `embedders`, as `nearest.rs` does.
 
-pip install huggingface_hub onnxruntime 'tokenizers>=1'
-python embed.py                                  # prints its address; the model has 23 MB
-python embed.py ADDRESS "green tea" "black tea" "a train to Oslo"
+pip install huggingface_hub numpy onnxruntime 'tokenizers>=1'
+python embed.py                                    # the model has 23 MB, and is fetched once
+python -m tellwire run embed:node --processes 2    # or one for each core
 """
 
-import asyncio
-import sys
-
 import numpy as np
+from huggingface_hub import hf_hub_download
+from onnxruntime import InferenceSession
+from tokenizers import Padding, Tokenizer, Truncation
 
 import tellwire
 
@@ -27,10 +27,6 @@ class Model:
     """all-MiniLM-L6-v2: 384 numbers for a text, near each other if the texts mean the same."""
 
     def __init__(self) -> None:
-        from huggingface_hub import hf_hub_download
-        from onnxruntime import InferenceSession
-        from tokenizers import Padding, Tokenizer, Truncation
-
         def file(name: str) -> str:
             return hf_hub_download("Xenova/all-MiniLM-L6-v2", name)
 
@@ -49,32 +45,14 @@ class Model:
         return means / np.linalg.norm(means, axis=1, keepdims=True)
 
 
-def serve() -> None:
-    """Embed texts until ctrl-c."""
-    node, model = tellwire.Node("Search", env="SEARCH"), Model()
-
-    @node.actor("/user/embed", group="embedders", batch=32)
-    def embed(texts: list[Text]) -> list[Vector]:
-        return [Vector(it) for it in model.encode([text.body for text in texts]).tolist()]
-
-    async def say() -> None:
-        async with node:
-            print(node.address, flush=True)
-            await asyncio.Event().wait()
-
-    asyncio.run(say())
+HERE = "tcp://127.0.0.1:2551"
+model, node = Model(), tellwire.Node("Search", listen=HERE, seeds=[HERE], env="SEARCH")
 
 
-async def compare(address: str, texts: list[str]) -> None:
-    """Print how near the first text is to each other one."""
-    async with tellwire.Node("Search", client=True) as node:
-        embedder = node.resolve(f"{address}/user/embed")
-        asks = [embedder.ask(Text(text), Vector) for text in texts]
-        first, *others = [np.array(it.values) for it in await asyncio.gather(*asks)]
-    for text, vector in zip(texts[1:], others, strict=True):
-        print(f"{first @ vector:.2f}  {text}")
+@node.actor("/user/embed", group="embedders", batch=32)
+def embed(texts: list[Text]) -> list[Vector]:
+    return [Vector(it) for it in model.encode([text.body for text in texts]).tolist()]
 
 
 if __name__ == "__main__":
-    address, *texts = sys.argv[1:] or [""]
-    asyncio.run(compare(address, texts)) if address else serve()
+    node.run()

@@ -82,7 +82,7 @@ impl Mailbox<Received> for Sender {
 
     fn is_idle(&self) -> bool {
         let mail = self.0.mail.lock();
-        (mail.waiting.is_empty() && mail.unhandled == 0) || is_ending()
+        (mail.waiting.is_empty() && mail.unhandled == 0) || mail.is_closed || is_ending()
     }
 
     fn room(&self) -> Option<Room> {
@@ -235,10 +235,7 @@ impl Mail {
             taken.push(letter);
         }
         if late > 0 {
-            tracing::warn!(
-                count = late,
-                "asks had waited longer than who asked, and are not handled"
-            );
+            tracing::warn!(count = late, "{LATE}");
         }
         self.unhandled += taken.len();
         taken
@@ -357,12 +354,33 @@ impl Letter {
         self.reject(Reason::ActorStopped, HAS_STOPPED);
     }
 
+    /// Gives up a message that the actor has begun with, as its node ends.
+    fn interrupted(&self) -> PyResult<()> {
+        const WHY: &str = "its node has ended before the actor was done";
+        if self.is_ask()? {
+            return self.fail(WHY);
+        }
+        self.reject(Reason::ActorStopped, WHY);
+        Ok(())
+    }
+
+    /// Returns whether it is an ask that nobody waits for any more.
+    #[pyo3(name = "is_late")]
+    fn is_late_by_now(&self) -> bool {
+        let is_late = self.is_late();
+        if is_late {
+            tracing::warn!(count = 1, "{LATE}");
+        }
+        is_late
+    }
+
     /// Makes a dead letter of a message that Python cannot decode.
     fn undecodable(&self, why: &str) {
         self.reject(Reason::Undecodable, why);
     }
 }
 
+const LATE: &str = "asks had waited longer than who asked, and are not handled";
 const HAS_STOPPED: &str = "the actor has stopped";
 /// Bytes that Python takes at once, beside a larger message.
 const MOST_AT_ONCE: usize = 1024 * 1024;

@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 
 use pyo3::prelude::*;
+use tellwire::event::Reason;
 use tellwire::node::{AskError, RegisterError, ResolveError, StartError, TellError};
 use tellwire::service::group::{AnyError, AskAnyError, GroupError, NotAllTold};
 
@@ -76,6 +77,9 @@ impl From<AskError> for Failure {
         // The words of the actor alone: the class says the rest.
         let text = match &why {
             AskError::ActorFailed(words) => words.clone(),
+            AskError::Failed(Reason::Undecodable) => {
+                format!("{why}: the log of the actor's node names the field that differs")
+            }
             _ => why.to_string(),
         };
         Self { reason, may_have_run: why.may_have_run(), ..Self::new(class, text) }
@@ -98,6 +102,7 @@ impl From<AskAnyError> for Failure {
         match why {
             AskAnyError::Ask(why) => why.into(),
             AskAnyError::NoHost { .. } => Self::new("NoHost", why),
+            AskAnyError::NoHome { .. } => Self::new("Unreached", why),
             AskAnyError::Key { .. } => Self::new("ResolveError", why),
             why => Self::new("EmptyGroup", why),
         }

@@ -13,8 +13,9 @@ import time
 from pathlib import Path
 from types import FrameType, ModuleType
 
+from tellwire._ending import AT_ONCE
 from tellwire._messages import declared
-from tellwire._node import AT_ONCE, Node
+from tellwire._node import Node
 
 
 def main() -> int:
@@ -34,6 +35,8 @@ def main() -> int:
             schema = "-" if kind.schema is None else f"{kind.schema:016x}"
             print(kind.name, ",".join(form.codec for form in kind.formats), schema)
         return 0
+    if options.processes < 1:
+        run.error("--processes takes 1 or more")
     if options.processes > 1:
         return _run_all(options.node, options.processes)
     return _run_one(options.node)
@@ -58,7 +61,7 @@ def _run_one(name: str) -> int:
         return 2
     number = os.environ.get(_NUMBER)
     if number is not None:
-        node._move_port(int(number))
+        node._move_ports(int(number))
         threading.Thread(target=_end_with_parent, args=(node,), daemon=True).start()
     node.run()
     return 0
@@ -68,16 +71,13 @@ def _end_with_parent(node: Node) -> None:
     # The parent never writes: its end is the end of the file. Not by `sys.stdin`, which Python
     # wants to close when it ends.
     os.read(0, 1)
-    node.stop()
+    node._tell_to_end()
 
 
 def _run_all(name: str, count: int) -> int:
-    """Run processes that are started anew, until one fails or all have ended."""
+    """Run processes that are started anew, until one has ended; then all do."""
     command = [sys.executable, "-m", "tellwire", "run", name]
-    processes = [
-        subprocess.Popen(command, stdin=subprocess.PIPE, env={**os.environ, _NUMBER: str(number)})
-        for number in range(count)
-    ]
+    processes: list[subprocess.Popen[bytes]] = []
     own, first = os.getpid(), None
 
     def end(number: int, _: FrameType | None = None) -> None:
@@ -86,19 +86,26 @@ def _run_all(name: str, count: int) -> int:
             return
         if first is None:
             first = time.monotonic()
-            for process in processes:
-                # No signal: ctrl-c and systemd send them one too, and a second is urgent.
-                if process.stdin:
-                    process.stdin.close()
         elif time.monotonic() - first > AT_ONCE:
             for process in processes:
                 process.send_signal(number)
 
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, end)
+    for place in range(count):
+        variables = {**os.environ, _NUMBER: str(place)}
+        processes.append(subprocess.Popen(command, stdin=subprocess.PIPE, env=variables))
     while None in (codes := [process.poll() for process in processes]):
-        if any(codes) and first is None:
+        ended = [(it.pid, it.returncode) for it in processes if it.returncode is not None]
+        if ended and first is None:
             end(signal.SIGTERM)
+            pid, code = ended[0]
+            how = f"by the signal {-code}" if code < 0 else f"with the code {code}"
+            print(f"the process {pid} has ended {how}, and so all do", file=sys.stderr)
+        for process in processes:
+            # No signal: ctrl-c and systemd send them one too, and a second is urgent.
+            if first is not None and process.stdin:
+                process.stdin.close()
         time.sleep(_LOOK_EVERY)
     return int(any(codes))
 

@@ -108,6 +108,7 @@ class Actor:
 
     def __init__(self, plan: Plan, handler: Any, here: dict[str, Any]) -> None:
         self.plan, self.path = plan, plan.path
+        self.title = getattr(handler, "__name__", type(handler).__name__)
         functions = _functions(handler)
         self.is_async = any(inspect.iscoroutinefunction(it) for it in functions)
         if self.is_async and not all(inspect.iscoroutinefunction(it) for it in functions):
@@ -123,6 +124,7 @@ class Actor:
         self._most = plan.batch or (256 if plan.concurrency == 1 else 1)
         self._free = plan.concurrency
         self._tasks: set[asyncio.Task[None]] = set()
+        self._rounds: set[_Round] = set()
         self._port: Port | None = None
         self._is_stopping = False
         self.node: Node
@@ -160,6 +162,14 @@ class Actor:
         self._inbox.close()
         if self._port is not None and self._inbox.number is not None:
             self._port.actors.pop(self._inbox.number, None)
+
+    def give_up(self) -> bool:
+        """End it now, from whatever thread: senders learn what is left. Return whether there was any."""
+        has_some = bool(self._rounds or (self._inbox and len(self._inbox)))
+        self.end()
+        for it in list(self._rounds):
+            it.give_up()
+        return has_some
 
     def cancel(self) -> None:
         """End what its handlers still do on the event loop."""
@@ -226,25 +236,51 @@ class Actor:
     def _calls(self, mail: list[tuple[int, bytes, _native.Letter]]) -> Iterator[_Call]:
         """Read the messages, and yield each call that is to be made."""
         batch: list[Any] = []
-        letters: list[_native.Letter] = []
-        for number, payload, letter in mail:
-            if self._is_stopping:
-                letter.unhandled()
-                continue
-            handler = self._handlers[number]
-            try:
-                message = handler.decode(payload)
-            except Exception as why:
-                letter.undecodable(str(why))
-                continue
-            if self.plan.batch is None:
-                context = Context(self, letter) if handler.wants_context else None
-                yield _Call(handler.function, message, letter, context)
-            else:
-                batch.append(message)
-                letters.append(letter)
-        if batch:
-            yield _BatchCall(self._handlers[0].function, batch, letters)
+        it = _Round(mail)
+        self._rounds.add(it)
+        try:
+            for number, payload, letter in it.waiting:
+                if self._is_stopping:
+                    letter.unhandled()
+                    continue
+                if letter.is_late():
+                    continue
+                handler = self._handlers[number]
+                try:
+                    message = handler.decode(payload)
+                except Exception as why:
+                    letter.undecodable(str(why))
+                    continue
+                if self.plan.batch is None:
+                    context = Context(self, letter) if handler.wants_context else None
+                    it.at_hand = [letter]
+                    yield _Call(handler.function, message, letter, context)
+                    it.at_hand = []
+                else:
+                    batch.append(message)
+                    it.at_hand.append(letter)
+            if batch:
+                yield _BatchCall(self._handlers[0].function, batch, it.at_hand)
+        finally:
+            self._rounds.discard(it)
+
+
+class _Round:
+    """The messages that an actor has taken at a time."""
+
+    __slots__ = ("at_hand", "waiting")
+
+    def __init__(self, mail: list[tuple[int, bytes, _native.Letter]]) -> None:
+        # An iterator gives each to one thread alone.
+        self.waiting = iter(mail)
+        self.at_hand: list[_native.Letter] = []
+
+    def give_up(self) -> None:
+        """Make dead letters of them."""
+        for letter in self.at_hand:
+            letter.interrupted()
+        for _, _, letter in self.waiting:
+            letter.unhandled()
 
 
 class _Call:
@@ -313,7 +349,7 @@ def _reply(letter: _native.Letter, value: object) -> None:
     kind = kind_of_value(value)
     if kind is None:
         if not letter.reply_plain(value):
-            text = f"{type(value).__name__} is no reply: declare it with `@tellwire.message`"
+            text = f"{type(value).__name__} is no reply: return a class that is a `@message`"
             _logger.error("an actor cannot reply: %s", text)
             letter.fail(f"MessageError: {text}")
         return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import sys
 from typing import Final
 
@@ -68,6 +69,9 @@ class Unreached(AskError):
 class UnexpectedReply(AskError):
     """The reply is of another type than was asked for, or cannot be read."""
 
+    reason = "reply"
+    may_have_run = True
+
 
 class EmptyGroup(TellError, AskError):
     """Nobody is in the group."""
@@ -79,6 +83,8 @@ class NoHost(TellError, AskError):
 
 def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[str]) -> Error:
     """Make the exception of an error in Rust."""
+    if name == "StartError":
+        text = _FOR_TLS.sub("say `tls=Tls(certificate, key, authorities)`", text)
     error = _CLASSES[name](text)
     if isinstance(error, AskError):
         error.reason, error.may_have_run = reason, may_have_run
@@ -87,6 +93,8 @@ def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[st
     return error
 
 
+_FOR_TLS = re.compile(r"call `transport\(Tls::new\(identity\)\)`, of the feature `tls`")
+"""Advice for programs in Rust."""
 _CLASSES: Final[dict[str, type[Error]]] = {
     it.__name__: it
     for it in (

@@ -53,6 +53,8 @@ def message(name: str, *, schema: int | None = None) -> Callable[[T], T]:
     A plain class becomes a dataclass; a `msgspec.Struct`, an attrs class and a pydantic model stay
     what they are. A union of tagged Structs is an enum in Rust: `message("a.v1.B")(Circle | Square)`.
     """
+    if not isinstance(name, str):
+        raise MessageError('a message needs a name: `@tellwire.message("shop.v1.AddItem")`')
     here = sys._getframe(1).f_locals
 
     def declare(cls: T) -> T:
@@ -140,6 +142,8 @@ def _is_plain(value: object, wanted: Any) -> bool:
 
 
 def _undeclared(it: Any) -> str:
+    if getattr(it, "__module__", None) == "builtins":
+        return f"{_title(it)} is no message: put it into a field of a class, also in Rust"
     text = (
         f'{_title(it)} is no message: declare it with `@tellwire.message("name.v1.{_title(it)}")`'
     )
@@ -166,7 +170,13 @@ def _finish(cls: Any, here: dict[str, Any]) -> Any:
     if own and all(isinstance(it, str) for it in own.values()):
         cls.__annotations__ = {name: hints.get(name, it) for name, it in own.items()}
     is_done = issubclass(cls, msgspec.Struct) or hasattr(cls, "__attrs_attrs__")
-    return cls if is_done or "__dataclass_fields__" in cls.__dict__ else dataclasses.dataclass(cls)
+    if is_done or "__dataclass_fields__" in cls.__dict__:
+        return cls
+    has_init = "__init__" in cls.__dict__
+    cls = dataclasses.dataclass(cls)
+    if has_init and not dataclasses.fields(cls):
+        raise MessageError(f"{_title(cls)} has no fields: annotate them in the class, as `x: int`")
+    return cls
 
 
 def _is_pydantic(cls: Any) -> bool:
@@ -175,7 +185,7 @@ def _is_pydantic(cls: Any) -> bool:
 
 def _kind(name: str, schema: int | None, cls: Any) -> Kind:
     if _is_pydantic(cls):
-        return Kind(name, schema, cls, tuple(_pydantic_format(name, cls, it) for it in _MODULES))
+        return Kind(name, schema, cls, _pydantic_formats(name, cls))
     try:
         has_bytes = _check(shapes.type_info(cls), _title(cls))
     except MessageError:
@@ -191,14 +201,37 @@ def _format(name: str, cls: Any, codec: str) -> Format:
     return Format(codec, f"{codec}:{name}", module.Encoder().encode, module.Decoder(cls).decode)
 
 
-def _pydantic_format(name: str, cls: Any, codec: str) -> Format:
-    encode, decode = _MODULES[codec].Encoder().encode, _MODULES[codec].Decoder().decode
-    return Format(
-        codec,
-        f"{codec}:{name}",
-        lambda it: encode(it.model_dump(mode="json")),
-        lambda payload: cls.model_validate(decode(payload)),
-    )
+def _pydantic_formats(name: str, cls: Any) -> tuple[Format, ...]:
+    has_bytes = _has_binary(cls.__pydantic_core_schema__)
+
+    def dump(it: Any) -> Any:
+        # What is written has to be what is read: by aliases, and without computed fields.
+        fields = it.model_dump(
+            mode="python" if has_bytes else "json", by_alias=True, round_trip=True
+        )
+        return (
+            msgspec.to_builtins(fields, builtin_types=(bytes,), enc_hook=str)
+            if has_bytes
+            else fields
+        )
+
+    def format_of(codec: str) -> Format:
+        encode, decode = _MODULES[codec].Encoder().encode, _MODULES[codec].Decoder().decode
+        return Format(
+            codec,
+            f"{codec}:{name}",
+            lambda it: encode(dump(it)),
+            lambda payload: cls.model_validate(decode(payload), strict=False),
+        )
+
+    return tuple(format_of(it) for it in _MODULES if it == "messagepack" or not has_bytes)
+
+
+def _has_binary(schema: Any) -> bool:
+    """Return whether a schema of pydantic has bytes anywhere."""
+    if isinstance(schema, dict):
+        return schema.get("type") == "bytes" or any(map(_has_binary, schema.values()))
+    return isinstance(schema, (list, tuple)) and any(map(_has_binary, schema))
 
 
 def _check(shape: Any, where: str, seen: tuple[Any, ...] = ()) -> bool:
@@ -225,7 +258,7 @@ def _check(shape: Any, where: str, seen: tuple[Any, ...] = ()) -> bool:
         fields = [_check(it.type, f"{where}.{it.name}", seen) for it in shape.fields]
         return any(fields)
     kind = type(shape).__name__.removesuffix("Type")
-    raise MessageError(f"{where} cannot travel as {kind}: use text, or a class of fields that can")
+    raise MessageError(f"{where} cannot travel as {kind}: use text, or a dataclass of what can")
 
 
 def _cases(shape: shapes.EnumType) -> Iterable[enum.Enum]:

@@ -5,19 +5,18 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import signal
 import sys
 import threading
-import time
 import weakref
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from datetime import timedelta
-from types import FrameType, TracebackType
 from typing import Any, NamedTuple, TypeVar
 
 from tellwire import _native
 from tellwire._actor import Actor, Plan
 from tellwire._cluster import Cluster, DeadLetter
+from tellwire._ending import Signals, Watchdog
 from tellwire._errors import Error, MessageError, StartError
 from tellwire._messages import declared
 from tellwire._port import current, hand_on_log, start_log, wait, wait_blocking
@@ -84,6 +83,8 @@ class Node:
         self._names: set[str] = set()
         self._thread: int | None = None
         self._ended: Callable[[], None] | None = None
+        self._watchdog: Watchdog | None = None
+        self._is_told = self._is_leaving = self._has_left_work = False
 
     # Actors
 
@@ -102,6 +103,8 @@ class Node:
         `async def` runs on the event loop, `def` on threads of its own. With `batch`, it gets a list
         of what waits, at most so many, and returns a list as long.
         """
+        if not isinstance(path, str):
+            raise TypeError('an actor needs a path: `@node.actor("/user/embed")`')
         plan, here = Plan(path, group, batch, gather, concurrency, capacity), _locals()
 
         def decorate(function: F) -> F:
@@ -126,6 +129,11 @@ class Node:
         self._add(Actor(plan, handler, _locals()))
 
     def _add(self, actor: Actor) -> None:
+        for other in self._actors:
+            if self._native is None and other.path == actor.path and other.title != actor.title:
+                raise Error(
+                    f"{other.title} is at {actor.path} already, and {actor.title} cannot be"
+                )
         if self._native is not None:
             # A cell of a notebook is run again.
             for former in [it for it in self._actors if it.path == actor.path]:
@@ -155,28 +163,47 @@ class Node:
     def run(self, deadline: float = 20.0) -> None:
         """Start, and go on until SIGTERM, ctrl-c or `stop()`; then finish the work and leave.
 
-        A second signal ends the program at once.
+        If work is left at the deadline, the program ends with the code 1, also if a handler does
+        not end. A second signal ends it at once.
         """
         if _has_loop():
             text = "an event loop runs here already: call `await node.start()` instead"
             raise RuntimeError(text)
-        asyncio.run(self._run(deadline))
+        with Watchdog(deadline, lambda: self._leave_unless_leaving(deadline)) as self._watchdog:
+            asyncio.run(self._run(deadline))
+        if self._has_left_work:
+            raise SystemExit(1)
 
     def stop(self) -> None:
         """Have `run` end, from whatever thread."""
         if self._ended is not None:
             self._ended()
 
+    def _tell_to_end(self) -> None:
+        """Do what a signal does, also if `run` is yet to be called."""
+        self._is_told = True
+        if self._watchdog is not None:
+            self._watchdog.begin()
+        self.stop()
+
     async def _run(self, deadline: float) -> None:
         loop, ended = asyncio.get_running_loop(), asyncio.Event()
         self._ended = lambda: _call_soon(loop, ended.set)
-        with _Signals(self._ended) as signals:
-            await self.start()
+        with Signals(self._tell_to_end) as signals:
             try:
-                await ended.wait()
+                if not self._is_told:
+                    await self.start()
+                    await ended.wait()
             finally:
-                self._ended = None
+                self._ended, self._is_told = None, False
                 await self.shutdown(0.0 if signals.are_urgent else deadline)
+
+    def _leave_unless_leaving(self, deadline: float) -> None:
+        """Leave without the event loop, which a handler blocks."""
+        native = self._native
+        if native is not None and not self._is_leaving:
+            with self._leaving(deadline):
+                wait_blocking(lambda port: native.shutdown(port, timedelta(seconds=deadline)))
 
     async def start(self) -> None:
         """Start the node and its actors, on the event loop that runs here."""
@@ -214,22 +241,44 @@ class Node:
         if self._native is None:
             return
         native, limit = self._native, timedelta(seconds=deadline)
-        self._end(await wait(lambda port: native.shutdown(port, limit)))
+        with self._leaving(deadline):
+            report = await wait(lambda port: native.shutdown(port, limit))
+        self._end(report)
 
     def shutdown_blocking(self, deadline: float = 20.0) -> None:
         """Do the same without an event loop."""
         if self._native is None:
             return
         native, limit = self._native, timedelta(seconds=deadline)
-        self._end(wait_blocking(lambda port: native.shutdown(port, limit)))
+        with self._leaving(deadline):
+            report = wait_blocking(lambda port: native.shutdown(port, limit))
+        self._end(report)
+
+    @contextmanager
+    def _leaving(self, deadline: float) -> Iterator[None]:
+        """Give up what actors have not handled in time, while their senders can still be told."""
+        self._is_leaving = True
+        timer = threading.Timer(deadline * _FOR_ACTORS, self._give_up)
+        timer.daemon = True
+        if self._actors:
+            timer.start()
+        try:
+            yield
+        finally:
+            timer.cancel()
+
+    def _give_up(self) -> None:
+        for actor in self._actors:
+            self._has_left_work |= actor.give_up()
 
     def _end(self, report: tuple[int, int, bool]) -> None:
         unhandled, unsent, is_in_time = report
-        if unhandled or unsent or not is_in_time:
-            text = "the node has ended with %d messages not handled and %d not sent"
+        self._give_up()
+        self._has_left_work |= bool(unhandled or unsent or not is_in_time)
+        if self._has_left_work:
+            text = "the node has ended with work left: %d messages not handled, %d not sent"
             _logger.warning(text, unhandled, unsent)
         for actor in self._actors:
-            actor.end()
             actor.cancel()
         self._native = self._thread = None
         hand_on_log()
@@ -252,10 +301,12 @@ class Node:
         """Return what Rust needs to start the node."""
         if self._native is not None:
             raise RuntimeError("the node runs already")
+        self._is_leaving = self._has_left_work = False
         kinds = declared(self._messages)
         self._names = {kind.name for kind in kinds}
         names = [(form.wire_name, kind.schema) for kind in kinds for form in kind.formats]
-        return {**self._options, "names": names, "listen": self._listen()}
+        tls = None if self._variable("TLS_CERT") else self._options["tls"]
+        return {**self._options, "names": names, "listen": self._listen(), "tls": tls}
 
     def _listen(self) -> str | None:
         """Return where to listen: on loopback, if neither the program nor a variable says so."""
@@ -271,13 +322,15 @@ class Node:
                 raise StartError(text)
         return "tls://127.0.0.1:0" if options["tls"] else "tcp://127.0.0.1:0"
 
-    def _move_port(self, count: int) -> None:
-        """Count up a fixed port, for one of several processes."""
-        place, _, port = (self._variable("LISTEN") or self._options["listen"] or "").rpartition(":")
-        if port.isdecimal() and port != "0":
-            self._options["listen"] = f"{place}:{int(port) + count}"
-            if self._options["env"]:
-                os.environ[f"{self._options['env']}_LISTEN"] = self._options["listen"]
+    def _move_ports(self, count: int) -> None:
+        """Count up fixed ports, for one of several processes."""
+        for name in ("listen", "advertise", "page"):
+            variable = self._variable(name.upper())
+            place, _, port = (variable or self._options[name] or "").rstrip("/").rpartition(":")
+            if port.isdecimal() and port != "0":
+                self._options[name] = moved = f"{place}:{int(port) + count}"
+                if variable:
+                    os.environ[f"{self._options['env']}_{name.upper()}"] = moved
 
     def _variable(self, name: str) -> str | None:
         prefix = self._options["env"]
@@ -331,45 +384,6 @@ class Node:
         return f"<Node {self._native.address if self._native else self._options['system']}>"
 
 
-class _Signals:
-    """SIGTERM and ctrl-c, while a node runs on the main thread.
-
-    By `signal.signal`, since the event loop would not hear them while a coroutine computes.
-    """
-
-    def __init__(self, end: Callable[[], None]) -> None:
-        self._end, self._former = end, dict[int, Any]()
-        self._first: float | None = None
-        self.are_urgent = False
-        self._process = os.getpid()
-
-    def __enter__(self) -> _Signals:
-        if threading.current_thread() is threading.main_thread():
-            for number in (signal.SIGTERM, signal.SIGINT):
-                self._former[number] = signal.signal(number, self._take)
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, why: BaseException | None, at: TracebackType | None
-    ) -> None:
-        for number, former in self._former.items():
-            signal.signal(number, former)
-
-    def _take(self, number: int, frame: FrameType | None) -> None:
-        if os.getpid() != self._process:
-            # A child has no node to end, and ends as any program does.
-            if number == signal.SIGINT:
-                raise KeyboardInterrupt
-            signal.signal(number, signal.SIG_DFL)
-            os.kill(os.getpid(), number)
-        if self._first is None:
-            self._first = time.monotonic()
-            self._end()
-        elif time.monotonic() - self._first > AT_ONCE:
-            self.are_urgent = True
-            raise KeyboardInterrupt
-
-
 def _call_soon(loop: asyncio.AbstractEventLoop, act: Callable[[], None]) -> None:
     if not loop.is_closed():
         loop.call_soon_threadsafe(act)
@@ -405,6 +419,6 @@ def forked() -> None:
     _started.clear()
 
 
-AT_ONCE = 0.1
-"""Seconds within which two signals are one: the command `timeout` tells a program and its group."""
+_FOR_ACTORS = 0.7
+"""The part of a deadline in which actors work: after 3/4 the node goes on without them."""
 _started: weakref.WeakSet[Node] = weakref.WeakSet()

@@ -189,6 +189,8 @@ class Entity(_One):
 
     def via(self, host: str) -> Entity:
         """Return the way through a node that runs the kind: clients need it."""
+        # That says what is wrong with the address.
+        self._node.resolve(f"{host.rstrip('/')}/entity")
         return Entity(self._node, self._actor.via(host), self.kind, self.key)
 
     def repeat_lost_asks(self) -> Entity:

@@ -77,7 +77,7 @@ def test_a_handler_that_raises_tells_the_asker_and_goes_on() -> None:
             for body, words in {
                 "raise": "ValueError: no such text",
                 "exit": "SystemExit: 3",
-                "object": "MessageError: object is no reply: declare it with `@tellwire.message`",
+                "object": "MessageError: object is no reply: return a class that is a `@message`",
             }.items():
                 with pytest.raises(tellwire.ActorFailed) as why:
                     await way(a, b, path).ask(Text(body))

@@ -25,7 +25,7 @@ from programs.shared import (
 )
 
 import tellwire
-from tellwire._messages import kind_of
+from tellwire._messages import kind_of, read_reply
 
 
 async def ask(rust: str, path: str, message: object, reply: Any = None) -> Any:
@@ -182,6 +182,57 @@ def test_messages_may_be_of_other_libraries() -> None:
     for message in (Attrs(5), Pydantic(field=5)):
         for form in kind_of(message).formats:
             assert form.decode(form.encode(message)) == message
+
+
+def test_models_of_pydantic_arrive_with_aliases_bytes_and_strict_fields() -> None:
+    import uuid
+
+    import pydantic
+
+    class Odd(pydantic.BaseModel, strict=True, extra="forbid"):
+        user_name: str | None = pydantic.Field(None, alias="userName")
+        id: uuid.UUID
+
+        @pydantic.computed_field
+        def shout(self) -> str:
+            return str(self.user_name).upper()
+
+    class Picture(Odd):
+        content: bytes
+
+    tellwire.message("test.v1.Odd")(Odd)
+    tellwire.message("test.v1.Picture")(Picture)
+    picture = Picture(userName="ada", id=uuid.uuid4(), content=b"\x89PNG")
+    assert [it.codec for it in kind_of(picture).formats] == ["messagepack"]
+    for message in (Odd(userName="ada", id=uuid.uuid4()), picture):
+        for form in kind_of(message).formats:
+            assert form.decode(form.encode(message)) == message
+
+
+def test_declarations_that_would_lose_something_are_refused() -> None:
+    class Plain:
+        def __init__(self, x: int) -> None:
+            self.x = x
+
+    def one(text: Text) -> None: ...
+    def other(text: Text) -> None: ...
+
+    with pytest.raises(tellwire.MessageError, match="Plain has no fields"):
+        tellwire.message("test.v1.Plain")(Plain)
+    with pytest.raises(tellwire.MessageError, match="needs a name"):
+        tellwire.message(Plain)
+    node = tellwire.Node("Search")
+    with pytest.raises(TypeError, match="needs a path"):
+        node.actor(one)
+    node.spawn("/user/it", one)
+    with pytest.raises(tellwire.Error, match="one is at /user/it already"):
+        node.spawn("/user/it", other)
+
+
+def test_who_gets_another_reply_knows_that_the_actor_has_run() -> None:
+    with pytest.raises(tellwire.UnexpectedReply) as why:
+        read_reply(1, str)
+    assert why.value.may_have_run
 
 
 def test_a_union_is_one_message() -> None:

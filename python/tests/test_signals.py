@@ -1,11 +1,16 @@
 """Programs end in order when they are told to."""
 
+import asyncio
 import os
 import signal
 import time
 
-from conftest import Programs
-from test_main import three_processes
+import pytest
+from conftest import HERE, Programs
+from programs.shared import Text
+from test_main import free_ports, three_processes
+
+import tellwire
 
 
 def test_workers_that_are_told_to_end_lose_nothing(programs: Programs) -> None:
@@ -54,3 +59,55 @@ def test_ctrl_c_ends_a_blocking_ask(programs: Programs, rust: str) -> None:
     assert asker.line("interrupted after").endswith("ok")
     assert time.monotonic() - begun < 5
     assert asker.end() == 0
+
+
+@pytest.mark.parametrize("how", ["sleeps", "waits", "blocks", "hands_on"])
+def test_a_stuck_handler_ends_with_the_deadline_and_senders_learn_what_is_left(
+    programs: Programs, how: str
+) -> None:
+    worker = programs.python("stuck.py", how)
+    path = f"{worker.line('tcp://')}/user/stuck"
+
+    async def lost(node: tellwire.Node) -> None:
+        count = 0
+        async for letter in node.dead_letters():
+            count += letter.count if letter.reason == "actor_stopped" else 0
+            if count == 300:
+                return
+
+    async def main() -> None:
+        async with tellwire.Node("Search", client=True) as node:
+            losing = asyncio.create_task(lost(node))
+            for _ in range(300):
+                await node.resolve(path).send(Text("x"))
+            await asyncio.to_thread(worker.line, "begun")
+            # That it is refused shows that all before it have arrived.
+            with pytest.raises(tellwire.AskError, match="unknown path"):
+                await node.resolve(f"{path}-not").ask(Text("x"), timeout=60)
+            worker.process.send_signal(signal.SIGTERM)
+            await asyncio.wait_for(losing, 60)
+
+    asyncio.run(main())
+    assert worker.end() == 1
+
+
+def test_processes_that_are_told_to_end_while_they_start_do_so(
+    programs: Programs, tmp_path
+) -> None:
+    slow = "import time\nprint('loading', flush=True)\ntime.sleep(1)\nfrom first import node\n"
+    (tmp_path / "slow.py").write_text(slow)
+    port = free_ports(2)
+    all_ = programs.tellwire(
+        "run", "slow", "--processes", "2", PYTHONPATH=f"{tmp_path}:{HERE / 'programs'}",
+        FIRST_LISTEN=f"tcp://127.0.0.1:{port}", FIRST_SEEDS=f"127.0.0.1:{port}",
+    )  # fmt: skip
+    all_.line("loading")
+    all_.process.send_signal(signal.SIGTERM)
+    assert all_.end() == 0, all_.seen
+
+
+def test_each_of_several_processes_has_its_own_ports() -> None:
+    node = tellwire.Node("Search", listen="tcp://0.0.0.0:1", advertise="tcp://a:11/", page="b:21")
+    node._move_ports(2)
+    moved = [node._options[name] for name in ("listen", "advertise", "page")]
+    assert moved == ["tcp://0.0.0.0:3", "tcp://a:13", "b:23"]
