@@ -113,6 +113,11 @@ impl Reporter<'_> {
 
     /// Reports that this node has refused an incarnation of the peer.
     pub(super) fn refused_here(&self, uid: Uid, why: &Refusal) {
+        if *why == Refusal::Quarantined {
+            // However the last dial has failed, the network is whole again.
+            let runs = "it runs, and stays out until it begins anew, or is started again";
+            self.peer.view().last_why = Some(runs.to_owned());
+        }
         self.refusal(Some(uid), why, why.to_string());
     }
 

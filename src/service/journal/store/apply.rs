@@ -194,10 +194,13 @@ impl Writer {
         if let Some(tail) = self.tail(open, journal)? {
             return Ok(tail);
         }
-        let mut number = 1;
-        for other in open.journals.iter()? {
-            number = number.max(other?.1.value().0 + 1);
+        if self.highest == 0 {
+            for other in open.journals.iter()? {
+                self.highest = self.highest.max(other?.1.value().0);
+            }
         }
+        self.highest += 1;
+        let number = self.highest;
         let head = Head { time: 0, end: 0, format: 0, written: 0 };
         Ok(Tail {
             journal: number,

@@ -29,6 +29,9 @@ pub(super) struct Writer {
     /// What the records of this run are known by; 0 until there are any.
     pub(super) term: u128,
     pub(super) journals: HashMap<Arc<str>, Tail>,
+    /// The highest number that a journal was given; 0 until one is made. Each entity may have a
+    /// journal, so they are not looked through for each new one.
+    pub(super) highest: u32,
     pub(super) formats: HashMap<(&'static str, &'static str), u16>,
     pub(super) keeps: Vec<(Arc<str>, Keep)>,
     /// When to look what is no longer kept, also if nobody writes; none if all is kept until then.
@@ -137,7 +140,7 @@ impl Writer {
     /// Forgets what may never have come about, and has it tried again some time.
     fn forget(&mut self) {
         (self.journals, self.formats, self.look, self.ages) = Default::default();
-        self.day.kept = None;
+        (self.day.kept, self.highest) = (None, 0);
         self.look_after(now(), PAUSE);
     }
 
