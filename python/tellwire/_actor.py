@@ -223,8 +223,11 @@ class Actor:
             if mail is None:
                 return
             if self.plan.gather and len(mail) < self._most:
+                gathering = _Round(mail)
+                self._rounds.add(gathering)
                 time.sleep(self.plan.gather)
-                mail += inbox.take(self._most - len(mail), 0)
+                mail = [*gathering.waiting, *inbox.take(self._most - len(mail), 0)]
+                self._rounds.discard(gathering)
             handled = len(mail)
             for call in self._calls(mail):
                 try:

@@ -9,7 +9,7 @@ import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Any, NamedTuple, TypeVar
 
@@ -268,7 +268,12 @@ class Node:
             timer.cancel()
 
     def _give_up(self) -> None:
+        native = self._native
         for actor in self._actors:
+            if native is not None:
+                # That tells the senders of what waits in front of its mailbox.
+                with suppress(Error):
+                    native.unregister(actor.path)
             self._has_left_work |= actor.give_up()
 
     def _end(self, report: tuple[int, int, bool]) -> None:

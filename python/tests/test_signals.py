@@ -61,7 +61,7 @@ def test_ctrl_c_ends_a_blocking_ask(programs: Programs, rust: str) -> None:
     assert asker.end() == 0
 
 
-@pytest.mark.parametrize("how", ["sleeps", "waits", "blocks", "hands_on"])
+@pytest.mark.parametrize("how", ["sleeps", "waits", "blocks", "hands_on", "gathers"])
 def test_a_stuck_handler_ends_with_the_deadline_and_senders_learn_what_is_left(
     programs: Programs, how: str
 ) -> None:
@@ -80,7 +80,8 @@ def test_a_stuck_handler_ends_with_the_deadline_and_senders_learn_what_is_left(
             losing = asyncio.create_task(lost(node))
             for _ in range(300):
                 await node.resolve(path).send(Text("x"))
-            await asyncio.to_thread(worker.line, "begun")
+            if how != "gathers":
+                await asyncio.to_thread(worker.line, "begun")
             # That it is refused shows that all before it have arrived.
             with pytest.raises(tellwire.AskError, match="unknown path"):
                 await node.resolve(f"{path}-not").ask(Text("x"), timeout=60)

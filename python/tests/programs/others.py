@@ -25,6 +25,8 @@ async def bridged() -> str:
     async def handle(payload: bytes) -> bytes:
         return encode(await answer(decode(payload)))
 
+    # Kept, for a node ends with its last reference.
+    global node
     node = await bridged.start()
     node.actor("/user/one", handle)
     return node.address

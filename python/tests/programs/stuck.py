@@ -36,6 +36,12 @@ def say() -> None:
     print(node.address, flush=True)
 
 
-node.spawn("/user/stuck", globals()[sys.argv[1]])
+def gathers(texts: list[Text]) -> None:
+    print("too late", flush=True)
+
+
+how = sys.argv[1]
+batch = {"batch": 1000, "gather": 600.0} if how == "gathers" else {}
+node.spawn("/user/stuck", globals()[how], capacity=20, **batch)
 threading.Thread(target=say, daemon=True).start()
 node.run(deadline=2.0)

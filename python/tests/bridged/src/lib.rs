@@ -48,7 +48,7 @@ impl Node {
         let registration = self.0.registration(path).accept_encoded([TEXT], mailbox);
         registration.register().map_err(error)?;
         runtime.spawn(async move {
-            while let Some(Delivery { message, envelope }) = inbox.recv().await {
+            while let Some(Delivery { message, envelope, .. }) = inbox.recv().await {
                 let begun = Python::attach(|py| {
                     let coroutine = handle.bind(py).call1((PyBytes::new(py, &message.payload),))?;
                     into_future_with_locals(&locals, coroutine)
