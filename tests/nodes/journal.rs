@@ -439,6 +439,29 @@ async fn a_group_goes_on_with_the_other_records_while_some_fail_again_and_again(
 }
 
 #[tokio::test]
+async fn records_that_come_one_by_one_get_past_a_member_that_fails_with_all() {
+    on_each_store(async |store| {
+        let node = node().await;
+        let (workers, (heard, mut inbox)) = (node.group("workers"), mpsc::unbounded_channel());
+        // Whichever of them is offered records first.
+        for sick in ["/user/a", "/user/c"] {
+            node.spawn(sick, async |_: u64, _: &mut Context| Err::<(), _>("sick")).unwrap();
+            workers.join(sick).unwrap();
+        }
+        slow_worker(&node, "/user/b", &heard);
+        workers.join("/user/b").unwrap();
+        let numbers = node.journal::<u64>("numbers", &store).unwrap();
+        let follower = numbers.share(&workers).tries(3).start().unwrap();
+        for number in 1..=4 {
+            numbers.append(&number).await.unwrap();
+            assert!(within("it", follower.when_confirmed(number)).await);
+            assert_eq!(inbox.try_recv(), Ok(number));
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn what_was_set_aside_outlives_a_restart_and_is_tried_again_when_somebody_says_so() {
     let folder = tempfile::tempdir().unwrap();
     let (heard, mut inbox) = mpsc::unbounded_channel();

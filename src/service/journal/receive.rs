@@ -69,7 +69,8 @@ struct State {
     saved_at: Option<Instant>,
     /// The last record whose transaction was committed; 0 if none.
     committed: u64,
-    /// Whether the store has lost that.
+    first_committed: Option<u64>,
+    /// Whether the store has lost some of these.
     is_undone: bool,
     /// The record that the actor has.
     at_hand: Option<(u64, u64)>,

@@ -99,7 +99,7 @@ impl Handled {
     }
 
     fn is_of_another_term(&self) -> bool {
-        self.trouble.as_ref().is_some_and(|it| it.reason == IN_ANOTHER_TERM) && self.through > 0
+        self.trouble.as_ref().is_some_and(|it| it.reason == IN_ANOTHER_TERM)
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::follow::{
-    LONGEST_PAUSE, PATIENCE, SERVICE_PATH, SHORTEST_PAUSE, not_set_aside, outcome, paced,
+    LONGEST_PAUSE, PATIENCE, SERVICE_PATH, SHORTEST_PAUSE, SLOW, not_set_aside, outcome, paced,
 };
 use super::outflows::Passing;
 use super::pdu::{Handled, Record, Trouble};
@@ -38,6 +38,8 @@ pub(super) struct Shared {
     /// One that was set aside, and that the next free member tries again.
     again: Option<Record>,
     members: HashMap<ActorPath, Member>,
+    /// The place of the member that is offered records first.
+    turn: usize,
     answers: JoinSet<(ActorPath, Result<Handled, AskError>)>,
 }
 
@@ -107,7 +109,16 @@ impl Feed for Shared {
 impl Shared {
     pub(super) fn new(group: Group) -> Self {
         let (queue, members, answers) = (Queue::default(), HashMap::new(), JoinSet::new());
-        Self { group, queue, read: 0, done: (0, Vec::new()), again: None, members, answers }
+        Self {
+            group,
+            queue,
+            read: 0,
+            done: (0, Vec::new()),
+            again: None,
+            members,
+            turn: 0,
+            answers,
+        }
     }
 
     /// Begins behind what is handled. What members have comes again.
@@ -164,7 +175,10 @@ impl Shared {
             source.note(first, "nobody is in the group".to_owned());
         }
         let share = self.queue.len().div_ceil(there.len().max(1));
-        for path in there {
+        // In turn: else one would get all that come one by one, and each try of them.
+        let first = self.turn % there.len().max(1);
+        for (place, path) in there.iter().cloned().enumerate().cycle().skip(first).take(there.len())
+        {
             let member = self.members.entry(path.clone()).or_insert_with(Member::new);
             if !member.is_free() {
                 continue;
@@ -178,7 +192,7 @@ impl Shared {
             if member.has.is_empty() {
                 return;
             }
-            member.since = Instant::now();
+            (member.since, self.turn) = (Instant::now(), place + 1);
             self.ask(source, path);
         }
     }
@@ -191,7 +205,8 @@ impl Shared {
         let first = member.has.first().map(|(record, _)| record.number);
         if let Some((first, peer)) = first.zip(source.core.peers.get(node)) {
             let who = path.to_string();
-            source.note_wait(first, (&who, &peer), (member.since.elapsed(), SLOW));
+            let longest = if member.has.len() > 1 { SLOW } else { SLOW_ALONE };
+            source.note_wait(first, (&who, &peer), (member.since.elapsed(), longest));
         }
     }
 
@@ -296,8 +311,8 @@ impl Member {
     }
 }
 
-/// How long a member may have the same records before that is said, if others wait: longer than a
-/// single actor, since it holds up no others.
-const SLOW: Duration = Duration::from_secs(60);
+/// How long a member may have one record before that is said, if others wait: longer than a single
+/// actor, since it holds up none of them.
+const SLOW_ALONE: Duration = Duration::from_secs(60);
 /// The time between two looks who is in the group.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

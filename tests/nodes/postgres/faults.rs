@@ -159,6 +159,28 @@ async fn many_nodes_can_be_the_first_at_once() {
 }
 
 #[tokio::test]
+async fn a_follower_is_known_though_another_node_makes_its_journal_at_that_moment() {
+    let Some(server) = server() else { return };
+    let url = server.database().unwrap();
+    let (node, journal) = numbers(&url).await;
+    let wait = "SELECT pg_sleep(0.01) WHERE NOT EXISTS \
+        (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))";
+    let make = format!(
+        "DO $$ BEGIN INSERT INTO tellwire.journals (name) VALUES ('numbers'); \
+         LOOP PERFORM FROM ({wait}) it; EXIT WHEN NOT FOUND; END LOOP; END $$"
+    );
+    let of_task = url.clone();
+    let making = tokio::task::spawn_blocking(move || server.run(&of_task, &make));
+    let sleeps = "SELECT count(*) FROM pg_stat_activity \
+        WHERE datname = current_database() AND query LIKE 'DO %' AND backend_xid IS NOT NULL";
+    until("the other one", || server.run(&url, sleeps).unwrap() == "1").await;
+    let _follower = journal.follow(&node.resolve("/user/absent").unwrap()).start().unwrap();
+    making.await.unwrap().unwrap();
+    let known = "SELECT count(*) FROM tellwire.confirmed";
+    until("it to be known", || server.run(&url, known).unwrap() == "1").await;
+}
+
+#[tokio::test]
 async fn one_of_many_has_a_lease_and_its_numbers_grow() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();

@@ -149,7 +149,7 @@ async fn no_record_is_lost_and_no_effect_doubled_though_the_server_is_killed_aga
 /// The records are there, but not what came of the last ones.
 #[tokio::test]
 async fn what_a_failover_has_undone_is_done_again_with_a_restart_and_without() {
-    for is_restarted in [false, true] {
+    for (left, is_restarted) in [(15, false), (15, true), (0, false)] {
         let Some(url) = database() else { return };
         let (heard, _inbox) = mpsc::unbounded_channel();
         let of_ledger = format!("{url}?application_name=ledger");
@@ -169,11 +169,14 @@ async fn what_a_failover_has_undone_is_done_again_with_a_restart_and_without() {
             until("its connections to end", || run(&format!("SELECT count(*) {of_it}")) == "0")
                 .await;
         }
-        run("DELETE FROM tellwire.records it USING tellwire.journals journal \
-                WHERE it.journal = journal.id AND journal.name = 'entries' AND it.number > 15; \
+        run(&format!(
+            "DELETE FROM tellwire.records it USING tellwire.journals journal \
+                WHERE it.journal = journal.id AND journal.name = 'entries' AND it.number > {left}; \
             UPDATE tellwire.handled it SET time = record.time, number = record.number \
                 FROM tellwire.records record JOIN tellwire.journals journal ON record.journal = journal.id \
-                WHERE journal.name = 'numbers' AND record.number = 15");
+                WHERE journal.name = 'numbers' AND record.number = {left}; \
+            DELETE FROM tellwire.handled WHERE {left} = 0"
+        ));
         if is_restarted {
             there = ledger(&of_ledger, port, &heard).await;
         }
@@ -184,7 +187,7 @@ async fn what_a_failover_has_undone_is_done_again_with_a_restart_and_without() {
         let mut records = entries.records(1);
         for number in 1..=21 {
             let record = records.next().await.unwrap().unwrap();
-            assert_eq!(record.message, u64::from(port) * 1_000 + number, "{is_restarted}");
+            assert_eq!(record.message, u64::from(port) * 1_000 + number, "{left} {is_restarted}");
         }
         assert_eq!(records.next().await, Ok(None));
     }

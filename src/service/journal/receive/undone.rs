@@ -24,7 +24,9 @@ impl AtHand {
         is_refused: bool,
     ) -> Result<(), StoreError> {
         if !is_refused {
-            self.subscription.state.lock().committed = self.number;
+            let state = &mut *self.subscription.state.lock();
+            state.committed = self.number;
+            state.first_committed.get_or_insert(self.number);
             return Ok(());
         }
         let behind = self.behind();
@@ -49,7 +51,16 @@ impl Followed {
     /// Forgets how far an actor has come but for what its store knows.
     fn go_back(&self, of: &Arc<Subscription>, position: (u64, u64), exact: Option<u64>) {
         let (journal, actor) = (of.key.split('\0').nth(1), &of.follower);
-        let (left, last) = (position.1, of.state.lock().committed);
+        let (first, last) = {
+            let state = of.state.lock();
+            (state.first_committed.unwrap_or(1), state.committed)
+        };
+        // If all are undone, it is where it began. No record is older than this time.
+        let (position, exact) = match position {
+            (_, 0) => ((u64::from(first > 1), first - 1), Some(first - 1)),
+            _ => (position, exact),
+        };
+        let left = position.1;
         let comes_again = self.store.get().is_some() && exact.is_some();
         tracing::warn!(journal, actor, left, last, comes_again, "{UNDONE}");
         of.state.lock().is_undone = true;

@@ -396,6 +396,10 @@ impl Batch {
                 asker.take().into_iter().for_each(|asker| drop(asker.send(Err(error.clone()))));
             }
         }
+        self.is_awaited()
+    }
+
+    pub(super) fn is_awaited(&self) -> bool {
         self.askers.iter().any(|(asker, _)| asker.is_some())
     }
 }

@@ -278,9 +278,14 @@ impl SharedBackend for Arc<Shared> {
     }
 
     fn begin(&self, journal: &str, follower: &str) -> Result<u64, StoreError> {
-        let args = vec![Arg::text(text(journal)), Arg::text(text(follower))];
-        self.ask(BEGIN, args)?;
-        Ok(self.read_confirmed(journal, follower)?.unwrap_or(0))
+        // A journal that another one makes at the same moment is seen by the next statement only.
+        for _ in 0..2 {
+            self.ask(BEGIN, vec![Arg::text(text(journal)), Arg::text(text(follower))])?;
+            if let Some(confirmed) = self.read_confirmed(journal, follower)? {
+                return Ok(confirmed);
+            }
+        }
+        Err(self.target.away("the follower is forgotten as soon as it begins"))
     }
 
     fn read_confirmed(&self, journal: &str, follower: &str) -> Result<Option<u64>, StoreError> {

@@ -144,13 +144,15 @@ impl Writer {
             let now = Instant::now();
             let before = if is_refused { Some(now) } else { now.checked_sub(PATIENCE) };
             let waits = before.is_none_or(|before| batch.give_up(before, &error));
-            if is_refused || !waits || !self.is_open {
+            let goes_on = !is_refused && waits && self.is_open;
+            if goes_on {
+                self.meanwhile(&mut batch, sleep(fastrand::u32(1..=8) * pause / 8)).await;
+            }
+            if !goes_on || !batch.is_awaited() {
                 // If there is one already, this one has not left.
                 self.given_up.get_or_insert(number);
                 return self.keep_for_later(batch, is_refused);
             }
-            self.link = None;
-            self.meanwhile(&mut batch, sleep(fastrand::u32(1..=8) * pause / 8)).await;
             pause = (2 * pause).min(LONGEST_PAUSE);
         }
     }
