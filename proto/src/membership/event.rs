@@ -186,10 +186,8 @@ impl fmt::Display for JoinRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Settings { names } => {
-                let names: Vec<_> = names.iter().map(Label::as_str).collect();
-                let is_of_strategy = names.last() == Some(&"downing.strategy");
-                let hint = if is_of_strategy { ", or in whether it has a lease" } else { "" };
-                let names = names.join(", ");
+                let hint = or_lease(names);
+                let names = names.iter().map(Label::as_str).collect::<Vec<_>>().join(", ");
                 write!(
                     f,
                     "it must have the same settings as the cluster, and differs in {names}{hint}"
@@ -201,6 +199,12 @@ impl fmt::Display for JoinRefusal {
             Self::Full => f.write_str("the cluster is full; it goes on asking"),
         }
     }
+}
+
+/// Returns what goes behind settings that differ: a lease counts as a part of the strategy.
+pub(super) fn or_lease(names: &[Label]) -> &'static str {
+    let is_of_strategy = names.last().is_some_and(|it| it.as_str() == "downing.strategy");
+    if is_of_strategy { ", or in having a lease" } else { "" }
 }
 
 impl fmt::Display for StopCause {
@@ -226,7 +230,7 @@ mod tests {
         let event = ClusterEvent::JoinRefused { joiner: unique(2), by: unique(1), why };
         let text = "mem://Test@node:1#0000000100000000 does not let mem://Test@node:2#0000000200000000 \
                     in: it must have the same settings as the cluster, and differs in detector, \
-                    downing.strategy, or in whether it has a lease";
+                    downing.strategy, or in having a lease";
         assert_eq!(event.to_string(), text);
         let stopped = ClusterEvent::Stopped(StopCause::Downed);
         assert_eq!(stopped.to_string(), "this node was declared dead");

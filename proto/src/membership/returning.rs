@@ -6,8 +6,8 @@
 //! is no cluster: it may form one only in the company of former members that say that they are in
 //! none, and only if they would have won the decision who stays. Who has not answered may be in
 //! one, so all have some time for it. Nor does one that is in none always prove that there is none:
-//! if it reaches a member, it passes on what that cluster says of itself. And one that has been in
-//! the cluster after this node was gone is no company: it has its own decision to go by.
+//! if it reaches a member, it passes on what that cluster says of itself. And one that was downed
+//! after this node had gone is no company: it has a later decision to go by.
 //!
 //! Of those that return together the first by address forms the cluster, or the next one if that
 //! cannot: it may know the cluster as one that does not go on with those that are there.

@@ -166,8 +166,9 @@ pub fn out_of_reach(host: &Address) -> String {
 fn kept_out(node: &Address, why: &JoinRefusal) -> Wrong {
     let of_several = match why {
         JoinRefusal::Settings { names } => format!(
-            "they must have the same settings as the cluster, and differ in {}",
-            list(names)
+            "they must have the same settings as the cluster, and differ in {}{}",
+            list(names),
+            crate::membership::event::or_lease(names)
         ),
         JoinRefusal::WasRemoved | JoinRefusal::Full => why.to_string(),
     };

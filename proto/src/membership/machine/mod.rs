@@ -163,6 +163,8 @@ pub struct Membership {
     futile_returns: u32,
     /// The cluster that it was in before, as it was when that ended for this node.
     former: Option<View>,
+    /// Whether that is only what an earlier process has written down.
+    is_former_remembered: bool,
     /// Who was lost from it when others were out of reach.
     former_losses: Vec<renewing::LateLoss>,
     /// Since when enough of them are there to form a cluster without the others.
@@ -237,6 +239,7 @@ impl Membership {
             renewal_at: None,
             futile_returns: 0,
             former: None,
+            is_former_remembered: false,
             former_losses: Vec::new(),
             can_form_since: None,
             claim: None,

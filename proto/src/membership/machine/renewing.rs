@@ -42,8 +42,11 @@ impl Membership {
         if matches!(self.phase, Phase::Stopped(_)) {
             return self.gossip.members_at(node.address()).next().is_some();
         }
-        // Of very many, not all are remembered.
-        self.lost.len() >= MOST_LOST || self.lost.iter().any(|it| it == node.address())
+        // Who was started again has lost no decision, and may be needed by those that were stopped
+        // before it. Of very many, not all are known.
+        self.is_former_remembered
+            || self.lost.len() >= MOST_LOST
+            || self.lost.iter().any(|it| it == node.address())
     }
 
     /// Returns the card of a cluster that goes on without this node, and of which it reaches a
@@ -131,6 +134,7 @@ impl Membership {
             up_number,
         };
         let former = self.whole((1..).zip(members).map(member).collect());
+        self.is_former_remembered = true;
         self.return_from(now, Some(cluster), Some(former), None);
         Ok(())
     }
