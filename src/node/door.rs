@@ -72,7 +72,7 @@ impl Node {
     /// Has a service of yours do something before this node leaves its cluster, in a shutdown too:
     /// hand over what it alone has, while all actors still run.
     ///
-    /// All such work together gets about half of the time that the node has for leaving. What takes
+    /// All such work together gets 5/8 of a deadline, or half of `cluster.leave_timeout`. What takes
     /// longer, or panics, is logged, and the [report](crate::node::ShutdownReport) is not
     /// `in_time`. A node that is in no cluster has nobody to hand anything to, and does none. It is
     /// done again if a shutdown begins before the node has left. Like

@@ -437,7 +437,7 @@ impl Node {
 
     /// Ends the node in order, and every clone of the handle with it:
     ///
-    /// 1. The members of its cluster learn that it leaves.
+    /// 1. It hands over what it alone has, and the members of its cluster learn that it leaves.
     /// 2. It takes no more messages from peers, which are told so. Actors finish those that they
     ///    have, and asks get their replies. A [singleton](crate::service::singleton) also gets what
     ///    peers have told it before.
@@ -465,9 +465,12 @@ impl Node {
         let (done, report) = oneshot::channel();
         // On its own, since it ends the actor that may have called.
         self.core().tasks.spawn_detached(async move {
-            let patience = core.settings.cluster.leave_timeout.min(deadline / 4 * 3);
+            // First: others remove a node that is on its way out as soon as one does not reach it.
+            if cluster.view().borrow().takes_part() {
+                cluster.while_inside(shutdown.hand_over(&core)).await;
+            }
+            let patience = core.settings.cluster.leave_timeout.min(shutdown.time_to_leave());
             let work = async {
-                cluster.while_inside(shutdown.hand_over(&core, patience / 2)).await;
                 shutdown.finish_work(&core).await;
                 cluster.while_inside(core.directory.services().take_leave(patience / 4)).await;
             };

@@ -151,13 +151,16 @@ impl Shutdown {
         Self { begun, deadline, asking, unhandled_before, is_handed_over, ending }
     }
 
-    /// Has services hand over what this node alone has: for so long, or for longer if the deadline
-    /// allows, as what they do not hand over is lost.
-    pub(crate) async fn hand_over(&self, core: &Core, time: Duration) {
-        let until = self.begun + self.deadline / 8 * 5;
-        let time = time.max(until.saturating_duration_since(Instant::now()));
-        let is_whole = core.directory.services().hand_over(time).await;
+    /// Has services hand over what this node alone has. They get most of the time, as what they do
+    /// not hand over is lost.
+    pub(crate) async fn hand_over(&self, core: &Core) {
+        let is_whole = core.directory.services().hand_over(self.deadline / 8 * 5).await;
         self.is_handed_over.store(is_whole, Ordering::Relaxed);
+    }
+
+    /// Returns how much time is left to leave the cluster.
+    pub(crate) fn time_to_leave(&self) -> Duration {
+        (self.deadline / 4 * 3).saturating_sub(self.begun.elapsed())
     }
 
     /// Refuses what peers send from now on, and waits until the actors have handled what they have,
@@ -225,7 +228,9 @@ impl Shutdown {
         let report = ShutdownReport {
             unhandled: unhandled(core) - self.unhandled_before,
             unflushed: unsent(core) - unsent_before,
-            in_time: in_time && self.is_handed_over.load(Ordering::Relaxed),
+            in_time: in_time
+                && self.is_handed_over.load(Ordering::Relaxed)
+                && !core.directory.services().is_undone(),
             has_left,
         };
         self.ending.keep(&report);

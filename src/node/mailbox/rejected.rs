@@ -105,6 +105,15 @@ impl RejectedTell {
 }
 
 impl TellSource {
+    /// Returns whether its messages are those of a client.
+    #[cfg(feature = "entities")]
+    pub(crate) fn is_of_client(&self) -> bool {
+        self.origin
+            .peer
+            .upgrade()
+            .is_some_and(|peer| peer.inputs.is_some() && peer.address.is_nowhere())
+    }
+
     /// Reports a tell that came by this route as a dead letter, and lets its sender know.
     pub(crate) fn reject(&self, why: impl Into<DeliverError>, envelope: Envelope) {
         let rejected = Rejected::new(why, envelope);

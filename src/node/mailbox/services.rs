@@ -93,7 +93,12 @@ impl Services {
             tracing::warn!(why, "a service has not handed over all before its node leaves");
             is_whole = false;
         }
-        is_whole && !self.is_undone.load(Ordering::Relaxed)
+        is_whole
+    }
+
+    /// Returns whether a service of the node's own could not hand over all.
+    pub(crate) fn is_undone(&self) -> bool {
+        self.is_undone.load(Ordering::Relaxed)
     }
 
     /// Notes that a service could not hand over all, and has said why.

@@ -31,6 +31,10 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Mailbox<M> for Inb
             nameless(envelope);
             return Ok(());
         };
+        if envelope.source.as_ref().is_some_and(|source| source.is_of_client()) {
+            // Also if it is here: some before it may be on their way to here, if it has just come.
+            return self.pass_on(key, message, envelope);
+        }
         let shard = shard_of(&key, self.running.of());
         match self.running.room(shard, &key, envelope.bytes) {
             Room::Some => {

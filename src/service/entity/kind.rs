@@ -58,8 +58,9 @@ pub(super) struct Hosting {
     pub(super) hosted: Option<Hosted>,
     /// Orders that are answered when the shards have moved.
     orders: Vec<OpenOrder>,
-    /// Cargo of which parts are missing, by who sends it.
-    arriving: HashMap<Address, Arriving>,
+    /// Cargo of which parts are missing, by who sends it and its first shard: a member sends
+    /// several at a time.
+    arriving: HashMap<(Address, Option<u16>), Arriving>,
     /// Shards whose states are being sent.
     pub(super) carried: HashSet<u16>,
     /// What this node has said last.
@@ -249,10 +250,14 @@ impl Kind {
         hosting.said = there;
         if view.members.contains_key(&own) {
             self.look_at_store(core, &mut hosting);
+        } else if let Some(hosted) = &hosting.hosted {
+            let has_some = !hosting.machine.stays().is_empty() && !hosting.is_closed;
+            let states = if has_some { hosted.running.states() } else { 0 };
+            self.note_lost(core, (states, "it is no member any more"), hosted.is_leaving);
         }
         let overtaken = hosting.hosted.as_ref().map(|it| it.running.take_overtaken());
         let overtaken = overtaken.unwrap_or_default();
-        hosting.arriving.retain(|from, _| view.members.keys().any(|it| it.address() == from));
+        hosting.arriving.retain(|(from, _), _| view.members.keys().any(|it| it.address() == from));
         self.act_on(core, &mut hosting, |host, now, steps| {
             host.look(now, view, steps);
             host.give_unasked(now, &heirs, steps);
@@ -331,7 +336,8 @@ impl Kind {
     ) -> Option<EntityAnswer> {
         let mut hosting = self.hosting.lock();
         let running = Arc::clone(&hosting.hosted.as_ref()?.running);
-        let arriving = hosting.arriving.entry(from.address().clone()).or_default();
+        let which = (from.address().clone(), cargo.shards.first().map(|(shard, _)| *shard));
+        let arriving = hosting.arriving.entry(which.clone()).or_default();
         if cargo.part == 0 {
             *arriving = Arriving::default();
         }
@@ -345,7 +351,7 @@ impl Kind {
         if arriving.next < cargo.parts {
             return Some(EntityAnswer::Done);
         }
-        let states = hosting.arriving.remove(from.address())?.states;
+        let states = hosting.arriving.remove(&which)?.states;
         let read = running.unpack(states);
         if let Err(error) = &read {
             self.trouble.note(core, &self.name, format!("states cannot move here: {error}"));

@@ -474,7 +474,8 @@ impl Entities {
     }
 
     /// Has this node run none of them any more: gives those that are here to other hosts, and waits
-    /// for that, but not for longer than `wait`. What is left then ends.
+    /// for that, but not for longer than `wait`. What is left then ends: the log says how many
+    /// states, and the report of a later shutdown is not whole.
     pub async fn stop(self, wait: Duration) {
         let Some(node) = self.node.upgrade() else { return };
         let core = node.core();
@@ -488,7 +489,8 @@ impl Entities {
                 }
                 self.kind.end_actors().await;
             };
-            drop(tokio::time::timeout(wait, giving).await);
+            let is_in_time = tokio::time::timeout(wait, giving).await.is_ok();
+            self.kind.note_left(core, is_in_time);
             core.unregister(&self.kind.path);
             self.kind.host_no_more(core);
         }

@@ -96,8 +96,7 @@ impl EntityRef {
     }
 
     pub(super) fn sent_by_local(self, sender: Arc<str>) -> Self {
-        let via = self.via.map(|via| Arc::new((*via).clone().sent_by_local(Arc::clone(&sender))));
-        Self { sender: Some(sender), way: Mutex::default(), via, ..self }
+        Self { sender: Some(sender), way: Mutex::default(), ..self }
     }
 
     /// Has [`ask`](Self::ask) ask again if the entity goes before it replies: for work that may be
@@ -108,7 +107,7 @@ impl EntityRef {
     }
 
     /// Sends everything through this host, which passes it on: for clients, who do not know where
-    /// entities are. What it passes on comes without its sender.
+    /// entities are. What goes this way comes without its sender.
     #[must_use]
     pub fn via(self, host: &Address) -> Self {
         let path = format!("/entity/{}", self.name).parse::<ActorPath>();

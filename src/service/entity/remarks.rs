@@ -11,6 +11,7 @@ use crate::address::{Address, UniqueAddress};
 use crate::event::OneLine;
 use crate::node::clock::now;
 use crate::node::core::Core;
+use crate::node::door;
 
 /// What has gone wrong last with the states of a kind, and when.
 #[derive(Debug, Default)]
@@ -35,6 +36,31 @@ impl Trouble {
 }
 
 impl Kind {
+    /// Says that states are left on this node, which is about to run none any more.
+    pub(super) fn note_left(&self, core: &Core, is_in_time: bool) {
+        let Some(running) = self.running() else { return };
+        let goes_on = self.homes.read().goes_on_without(core.address());
+        let why = match (goes_on, is_in_time) {
+            (false, _) => "it is their last host",
+            (true, true) => "no other host can take them, as its shards or store differ",
+            (true, false) => {
+                "they were not given away in time; what is on its way may still arrive"
+            }
+        };
+        // With its last host a kind ends as a cluster does: that is no fault of the shutdown.
+        self.note_lost(core, (running.states(), why), goes_on);
+    }
+
+    /// Says that so many states end, and with `is_undone` that a shutdown has not done all.
+    pub(super) fn note_lost(&self, core: &Core, (states, why): (usize, &str), is_undone: bool) {
+        if states > 0 {
+            tracing::warn!(kind = %self.name, states, why, "states of entities end on this node");
+            if is_undone {
+                door::leave_undone(core);
+            }
+        }
+    }
+
     /// Says what is not as it should be, one line for each cause.
     pub(super) fn remarks(&self) -> Vec<String> {
         let lacks_store = self.lacks_store();

@@ -279,22 +279,7 @@ impl Kinds {
             }
         };
         drop(timeout_at((begun + time * 9 / 10).into(), ending).await);
-        let mut is_whole = true;
-        for kind in hosted {
-            let states = kind.running().map_or(0, |running| running.states());
-            let why = match kind.homes.read().goes_on_without(core.address()) {
-                // The kind ends with this node, as it does with its cluster.
-                false => continue,
-                _ if states == 0 => continue,
-                true if is_in_time => "no other host can take them, as its shards or store differ",
-                true => "they were not given away in time; what is on its way may still arrive",
-            };
-            tracing::warn!(kind = %kind.name, states, why, "states of entities end with this node");
-            is_whole = false;
-        }
-        if !is_whole {
-            door::leave_undone(&core);
-        }
+        hosted.iter().for_each(|kind| kind.note_left(&core, is_in_time));
     }
 }
 

@@ -145,9 +145,9 @@ async fn senders_are_held_back_when_too_much_waits_on_a_node() {
     assert_eq!(dead_letters(&network), 0);
 }
 
-async fn client(network: &Network) -> tellwire::Node {
+async fn client(network: &Network, place: usize) -> tellwire::Node {
     let client = tellwire::Node::builder("Test").preset(Preset::Lan).client();
-    client.transport(network.transport(0).unwrap()).start().await.unwrap()
+    client.transport(network.transport(place).unwrap()).start().await.unwrap()
 }
 
 /// Returns a key of a kind that a node has.
@@ -165,7 +165,7 @@ async fn tells_of_a_client_stay_in_order_where_their_host_has_to_wait_for_their_
         node.entities_with("o", vec![0_u64, 0], follow).shards(16).start().unwrap()
     };
     settle(&[host(&nodes[1]), host(&nodes[2])], &[8, 8]).await;
-    let client = client(&network).await;
+    let client = client(&network, 0).await;
     let entity = client.entity("o", &key_at(&nodes[2], "o")).via(&nodes[1].address());
     let mut slow = Conditions::default();
     slow.latency = Duration::from_millis(200);
@@ -181,15 +181,43 @@ async fn tells_of_a_client_stay_in_order_where_their_host_has_to_wait_for_their_
 }
 
 #[tokio::test(start_paused = true)]
+async fn tells_of_a_client_stay_in_order_while_their_entity_moves_to_their_host() {
+    let (network, _hosts) = start(2).await;
+    let nodes = network.nodes();
+    let host = |node: &tellwire::Node| {
+        node.entities_with("o", vec![0_u64, 0], follow).shards(16).start().unwrap()
+    };
+    let hosts = [host(&nodes[0]), host(&nodes[1])];
+    settle(&hosts, &[8, 8]).await;
+    let client = client(&network, 0).await;
+    let entity = client.entity("o", &key_at(&nodes[0], "o")).via(&nodes[1].address());
+    let [leaving, _staying] = hosts;
+    let telling = async {
+        for number in 1..=1_000_u64 {
+            entity.send(&number).await.unwrap();
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::join!(telling, async {
+        sleep(Duration::from_millis(100)).await;
+        leaving.stop(WAIT).await;
+    });
+    assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_a_host_cannot_pass_on_has_a_bound_and_holds_up_none_of_its_own() {
     const TELLS: u64 = 70_000;
-    let (network, hosts) = start(3).await;
-    settle(&hosts, &[21, 21, 22]).await;
-    let (nodes, client) = (network.nodes(), client(&network).await);
-    let [own, lost] = [1, 2].map(|node| key_at(&nodes[node], "k"));
-    let via = |key: &str| client.entity("k", key).via(&nodes[1].address());
+    let (network, hosts) = start(4).await;
+    // The client takes this place, where its link is not mistaken for a second one of a member.
+    network.crash(3).await.unwrap();
+    sleep(Duration::from_secs(60)).await;
+    settle(&hosts[..3], &[21, 21, 22]).await;
+    let (nodes, client) = (network.nodes(), client(&network, 3).await);
+    let [own, lost] = [0, 2].map(|node| key_at(&nodes[node], "k"));
+    let via = |key: &str| client.entity("k", key).via(&nodes[0].address());
     network.crash(2).await.unwrap();
-    while nodes[1].cluster().state().unreachable().is_empty() {
+    while nodes[0].cluster().state().unreachable().is_empty() {
         sleep(Duration::from_millis(100)).await;
     }
     sleep(Duration::from_millis(500)).await;
@@ -199,7 +227,7 @@ async fn what_a_host_cannot_pass_on_has_a_bound_and_holds_up_none_of_its_own() {
     }
     assert_eq!(via(&own).ask::<u64, u64>(&1, WAIT).await, Ok(1));
     sleep(Duration::from_secs(1)).await;
-    let refused = client.stats().dead_letters_total();
+    let refused = nodes[0].stats().dead_letters_for(Reason::MailboxFull);
     assert!(refused >= TELLS - 65_536, "{refused}");
     assert_eq!(lost.ask::<u64, u64>(&0, 20 * WAIT).await, Ok(TELLS - refused));
 }
@@ -208,7 +236,7 @@ async fn what_a_host_cannot_pass_on_has_a_bound_and_holds_up_none_of_its_own() {
 async fn a_client_reaches_them_through_any_host() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
-    let client = client(&network).await;
+    let client = client(&network, 0).await;
     for key in 0..20 {
         let entity = client.entity("k", &key.to_string()).via(&network.address(0).unwrap());
         assert_eq!(entity.ask::<u64, u64>(&1, WAIT).await, Ok(1), "{key}");

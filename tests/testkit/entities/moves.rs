@@ -110,6 +110,36 @@ async fn a_handler_that_never_returns_holds_up_no_shutdown_and_no_other_shard() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn large_shards_that_travel_at_the_same_time_arrive_whole() {
+    const KEYS: u64 = 96;
+    const SIZE: u64 = 600_000;
+    let (network, _hosts) = start(2).await;
+    let nodes = network.nodes();
+    let work = async |text: &mut String, millis: u64, cx: &mut Context| {
+        drop(cx.reply(&(text.len() as u64)));
+        text.extend((text.len() as u64..SIZE).map(|_| 'x'));
+        sleep(Duration::from_millis(millis)).await;
+    };
+    let host = |node: usize| {
+        nodes[node].entities_with("g", String::new(), work).shards(16).start().unwrap()
+    };
+    let ask = async |key: u64, millis: u64| {
+        nodes[1].entity("g", &key.to_string()).ask::<u64, u64>(&millis, 10 * WAIT).await
+    };
+    let (leaving, staying) = (host(0), host(1));
+    sleep(WAIT).await;
+    // Each shard is done at another moment, while the parts of earlier ones are on their way.
+    for key in 0..KEYS {
+        assert_eq!(ask(key, 1_000 - key).await, Ok(0));
+    }
+    leaving.stop(10 * WAIT).await;
+    for key in 0..KEYS {
+        assert_eq!(ask(key, 0).await, Ok(SIZE), "{key}");
+    }
+    assert_eq!(staying.here() as u64, KEYS);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_state_that_fits_into_no_message_keeps_its_shard() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
@@ -182,5 +212,26 @@ async fn slow_entities_of_a_node_that_leaves_hold_up_no_others_and_get_a_long_de
         for key in 0..400 {
             assert_eq!(entity(key).ask::<u64, u64>(&0, WAIT).await, Ok(1), "{key}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_cannot_reach_another_one_hands_all_over_or_says_that_it_has_not() {
+    // The first one is the coordinator, which the others reach and listen to.
+    for lost in [0, 1] {
+        forget_all();
+        let (network, hosts) = start(4).await;
+        settle(&hosts, &[16; 4]).await;
+        let nodes = network.nodes();
+        add_to(&nodes[3], 300, 1).await;
+        let home = |key: usize| nodes[3].entity("k", &key.to_string()).home();
+        let own: Vec<_> = (0..300).filter(|key| home(*key) == Some(nodes[2].address())).collect();
+        network.cut(2, lost).unwrap();
+        sleep(Duration::from_secs(1)).await;
+        let report = nodes[2].shutdown(Duration::from_secs(30)).await;
+        network.recover();
+        let sums = add_to(&nodes[3], 300, 0).await;
+        let has_all = own.iter().all(|key| sums[*key] == 1);
+        assert!(has_all || lost == 0 && !report.in_time, "without {lost}: {report}");
     }
 }

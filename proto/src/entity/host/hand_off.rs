@@ -154,11 +154,20 @@ impl Host {
     pub(super) fn go_on(&mut self, now: Instant, steps: &mut Vec<HostStep>) {
         let mut back = Shards::new();
         for it in &mut self.hand_offs {
-            let is_there = self.view.members.contains_key(&it.to);
+            let heir = self.view.members.get(&it.to);
+            let (is_there, is_reachable) = (heir.is_some(), heir.is_some_and(|it| it.is_reachable));
             match &mut it.phase {
                 // Nothing has been sent, so nobody has it.
                 Phase::Holding { .. } | Phase::Finishing if !is_there => {
                     back.extend(std::mem::take(&mut it.shards));
+                }
+                // States that are sent to it could go nowhere else until it is removed.
+                Phase::Holding { missing } if missing.contains(&it.to) => {
+                    if is_reachable && now < it.until + HEIR {
+                        it.ask_to_hold(now, steps);
+                    } else {
+                        back.extend(std::mem::take(&mut it.shards));
+                    }
                 }
                 Phase::Holding { missing } => {
                     let members = &self.view.members;
@@ -200,7 +209,14 @@ impl HandOff {
         if missing.is_empty() || self.until <= now {
             (self.phase, self.until) = (Phase::Finishing, now + PATIENCE);
             steps.push(HostStep::Finish(self.shards.keys().copied().collect()));
-        } else if self.again_at <= now {
+        } else {
+            self.ask_to_hold(now, steps);
+        }
+    }
+
+    fn ask_to_hold(&mut self, now: Instant, steps: &mut Vec<HostStep>) {
+        let Phase::Holding { missing } = &self.phase else { return };
+        if self.again_at <= now {
             self.again_at = now + AGAIN_AFTER;
             let to = missing.iter().cloned().collect();
             steps.push(HostStep::Hold { to, shards: self.shards() });
@@ -222,3 +238,5 @@ const REST: Duration = Duration::from_secs(60);
 const PATIENCE_LEAVING: Duration = Duration::from_secs(1);
 /// How long it waits for entities then, before the next shards may begin to go.
 const SLOW: Duration = Duration::from_millis(100);
+/// How much longer than for other members it waits for the new home; then the shards stay.
+const HEIR: Duration = Duration::from_secs(1);

@@ -307,6 +307,12 @@ fn crash_among(hosts: u32, of: u16) {
 #[test]
 fn a_crash_costs_one_question_to_each_and_one_order_to_each_new_home() {
     crash_among(10, 1_024);
+    crash_among(200, 4_096);
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn a_crash_among_a_thousand_hosts_costs_the_same() {
     crash_among(1_000, 16_384);
 }
 
