@@ -717,11 +717,13 @@ async fn after_an_orderly_stop_a_journal_knows_what_its_follower_has_handled() {
             last = number;
         }
         assert!(last < FAST + 300, "it had a long batch, and was to end with one record: {last}");
+        // So only the store can tell.
+        there.shutdown(LONG).await;
         let here = node().await;
         let numbers = here.journal::<u64>("numbers", &store).unwrap();
         let follower = numbers.follow(&here.resolve(path).unwrap()).start().unwrap();
-        // A database is asked by the follower's task.
-        until("its position", || follower.confirmed() > 0).await;
+        // A database is asked by the follower's task; until then it is what was seen last.
+        until("its position", || follower.confirmed() >= last).await;
         assert_eq!(follower.confirmed(), last);
     })
     .await;

@@ -31,11 +31,11 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Mailbox<M> for Inb
             nameless(envelope);
             return Ok(());
         };
-        if envelope.source.as_ref().is_some_and(|source| source.is_of_client()) {
-            // Also if it is here: some before it may be on their way to here, if it has just come.
+        let shard = shard_of(&key, self.running.of());
+        let is_of_client = envelope.source.as_ref().is_some_and(|source| source.is_of_client());
+        if is_of_client && self.would_overtake(shard, &key) {
             return self.pass_on(key, message, envelope);
         }
-        let shard = shard_of(&key, self.running.of());
         match self.running.room(shard, &key, envelope.bytes) {
             Room::Some => {
                 envelope.key = None;
@@ -48,7 +48,12 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Mailbox<M> for Inb
             }
             Room::Full => Err(Refused::Full(Delivery::new(message, envelope))),
             Room::Overflow => Err(Refused::Overflow(Delivery::new(message, envelope))),
-            Room::Elsewhere => self.pass_on(key, message, envelope),
+            Room::Elsewhere => {
+                if is_of_client && envelope.reply.is_none() {
+                    self.kind.passed_for_clients.lock().insert(shard);
+                }
+                self.pass_on(key, message, envelope)
+            }
         }
     }
 
@@ -60,6 +65,13 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Mailbox<M> for Inb
 impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
     fn is_passed(&self, from: &crate::path::ActorPath) -> bool {
         from.local() == self.kind.path
+    }
+
+    /// Returns whether tells of clients may still be on their way to a shard that has come here.
+    fn would_overtake(&self, shard: u16, key: &Arc<str>) -> bool {
+        let is_sent = |core: Arc<Core>| !core.peers.own().outbox.is_drained();
+        self.kind.passed_for_clients.lock().contains(&shard)
+            && (self.kind.waiting.has(key) || self.core.upgrade().is_some_and(is_sent))
     }
 
     /// Sends a message on to the home of its key: whoever has sent it did not know that yet, or is

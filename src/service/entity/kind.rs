@@ -39,6 +39,8 @@ pub(super) struct Kind {
     pub(super) waiting: Waiting,
     /// The bytes that asks of others may take which wait here to be passed on.
     pub(super) passing: Arc<Semaphore>,
+    /// Shards for which this host has passed on tells of clients.
+    pub(super) passed_for_clients: Mutex<HashSet<u16>>,
     /// Wakes who waits for a home.
     pub(super) changes: watch::Sender<()>,
     /// Whether somebody here wanted an entity of it, and there was no host.
@@ -121,6 +123,7 @@ impl Kind {
             homes: RwLock::default(),
             waiting: Waiting::default(),
             passing: Arc::new(Semaphore::new(PASSING)),
+            passed_for_clients: Mutex::default(),
             changes: watch::Sender::default(),
             is_wanted: AtomicBool::new(false),
             among: Mutex::default(),
