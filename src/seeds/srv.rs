@@ -28,8 +28,8 @@ impl Srv {
         Self { name: name.into(), server: None }
     }
 
-    /// Asks another server than the system's for the records. The hosts that they name are looked up
-    /// as all others are.
+    /// Asks another server than the system's for the records. The hosts that they name are looked
+    /// up as all others are.
     #[must_use]
     pub fn at(self, server: SocketAddr) -> Self {
         Self { server: Some(server), ..self }

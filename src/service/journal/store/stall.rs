@@ -1,4 +1,4 @@
-//! A disk that does not answer. The thread that writes cannot say so, as it waits: another one does.
+//! A disk that does not answer. The thread that writes waits, so another one has to say so.
 
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
