@@ -16,8 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
-use tokio::task::yield_now;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{sleep, sleep_until, timeout_at};
 
 use super::batch::{Batch, Waiting};
 use super::link::{Arg, Failure, Link};
@@ -33,6 +32,9 @@ pub(super) struct Writer {
     /// Counts the commits.
     commits: watch::Sender<u64>,
     waiting: VecDeque<Waiting>,
+    /// How many writes will wait once those who have just been answered have come again, and until
+    /// when that is waited for.
+    expected: (usize, Instant),
     /// Whether anybody can still write.
     is_open: bool,
     link: Option<Link>,
@@ -57,6 +59,7 @@ impl Writer {
             writes,
             commits,
             waiting: VecDeque::new(),
+            expected: (0, Instant::now()),
             is_open: true,
             link: Some(link),
             name,
@@ -74,7 +77,11 @@ impl Writer {
                 self.waiting.push_front((Write { steps: later, done: None }, Instant::now()));
             }
             let batch = Batch::take(&mut self.waiting);
+            let answered = batch.askers.iter().filter(|(asker, _)| asker.is_some()).count();
+            let began = Instant::now();
             self.write(batch).await;
+            let until = Instant::now() + began.elapsed().min(TO_COME_AGAIN);
+            self.expected = ((self.waiting.len() + answered).min(MOST_WAITING), until);
         }
     }
 
@@ -89,8 +96,13 @@ impl Writer {
                 () = sleep(LONGEST_PAUSE), if !self.later.is_empty() => return true,
             }
         }
-        // Those who have had to wait for the last call are likely to come again.
-        yield_now().await;
+        // Those whom the last call has answered are likely to come again. Without them, writers
+        // fall into two halves that take turns, and each waits for two calls.
+        let (expected, until) = self.expected;
+        while self.waiting.len() < expected && self.is_open && Instant::now() < until {
+            let Ok(write) = timeout_at(until.into(), self.writes.recv()).await else { break };
+            self.take(write);
+        }
         while self.waiting.len() < MOST_WAITING {
             let Ok(write) = self.writes.try_recv() else { break };
             self.take(Some(write));
@@ -253,6 +265,8 @@ impl Writer {
 /// Notes a call as done unless it is, which waits for one that is under way.
 const CALL_OFF: &str = "INSERT INTO tellwire.batches (store, number, outcome, time) \
     VALUES ($1, $2, '{}', now()) ON CONFLICT DO NOTHING";
+/// The longest time that a call waits for those whom the one before has answered.
+const TO_COME_AGAIN: Duration = Duration::from_millis(1);
 /// The time between two looks who has waited for so long.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
