@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use common::{Net, collector, event, letter, on_each, until, within};
+use common::{LONG, Net, collector, event, letter, on_each, until, within};
 use serde::{Deserialize, Serialize};
 use tellwire::address::Address;
 use tellwire::codec::{Bincode, CodecEntry, CodecRegistry, RemoteMessage};
@@ -183,6 +183,32 @@ async fn difference(events: &mut EventStream) -> RegistryDifference {
         _ => None,
     })
     .await
+}
+
+#[tokio::test]
+async fn an_ask_that_is_handed_on_is_answered_in_a_format_of_its_first_asker() {
+    use bilingual::Item;
+    on_each(async |net| {
+        let (ada, bob) = (node(&net, bilingual::SHOP).await, node(&net, bilingual::SHOP).await);
+        let next = async |item: Item, cx: &mut Context| cx.reply(&Item { seq: item.seq + 1 });
+        let mut last = ada.spawn("/user/last", next).unwrap().path().clone();
+        // On the same node, to another one, and back.
+        for (name, node) in [("/user/a", &ada), ("/user/b", &bob), ("/user/c", &ada)] {
+            let forward =
+                async |to: &mut RemoteRef, it: Item, cx: &mut Context| cx.forward(to, &it);
+            let actor = node.spawn_with(name, node.resolve(last).unwrap(), forward);
+            last = actor.unwrap().path().clone();
+        }
+        let builder = net.builder().registry(CodecRegistry::from_tables(&[]).unwrap());
+        let script = builder.replies_in(["json"]).start().await.unwrap();
+        let first = script.resolve(last.clone()).unwrap();
+        let reply = first.ask_encoded("json:shop.v1.Item", br#"{"seq":1}"#, LONG).await.unwrap();
+        assert_eq!(reply.wire_name, "json:shop.v1.Item");
+        assert_eq!(reply.payload, br#"{"seq":2}"#);
+        let typed = bob.resolve(last).unwrap().ask(&Item { seq: 2 }, LONG).await;
+        assert_eq!(typed, Ok(Item { seq: 3 }));
+    })
+    .await;
 }
 
 #[tokio::test]

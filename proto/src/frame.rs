@@ -298,6 +298,23 @@ pub fn append_key(key: &str, records: &mut Vec<u8>) -> Result<(), FrameError> {
     Extensions::append(records, EXT_KEY, key.as_bytes())
 }
 
+/// Returns the formats in which the reply is wanted, with blanks between them.
+pub fn reply_formats(extensions: Extensions<'_>) -> Option<&str> {
+    let formats = extensions.get(EXT_REPLY_FORMATS)?;
+    std::str::from_utf8(formats).ok().filter(|it| it.len() <= LONGEST_REPLY_FORMATS)
+}
+
+/// Appends the header extension that says in which formats the reply is wanted.
+///
+/// # Errors
+/// [`FrameError::ExtensionsLength`] if all records together are too long.
+pub fn append_reply_formats(formats: &str, records: &mut Vec<u8>) -> Result<(), FrameError> {
+    Extensions::append(records, EXT_REPLY_FORMATS, formats.as_bytes())
+}
+
+/// The bytes that the names of those formats take at most.
+pub const LONGEST_REPLY_FORMATS: usize = 128;
+
 /// Header extension of an ask: how many milliseconds the asker still waits, as u32 big-endian.
 const EXT_DEADLINE: u8 = 1;
 /// Header extension of a tell or ask: the trace that it belongs to.
@@ -307,6 +324,9 @@ const EXT_TRACE_STATE: u8 = 3;
 /// Header extension of a tell or ask to a kind of entities: the key of the one that it is for, as
 /// text.
 const EXT_KEY: u8 = 4;
+/// Header extension of an ask that a node hands on: the formats in which its first asker reads
+/// replies of any type, as text.
+const EXT_REPLY_FORMATS: u8 = 5;
 
 #[cfg(test)]
 mod tests {

@@ -251,13 +251,15 @@ impl RemoteRef {
     /// Hands on an ask that has come to this node: the reply will go through it. Never waits.
     pub(crate) fn relay<M: RemoteMessage>(
         &self,
-        sender: Option<&str>,
+        sender: &str,
         message: &M,
         asker: ReplyTo,
     ) -> Result<(), AskError> {
         let wait = asker.wait().unwrap_or(RELAY_WAIT).min(RELAY_WAIT);
+        let formats = asker.formats();
         let open = self.open_ask(asker.into_completion(), wait)?;
-        self.offer(sender, message, Some(open.header(wait)), false).map_err(TellError::from)?;
+        let ask = AskHeader { formats: formats.as_deref(), ..open.header(wait) };
+        self.offer(Some(sender), message, Some(ask), false).map_err(TellError::from)?;
         std::mem::forget(open);
         Ok(())
     }
@@ -316,7 +318,7 @@ impl RemoteRef {
     fn offer_first<M: RemoteMessage>(
         &self,
         message: &M,
-        ask: Option<AskHeader>,
+        ask: Option<AskHeader<'_>>,
         unsent: &mut Option<EncodedMessage>,
     ) -> Result<(), Unsent> {
         let chosen = self.peer.negotiation.choose::<M>()?;
@@ -341,7 +343,7 @@ impl RemoteRef {
     async fn offer_again<M: RemoteMessage>(
         &self,
         message: &M,
-        ask: Option<AskHeader>,
+        ask: Option<AskHeader<'_>>,
         mut unsent: Option<EncodedMessage>,
     ) -> Result<(), Unsent> {
         let mut can_wait = ask.is_none();
@@ -382,7 +384,7 @@ impl RemoteRef {
         &self,
         sender: Option<&str>,
         message: &M,
-        ask: Option<AskHeader>,
+        ask: Option<AskHeader<'_>>,
         can_wait: bool,
     ) -> Result<(), Unsent> {
         let chosen = self.peer.negotiation.choose::<M>()?;
@@ -401,7 +403,7 @@ impl RemoteRef {
         &self,
         sender: Option<&str>,
         message: &M,
-        ask: Option<AskHeader>,
+        ask: Option<AskHeader<'_>>,
         can_wait: bool,
     ) -> Result<(), Unsent> {
         let forms = encode_forms(message, self.peer.max_message())?;
@@ -431,7 +433,7 @@ impl RemoteRef {
         sender: Option<&str>,
         manifest: WireName,
         payload: &[u8],
-        ask: Option<AskHeader>,
+        ask: Option<AskHeader<'_>>,
         can_wait: bool,
     ) -> Result<(), Unsent> {
         let outgoing = Outgoing {
@@ -474,7 +476,7 @@ impl RemoteRef {
         &self,
         sender: Option<&str>,
         (name, payload): (WireName, &[u8]),
-        ask: Option<AskHeader>,
+        ask: Option<AskHeader<'_>>,
         can_wait: bool,
     ) -> Result<(), Unsent> {
         let limit = self.peer.max_message();
@@ -498,8 +500,8 @@ pub(super) struct OpenAsk<'a> {
 }
 
 impl OpenAsk<'_> {
-    pub(super) fn header(&self, wait: Duration) -> AskHeader {
-        AskHeader { correlation: self.correlation, wait }
+    pub(super) fn header(&self, wait: Duration) -> AskHeader<'static> {
+        AskHeader { correlation: self.correlation, wait, formats: None }
     }
 }
 

@@ -117,7 +117,7 @@ impl RemoteRef {
         &self,
         name: WireName,
         payload: &[u8],
-        ask: Option<AskHeader>,
+        ask: Option<AskHeader<'_>>,
     ) -> Result<(), Unsent> {
         let mut can_wait = ask.is_none();
         loop {

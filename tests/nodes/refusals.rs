@@ -1,7 +1,11 @@
 //! Tests that a sender learns which messages the receiving node could not deliver.
 
-use crate::common::{LONG, Text, association, letter, on_each, until};
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use tellwire::event::Reason;
+use tellwire::node::{Delivery, Mailbox, Refused};
+
+use crate::common::{LONG, Text, association, letter, on_each, until};
 
 #[tokio::test]
 async fn the_sender_sees_what_the_peer_refused_with_its_reason() {
@@ -49,6 +53,31 @@ async fn a_refused_ask_is_answered_and_not_told_twice() {
         let snapshot = association(&bob, &ada.address());
         assert_eq!((snapshot.sent, snapshot.refused, snapshot.lost), (2, 1, 0));
         assert_eq!(association(&ada, &bob.address()).received, 2);
+    })
+    .await;
+}
+
+/// Is full for some offers, and then takes nothing.
+struct Undecided(AtomicU32);
+
+impl Mailbox<Text> for Undecided {
+    fn try_deliver(&self, delivery: Delivery<Text>) -> Result<(), Refused<Text>> {
+        match self.0.fetch_add(1, Ordering::Relaxed) {
+            ..5 => Err(Refused::Full(delivery)),
+            _ => Err(Refused::Overflow(delivery)),
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_sender_also_sees_what_was_refused_after_it_had_waited() {
+    on_each(async |net| {
+        let (ada, bob) = (net.node().await, net.node().await);
+        let mut letters = bob.dead_letters();
+        let path = ada.register("/user/undecided", Undecided(AtomicU32::new(0))).unwrap();
+        bob.resolve(path).unwrap().tell(&Text("late".into())).unwrap();
+        let letter = letter(&mut letters).await;
+        assert_eq!((letter.reason, letter.refused_by), (Reason::MailboxFull, Some(ada.address())));
     })
     .await;
 }

@@ -157,7 +157,7 @@ impl Context {
         let Some(asker) = self.reply.take_if(|reply| reply.handling().is_none()) else {
             return Ok(to.tell_as(Some(&sender), message)?);
         };
-        to.relay(Some(&sender), message, asker)
+        to.relay(&sender, message, asker)
     }
 
     /// Returns the handle to another actor.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::address::UniqueAddress;
 use crate::association::LinkId;
 use crate::event::Reason;
-use crate::frame::{FrameFault, deadline, trace};
+use crate::frame::{FrameFault, deadline, reply_formats, trace};
 use crate::node::inbound::routes::Key;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::rejected::{Rejected, RejectedTell};
@@ -64,7 +64,11 @@ impl LinkPeer {
             None => None,
         };
         let wait = || deadline(header.extensions);
-        let reply = header.correlation.map(|id| ReplyTo::new(Arc::clone(&self.peer), id, wait()));
+        let mut reply =
+            header.correlation.map(|id| ReplyTo::new(Arc::clone(&self.peer), id, wait()));
+        if let (Some(reply), Some(_)) = (&mut reply, header.sender) {
+            reply.want(reply_formats(header.extensions));
+        }
         Ok(Envelope {
             sender,
             reply,

@@ -22,7 +22,7 @@ use crate::codec::CodecEntry;
 use crate::event::Reason;
 use crate::node::mailbox::Room;
 use crate::node::mailbox::directory::Registered;
-use crate::node::mailbox::rejected::Rejected;
+use crate::node::mailbox::rejected::{Rejected, RejectedTell};
 use crate::node::mailbox::route::Leftover;
 use crate::node::observers::{Counters, Observers};
 use crate::node::peer::Peer;
@@ -43,11 +43,6 @@ pub(crate) trait Parked: Send {
     fn room(&self) -> Option<Room>;
     /// Returns the codec entry of the message.
     fn codec(&self) -> &'static CodecEntry;
-    /// Returns whether another thread decodes the message, so that it may still turn out
-    /// undecodable.
-    fn is_deferred(&self) -> bool {
-        false
-    }
 }
 
 /// The messages in front of the full mailboxes of one registration.
@@ -193,7 +188,7 @@ fn offer_batch(observers: &Observers, registered: &Registered, backlog: &Backlog
     let (mut batch, mut delivered, mut room) = (VecDeque::new(), 0, None);
     backlog.take(&mut batch);
     while let Some(ParkedMessage { parked, peer, ticket }) = batch.pop_front() {
-        let (codec, was_deferred) = (parked.codec(), parked.is_deferred());
+        let codec = parked.codec();
         match parked.offer() {
             Ok(()) => {
                 delivered += 1;
@@ -201,10 +196,7 @@ fn offer_batch(observers: &Observers, registered: &Registered, backlog: &Backlog
             }
             Err(Leftover::Rejected(rejected)) => {
                 return_credit(&peer, &ticket);
-                let mut tell = registered.rejected(codec.wire_name(), rejected);
-                if !tell.report(observers, &peer.address) && was_deferred {
-                    peer.send_refusal_now(tell.reason(), tell.target, tell.wire_name);
-                }
+                report(observers, &peer, registered.rejected(codec.wire_name(), rejected));
             }
             Err(Leftover::Waits(parked)) => {
                 room = Some(parked.room());
@@ -234,11 +226,15 @@ pub(crate) fn abandon(
         let codec = parked.codec();
         return_credit(&peer, &ticket);
         let rejected = parked.reject(Reason::ActorStopped);
-        let mut tell = registered.rejected(codec.wire_name(), rejected);
-        if !tell.report(observers, &peer.address) {
-            peer.note_refusal(tell.reason(), &tell.target, &tell.wire_name);
-            peer.send_refusals();
-        }
+        report(observers, &peer, registered.rejected(codec.wire_name(), rejected));
+    }
+}
+
+/// Makes a dead letter of a message, and lets its sender know.
+fn report(observers: &Observers, peer: &Peer, mut tell: RejectedTell) {
+    if !tell.report(observers, &peer.address) {
+        peer.note_refusal(tell.reason(), &tell.target, &tell.wire_name);
+        peer.send_refusals();
     }
 }
 

@@ -164,10 +164,6 @@ impl<T: Send + 'static> Parked for Deferred<T> {
     fn codec(&self) -> &'static CodecEntry {
         self.codec
     }
-
-    fn is_deferred(&self) -> bool {
-        true
-    }
 }
 
 #[cfg(test)]

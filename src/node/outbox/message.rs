@@ -23,7 +23,7 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) target_id: &'a AtomicU16,
     pub(crate) manifest: WireName,
     pub(crate) sender: Option<&'a str>,
-    pub(crate) ask: Option<AskHeader>,
+    pub(crate) ask: Option<AskHeader<'a>>,
     pub(crate) trace: &'a Trace,
     /// The key of the entity that it is for.
     pub(crate) key: Option<&'a str>,
@@ -52,9 +52,11 @@ pub(crate) enum ReplyName<'a> {
 
 /// The part of a header that makes a tell an ask.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct AskHeader {
+pub(crate) struct AskHeader<'a> {
     pub(crate) correlation: u64,
     pub(crate) wait: Duration,
+    /// The formats that its first asker reads, if it is handed on: then it has a sender.
+    pub(crate) formats: Option<&'a str>,
 }
 
 /// The name of a message type for the dictionary: its identity, the number of its encoding, and the
@@ -139,14 +141,16 @@ impl Message for Outgoing<'_> {
             if let Some((target, manifest)) = target.zip(names.last_manifest(self.manifest)) {
                 let written = match self.ask {
                     None => wire::TellHeader::encode_plain(target, manifest, self.payload, out),
-                    Some(AskHeader { correlation, wait }) => wire::TellHeader::encode_plain_ask(
-                        target,
-                        manifest,
-                        correlation,
-                        Extensions::spelt(&frame::deadline_record(wait)),
-                        self.payload,
-                        out,
-                    ),
+                    Some(AskHeader { correlation, wait, .. }) => {
+                        wire::TellHeader::encode_plain_ask(
+                            target,
+                            manifest,
+                            correlation,
+                            Extensions::spelt(&frame::deadline_record(wait)),
+                            self.payload,
+                            out,
+                        )
+                    }
                 };
                 return written.map_err(|_| OfferError::Unframeable);
             }
@@ -162,14 +166,18 @@ impl Message for Outgoing<'_> {
         let manifest = names.manifest(self.manifest, &mut literal);
         let deadline = self.ask.map(|ask| frame::deadline_record(ask.wait));
         let mut records = Vec::new();
+        let formats = self.ask.and_then(|ask| ask.formats);
         let extensions = match (self.trace.bytes(), self.key, &deadline) {
             (None, None, None) => Extensions::NONE,
-            (None, None, Some(deadline)) => Extensions::spelt(deadline),
+            (None, None, Some(deadline)) if formats.is_none() => Extensions::spelt(deadline),
             (trace, key, deadline) => {
                 records.extend(deadline.iter().flatten());
                 let mut append = || {
                     if let Some(trace) = trace {
                         frame::append_trace(trace, self.trace.state(), &mut records)?;
+                    }
+                    if let Some(formats) = formats {
+                        frame::append_reply_formats(formats, &mut records)?;
                     }
                     key.map_or(Ok(()), |key| frame::append_key(key, &mut records))
                 };

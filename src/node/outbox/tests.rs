@@ -40,7 +40,7 @@ fn offer_tell(outbox: &Outbox, target: &str, size: usize) -> Result<Option<Posit
 
 fn offer_as(
     can_wait: bool,
-    ask: Option<AskHeader>,
+    ask: Option<AskHeader<'_>>,
     outbox: &Outbox,
     target: &str,
     size: usize,

@@ -14,11 +14,10 @@ pub(crate) fn encode_reply<R: RemoteMessage>(
     peer: &Peer,
     correlation: u64,
     reply: &R,
+    chosen: &Chosen<R>,
 ) -> Result<Option<Position>, TellError> {
-    // Never a guess: a reply is for the incarnation that has asked, and that one is known.
-    let chosen = peer.negotiation.choose_reply::<R>()?;
     with_scratch(|scratch| {
-        encode_within(reply, &chosen, peer.max_message(), scratch)?;
+        encode_within(reply, chosen, peer.max_message(), scratch)?;
         let replied = peer.reply(correlation, chosen.wire_name(), scratch);
         Ok(replied.map_err(|why| Unsent::of(why, scratch.len()))?)
     })

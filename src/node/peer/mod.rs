@@ -8,6 +8,7 @@ mod outsider;
 pub(crate) mod receipts;
 pub(crate) mod recv_window;
 pub(crate) mod refusals;
+pub(crate) mod reply_formats;
 pub(crate) mod reply_to;
 pub(crate) mod table;
 #[cfg(feature = "admin")]
@@ -366,15 +367,6 @@ impl Peer {
         }
         drop(gate);
         words
-    }
-
-    /// Sends the peer one refusal at once, for a tell that ended here after it was read. Only large
-    /// tells do, so the peer's own bytes limit how often that happens.
-    pub(crate) fn send_refusal_now(&self, reason: Reason, target: String, manifest: String) {
-        let pdu = ControlPdu::Refused { reason, count: 1, target, manifest };
-        if self.inputs.is_some() && self.outbox.offer_control(&pdu).is_err() {
-            tracing::trace!(peer = %self.address, "no room to tell what was refused");
-        }
     }
 
     /// Returns the account totals that the peer is to be sent at the beginning of each link but the

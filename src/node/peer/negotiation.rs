@@ -32,6 +32,7 @@ use crate::frame::FrameFault;
 use crate::node::error::TellError;
 use crate::node::outbox::{Form, WireName};
 use crate::node::peer::encode::Unsent;
+use crate::node::peer::reply_formats::ReplyFormats;
 
 /// What one peer accepts, as far as it is known.
 #[derive(Debug, Default)]
@@ -47,6 +48,7 @@ pub(crate) struct Negotiation {
 struct KnownRegistry {
     accepted: Accepted,
     takes_unlisted: bool,
+    reply_formats: Option<ReplyFormats>,
     mismatches: Vec<Mismatch>,
     /// The choice for each message type; there are as many as this program has types that it sends.
     choices: HashMap<TypeId, Choice>,
@@ -132,7 +134,9 @@ impl Negotiation {
         self.has_mismatches.store(!mismatches.is_empty(), Ordering::Release);
         let (choices, asks_without_types) =
             (HashMap::new(), accepted.iter().any(|(_, manifest, _)| manifest == ANYTHING));
-        *known = Some(KnownRegistry { accepted, takes_unlisted, mismatches, choices });
+        let reply_formats = ReplyFormats::of(&accepted);
+        *known =
+            Some(KnownRegistry { accepted, takes_unlisted, reply_formats, mismatches, choices });
         (!asks_without_types).then_some(difference)
     }
 
@@ -160,10 +164,7 @@ impl Negotiation {
                 let encoding = encodings::<M>().nth(usize::from(form)).ok_or_else(unknown)?;
                 Ok(Chosen { encoding, form, is_guess: self.is_guess::<M>() })
             }
-            Choice::InJson => {
-                let encoding = M::MADE.and_then(|made| made.in_json).ok_or_else(unknown)?;
-                Ok(Chosen { encoding, form: u8::MAX, is_guess: false })
-            }
+            Choice::InJson => Chosen::in_json().ok_or_else(unknown),
             Choice::Unknown => Err(unknown()),
             Choice::Differs { manifest, here, there } => {
                 Err(Unsent::because(TellError::SchemaMismatch { manifest, here, there }))
@@ -173,14 +174,13 @@ impl Negotiation {
 
     /// Picks the encoding for a reply: an asker may take those of any type in some formats.
     pub(crate) fn choose_reply<R: RemoteMessage>(&self) -> Result<Chosen<R>, Unsent> {
-        let readable = || {
-            let mut forms = (0..=u8::MAX).zip(encodings::<R>());
-            forms.find(|(_, encoding)| self.takes_replies_in(encoding.codec()))
-        };
-        self.choose::<R>().or_else(|why| {
-            let (form, encoding) = readable().ok_or(why)?;
-            Ok(Chosen { encoding, form, is_guess: false })
-        })
+        let readable = || Chosen::first_in(&|codec| self.takes_replies_in(codec));
+        self.choose::<R>().or_else(|why| readable().ok_or(why))
+    }
+
+    /// Returns all formats in which the peer reads replies of any type, if there are such.
+    pub(crate) fn reply_formats(&self) -> Option<ReplyFormats> {
+        self.known.read().as_ref()?.reply_formats.clone()
     }
 
     /// Returns whether the peer takes replies of any type in this format.
@@ -370,6 +370,18 @@ impl<M: RemoteMessage> Chosen<M> {
     /// Whether there are other ways to send the type; where there are none, nothing is compiled for
     /// them.
     pub(crate) const HAS_OTHERS: bool = has_choice(M::ENCODINGS);
+
+    /// Picks the first encoding whose format is read.
+    pub(crate) fn first_in(is_read: &dyn Fn(&str) -> bool) -> Option<Self> {
+        let mut forms = (0..=u8::MAX).zip(encodings::<M>());
+        let (form, encoding) = forms.find(|(_, encoding)| is_read(encoding.codec()))?;
+        Some(Self { encoding, form, is_guess: false })
+    }
+
+    /// Picks JSON, if the message is made of others and can be written so.
+    pub(crate) fn in_json() -> Option<Self> {
+        Some(Self { encoding: M::MADE?.in_json?, form: u8::MAX, is_guess: false })
+    }
 }
 
 impl<M: 'static> Chosen<M> {

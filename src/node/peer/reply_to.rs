@@ -16,13 +16,15 @@ use crate::event::OneLine;
 use crate::event::Reason;
 use crate::node::ask::{Answer, Completion};
 use crate::node::error::TellError;
-use crate::node::outbox::OfferError;
 use crate::node::outbox::acks::Position;
+use crate::node::outbox::{OfferError, WireName};
 use crate::node::peer::Peer;
 #[cfg(feature = "entities")]
 use crate::node::peer::encode::encode_within;
 use crate::node::peer::encode::{Unsent, encode_reply};
-use crate::node::peer::wire_names::name_for_reply;
+use crate::node::peer::negotiation::Chosen;
+use crate::node::peer::reply_formats::ReplyFormats;
+use crate::node::peer::wire_names::{name_for_reply, name_of};
 use crate::wire::Failure;
 
 /// The right to answer one ask, once. Dropping it unanswered tells the asker so, with
@@ -39,6 +41,8 @@ struct PendingReply {
     peer: Arc<Peer>,
     correlation: u64,
     wait: Option<Duration>,
+    /// What the first asker reads, if the peer has handed its ask on.
+    formats: Option<ReplyFormats>,
     is_answered: bool,
     late_reason: Option<Arc<Mutex<LateReasonPhase>>>,
     handling: Option<Arc<dyn Handling>>,
@@ -96,6 +100,7 @@ impl ReplyTo {
             peer,
             correlation,
             wait,
+            formats: None,
             is_answered: false,
             late_reason: None,
             handling: None,
@@ -108,6 +113,31 @@ impl ReplyTo {
         let mut reply = Self::new(peer, 0, None);
         reply.0.handling = Some(handling);
         reply
+    }
+
+    /// Notes the formats that the first asker reads, if the peer has named some.
+    pub(crate) fn want(&mut self, formats: Option<&str>) {
+        self.0.formats = formats.map(ReplyFormats::from);
+    }
+
+    /// Returns the formats in which the first asker reads replies of any type, if there are such.
+    pub(crate) fn formats(&self) -> Option<ReplyFormats> {
+        self.0.formats.clone().or_else(|| self.0.peer.negotiation.reply_formats())
+    }
+
+    /// Picks the encoding of a reply. Never a guess: a reply is for the incarnation that has asked,
+    /// and that one is known.
+    fn choose<R: RemoteMessage>(&self) -> Result<Chosen<R>, Unsent> {
+        let wanted = self.0.formats.as_ref().and_then(ReplyFormats::choose);
+        wanted.map_or_else(|| self.0.peer.negotiation.choose_reply(), Ok)
+    }
+
+    /// Does the same for a reply that is encoded already.
+    fn name(&self, wire_name: &str) -> Result<WireName, TellError> {
+        match &self.0.formats {
+            Some(formats) if formats.read(wire_name) => name_of(wire_name),
+            _ => name_for_reply(&self.0.peer, wire_name),
+        }
     }
 
     /// Returns who learns of the end in place of an asker; none for an ask.
@@ -180,7 +210,9 @@ impl ReplyTo {
     }
 
     fn send<R: RemoteMessage>(&mut self, reply: &R) -> Result<Option<Position>, TellError> {
-        let replied = encode_reply(&self.0.peer, self.0.correlation, reply);
+        let chosen = self.choose::<R>().map_err(TellError::from);
+        let replied =
+            chosen.and_then(|it| encode_reply(&self.0.peer, self.0.correlation, reply, &it));
         let formats = R::ENCODINGS.iter().copied().flatten().map(Encoding::codec);
         self.note_replied(replied.as_ref().map(|_| ()), || formats.collect());
         replied
@@ -211,7 +243,7 @@ impl ReplyTo {
     /// if not.
     #[must_use]
     pub fn takes(&self, wire_name: &str) -> bool {
-        self.handling().is_some() || name_for_reply(&self.0.peer, wire_name).is_ok()
+        self.handling().is_some() || self.name(wire_name).is_ok()
     }
 
     /// Sends a reply that is encoded already, under its wire name, as in `json:shop.v1.Receipt`;
@@ -224,7 +256,7 @@ impl ReplyTo {
             return Ok(());
         }
         let peer = &self.0.peer;
-        let replied = name_for_reply(peer, wire_name).and_then(|name| {
+        let replied = self.name(wire_name).and_then(|name| {
             let replied = peer.reply(self.0.correlation, name, payload);
             Ok(replied.map_err(|why| Unsent::of(why, payload.len()))?)
         });
@@ -262,7 +294,7 @@ impl ReplyTo {
         reply: &R,
     ) -> Result<(String, Vec<u8>), TellError> {
         let (peer, mut payload) = (&self.0.peer, Vec::new());
-        let chosen = peer.negotiation.choose_reply::<R>()?;
+        let chosen = self.choose::<R>()?;
         encode_within(reply, &chosen, peer.max_message(), &mut payload)?;
         let name = chosen.wire_name();
         Ok((format!("{}:{}", name.codec, name.manifest), payload))

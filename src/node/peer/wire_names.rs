@@ -39,7 +39,7 @@ pub(crate) fn name_for_reply(peer: &Peer, wire_name: &str) -> Result<WireName, T
 
 /// Returns the one name of a text. The names of types live as long as the program, so these do too,
 /// and there is a bound to them.
-fn name_of(wire_name: &str) -> Result<WireName, TellError> {
+pub(crate) fn name_of(wire_name: &str) -> Result<WireName, TellError> {
     static NAMES: Mutex<Option<HashMap<&'static str, u16>>> = Mutex::new(None);
     let mut names = NAMES.lock();
     let names = names.get_or_insert_with(HashMap::new);

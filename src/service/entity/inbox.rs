@@ -69,7 +69,7 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
 
     /// Returns whether tells of clients may still be on their way to a shard that has come here.
     fn would_overtake(&self, shard: u16, key: &Arc<str>) -> bool {
-        let is_sent = |core: Arc<Core>| !core.peers.own().outbox.is_drained();
+        let is_sent = |core: Arc<Core>| !core.peers.own().outbox.is_empty();
         self.kind.passed_for_clients.lock().contains(&shard)
             && (self.kind.waiting.has(key) || self.core.upgrade().is_some_and(is_sent))
     }
@@ -100,13 +100,14 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
         let Ok(room) = Arc::clone(&self.kind.passing).try_acquire_many_owned(cost) else {
             return Err(Refused::Overflow(Delivery::new(message, envelope)));
         };
+        let kind = Arc::clone(&self.kind);
         core.tasks.spawn(async move {
             let _room = room;
             if is_passed {
                 // So that two hosts that each take the other one for its home are not kept busy.
                 sleep(PAUSE).await;
             }
-            entity.hand_on(&message, envelope).await;
+            entity.hand_on(&kind.path, &message, envelope).await;
         });
         Ok(())
     }

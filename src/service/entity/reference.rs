@@ -244,6 +244,7 @@ impl EntityRef {
     /// Hands on a message that has come to this node, as soon as it has a home.
     pub(super) async fn hand_on<M: RemoteMessage + Sync>(
         &self,
+        sender: &str,
         message: &M,
         mut envelope: Envelope,
     ) {
@@ -256,7 +257,7 @@ impl EntityRef {
         };
         let until = now() + asker.wait().unwrap_or(LONGEST);
         match self.way_to_ask(until).await {
-            Ok(Some(way)) => drop(way.relay(self.sender.as_deref(), message, asker)),
+            Ok(Some(way)) => drop(way.relay(sender, message, asker)),
             Ok(None) | Err(_) => asker.fail(Reason::MailboxGone),
         }
     }
