@@ -38,6 +38,7 @@ impl Shared {
         (records, bytes): (usize, usize),
     ) -> Result<Vec<Stored>, StoreError> {
         let name = Arg::text(text(journal));
+        let records = records.clamp(1, MOST_READ);
         let args = vec![name, Arg::number(from), Arg::count(records), Arg::count(bytes)];
         let stored = |row: Row| Stored {
             number: number(&row, 0),
@@ -358,13 +359,20 @@ pub(super) fn plain(text: &str) -> String {
 
 /// The server bounds the bytes: no more come here than are wanted. The first row is the record
 /// behind which is read, if that is kept.
-const READ: &str = "SELECT number, time, written, format::int8, \
-    CASE WHEN number > $2 THEN message ELSE '' END FROM (SELECT *, \
-    first_value(upto - CASE WHEN number > $2 THEN octet_length(message) ELSE 0 END) OVER w \
-    AS before, coalesce(lag(number) OVER w, $2) AS last \
-    FROM (SELECT * FROM tellwire.records WHERE journal = (SELECT id FROM tellwire.journals \
-    WHERE name = $1) AND number >= $2 ORDER BY number LIMIT $3 + 1) r WINDOW w AS (ORDER BY number)) \
-    r WHERE last = $2 OR upto - before <= $4 ORDER BY number LIMIT $3 + 1";
+/// Records that are read at a time at most, however many are asked for.
+const MOST_READ: usize = 1 << 30;
+/// Finds the last record that fits first, so that no more are read than are wanted: also where the
+/// server has no statistics of the table yet, and would sort all that follows.
+const READ: &str = "WITH journal AS (SELECT id FROM tellwire.journals WHERE name = $1), \
+    next AS (SELECT number, upto - octet_length(message) AS before FROM tellwire.records \
+        WHERE journal = (SELECT id FROM journal) AND number > $2 ORDER BY number LIMIT 1), \
+    beyond AS (SELECT coalesce((SELECT it.number FROM tellwire.records it \
+        WHERE it.journal = (SELECT id FROM journal) AND it.number > next.number \
+        AND it.number < next.number + $3 AND it.upto - next.before > $4 \
+        ORDER BY it.number LIMIT 1), next.number + $3) AS number FROM next) \
+    SELECT number, time, written, format::int8, CASE WHEN number > $2 THEN message ELSE '' END \
+    FROM tellwire.records WHERE journal = (SELECT id FROM journal) AND number >= $2 \
+    AND number < coalesce((SELECT number FROM beyond), $2 + 1) ORDER BY number";
 const FIRST: &str = "SELECT number FROM tellwire.records WHERE journal = (SELECT id FROM \
     tellwire.journals WHERE name = $1) ORDER BY number LIMIT 1";
 const FIRST_FORMAT: &str = "SELECT format FROM tellwire.journals WHERE name = $1";
