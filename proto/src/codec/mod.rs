@@ -23,6 +23,8 @@ pub use self::accepted::{Accepted, ListFault};
 pub use self::anything::{ANY_FORMAT, ANY_JSON, ANY_REPLY, ANYTHING, MADE_IN_JSON};
 pub use self::bincode::Bincode;
 #[doc(hidden)]
+pub use self::bytes::Bytes;
+#[doc(hidden)]
 pub use self::encoding::AreTaken;
 pub use self::encoding::Encoding;
 #[doc(hidden)]
@@ -50,6 +52,7 @@ pub mod macros;
 mod accepted;
 mod anything;
 mod bincode;
+mod bytes;
 mod encoding;
 mod entry;
 mod grammar;

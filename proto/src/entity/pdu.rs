@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::address::UniqueAddress;
-use crate::codec::{Bincode, RemoteMessage};
+use crate::codec::{Bincode, Bytes, RemoteMessage};
 
 /// Shards, each with the fencing number of a stay.
 pub type Shards = Vec<(u16, u64)>;
@@ -119,7 +119,7 @@ pub struct Cargo {
     /// How many parts these shards take.
     pub parts: u32,
     /// Key, wire name and state of each entity.
-    pub states: Vec<(String, String, Vec<u8>)>,
+    pub states: Vec<(String, String, Bytes)>,
 }
 
 macro_rules! named {

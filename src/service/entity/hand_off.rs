@@ -8,13 +8,14 @@ use super::run::Runs;
 use super::service::SERVICE_PATH;
 use super::watching;
 use crate::address::UniqueAddress;
+use crate::codec::Bytes;
 use crate::entity::HostStep;
 use crate::entity::pdu::{Body, Cargo, EntityAnswer, EntityPdu, Shards};
 use crate::node::core::Core;
 use crate::node::{RemoteRef, TellError};
 
 /// Key, wire name and state of an entity.
-type State = (String, String, Vec<u8>);
+type State = (String, String, Bytes);
 
 impl Kind {
     /// Carries out one step. Whatever takes long has a task of its own.
@@ -130,8 +131,9 @@ impl Kind {
             let mut states = Vec::new();
             shards.retain(|(shard, _)| match running.pack(*shard, &service) {
                 Ok(packed) => {
-                    let state =
-                        |(key, it): (_, crate::node::Encoded)| (key, it.wire_name, it.payload);
+                    let state = |(key, it): (_, crate::node::Encoded)| {
+                        (key, it.wire_name, Bytes(it.payload))
+                    };
                     states.extend(packed.into_iter().map(state));
                     true
                 }
@@ -175,7 +177,7 @@ fn parts(states: Vec<State>) -> Vec<Vec<State>> {
             parts.push(Vec::new());
             bytes = 0;
         }
-        bytes += state.0.len() + state.1.len() + state.2.len();
+        bytes += state.0.len() + state.1.len() + state.2.0.len();
         if let Some(part) = parts.last_mut() {
             part.push(state);
         }

@@ -18,6 +18,7 @@ use super::remarks::Trouble;
 use super::run::Runs;
 use super::shard_of;
 use crate::address::{Address, UniqueAddress};
+use crate::codec::Bytes;
 use crate::entity::pdu::{Cargo, EntityAnswer, Order};
 use crate::entity::{Host, HostStep, Offer, View};
 use crate::event::Reason;
@@ -98,6 +99,8 @@ struct OpenOrder {
 struct Arriving {
     next: u32,
     states: Vec<(String, Encoded)>,
+    /// When the last part came.
+    heard: Option<Instant>,
 }
 
 impl Kind {
@@ -260,7 +263,7 @@ impl Kind {
         }
         let overtaken = hosting.hosted.as_ref().map(|it| it.running.take_overtaken());
         let overtaken = overtaken.unwrap_or_default();
-        hosting.arriving.retain(|(from, _), _| view.members.keys().any(|it| it.address() == from));
+        hosting.arriving.retain(|_, it| it.heard.is_some_and(|heard| now() < heard + ABANDONED));
         self.act_on(core, &mut hosting, |host, now, steps| {
             host.look(now, view, steps);
             host.give_unasked(now, &heirs, steps);
@@ -348,8 +351,8 @@ impl Kind {
             // Without an answer all of it comes again.
             return None;
         }
-        arriving.next += 1;
-        let state = |(key, wire_name, payload)| (key, Encoded { wire_name, payload });
+        (arriving.next, arriving.heard) = (arriving.next + 1, Some(now()));
+        let state = |(key, wire_name, Bytes(payload))| (key, Encoded { wire_name, payload });
         arriving.states.extend(cargo.states.into_iter().map(state));
         if arriving.next < cargo.parts {
             return Some(EntityAnswer::Done);
@@ -501,3 +504,6 @@ const GRACE: Duration = Duration::from_secs(30);
 const AGAIN_AFTER: Duration = Duration::from_millis(10);
 /// Room for what is passed on: some 60 000 small asks, or four of the largest.
 const PASSING: usize = 65 << 20;
+/// The time after which parts of a shipment are dropped if no more have come: their sender has
+/// long given up waiting for an answer, and begins anew.
+const ABANDONED: Duration = Duration::from_secs(30);

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use serde::de::Visitor;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
+pub(super) use crate::codec::Bytes;
 use crate::codec::{Bincode, RemoteMessage};
 use crate::event::{OneLine, Reason};
 
@@ -55,12 +55,6 @@ pub(super) struct Trouble {
     pub(super) reason: Reason,
     pub(super) why: Option<String>,
 }
-
-/// Bytes that are read and written at once.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Bytes(pub(super) Vec<u8>);
-
-struct BytesVisitor;
 
 impl Trouble {
     /// Makes one that nobody has put into words.
@@ -139,30 +133,6 @@ impl Record {
 /// that was restored.
 pub(super) fn was_handled(last: (u64, u64), record: (u64, u64)) -> bool {
     record == last || record.0 < last.0 && record.1 < last.1
-}
-
-impl Serialize for Bytes {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for Bytes {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_bytes(BytesVisitor)
-    }
-}
-
-impl Visitor<'_> for BytesVisitor {
-    type Value = Bytes;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("bytes")
-    }
-
-    fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Bytes, E> {
-        Ok(Bytes(bytes.to_vec()))
-    }
 }
 
 impl RemoteMessage for Batch {

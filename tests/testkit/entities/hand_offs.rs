@@ -207,8 +207,9 @@ async fn of_a_node_that_is_killed_while_it_leaves_what_was_confirmed_goes_on() {
 }
 
 /// Returns how long a node takes to give its states away, and checks that all have arrived.
+/// With `TELLWIRE_ROUNDS=200` there are 100 000, which takes minutes.
 async fn time_to_leave(is_another_one_silent: bool) -> Duration {
-    const KEYS: usize = 500;
+    let keys = 500 * std::env::var("TELLWIRE_ROUNDS").map_or(1, |it| it.parse().unwrap_or(1));
     let (network, _hosts) = start(5).await;
     let nodes = network.nodes();
     let grow = async |text: &mut String, size: u64, cx: &mut Context| {
@@ -221,7 +222,7 @@ async fn time_to_leave(is_another_one_silent: bool) -> Duration {
     let hosts: Vec<_> = nodes.iter().map(host).collect();
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     let all = async |size: u64| {
-        for key in 0..KEYS {
+        for key in 0..keys {
             let entity = nodes[0].entity("t", &key.to_string());
             assert_eq!(entity.ask::<u64, u64>(&size, 10 * WAIT).await, Ok(1_024), "{key}");
         }

@@ -429,7 +429,7 @@ fn what_nodes_of_other_versions_say_about_entities_stays_the_same() {
     assert_eq!(pdu(Body::Last(shards.clone())), b"\x01k\x03\x01\x03\x07");
     assert_eq!(pdu(Body::Watch("a".to_owned())), b"\x01k\x04\x01a");
     assert_eq!(pdu(Body::Member), b"\x01k\x05");
-    let states = vec![("a".to_owned(), "b".to_owned(), vec![4])];
+    let states = vec![("a".to_owned(), "b".to_owned(), crate::codec::Bytes(vec![4]))];
     let cargo = Cargo { shards, part: 0, parts: 1, states };
     assert_eq!(pdu(Body::Cargo(cargo)), b"\x01k\x01\x01\x03\x07\x00\x01\x01\x01a\x01b\x01\x04");
 }
