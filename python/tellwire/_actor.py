@@ -239,7 +239,9 @@ class Actor:
     def _calls(self, mail: list[tuple[int, bytes, _native.Letter]]) -> Iterator[_Call]:
         """Read the messages, and yield each call that is to be made."""
         batch: list[Any] = []
-        it = _Round(mail)
+        it, handlers, is_single = _Round(mail), self._handlers, self.plan.batch is None
+        # One for all messages, which spares an object for each.
+        call = _Call()
         self._rounds.add(it)
         try:
             for number, payload, letter in it.waiting:
@@ -248,22 +250,23 @@ class Actor:
                     continue
                 if letter.is_late():
                     continue
-                handler = self._handlers[number]
+                decode, function, wants_context = handlers[number]
                 try:
-                    message = handler.decode(payload)
+                    message = decode(payload)
                 except Exception as why:
                     letter.undecodable(str(why))
                     continue
-                if self.plan.batch is None:
-                    context = Context(self, letter) if handler.wants_context else None
-                    it.at_hand = [letter]
-                    yield _Call(handler.function, message, letter, context)
-                    it.at_hand = []
+                it.at_hand.append(letter)
+                if is_single:
+                    call.function, call.letter = function, letter
+                    call.context = Context(self, letter) if wants_context else None
+                    call.arguments = (message, call.context) if wants_context else (message,)
+                    yield call
+                    it.at_hand.pop()
                 else:
                     batch.append(message)
-                    it.at_hand.append(letter)
             if batch:
-                yield _BatchCall(self._handlers[0].function, batch, it.at_hand)
+                yield _BatchCall(handlers[0].function, batch, it.at_hand)
         finally:
             self._rounds.discard(it)
 
@@ -280,7 +283,7 @@ class _Round:
 
     def give_up(self) -> None:
         """Make dead letters of them."""
-        for letter in self.at_hand:
+        for letter in list(self.at_hand):
             letter.interrupted()
         for _, _, letter in self.waiting:
             letter.unhandled()
@@ -289,27 +292,26 @@ class _Round:
 class _Call:
     """One call of a handler, and who learns what comes of it."""
 
-    __slots__ = ("_context", "_letter", "arguments", "function")
+    __slots__ = ("arguments", "context", "function", "letter")
 
-    def __init__(
-        self,
-        function: Callable[..., Any],
-        message: object,
-        letter: _native.Letter,
-        context: Context | None,
-    ) -> None:
-        self.function, self._letter, self._context = function, letter, context
-        self.arguments = (message,) if context is None else (message, context)
+    function: Callable[..., Any]
+    arguments: tuple[object, ...]
+    letter: _native.Letter
+    context: Context | None
 
     def settle(self, result: object) -> None:
         """Reply with what the handler has returned."""
-        if self._context is None or not self._context._is_taken:
-            _reply(self._letter, result)
+        if self.context is not None and self.context._is_taken:
+            return
+        if result is None:
+            self.letter.reply_plain(None)
+        else:
+            _reply(self.letter, result)
 
     def fail(self, why: BaseException) -> None:
         """Tell the asker and the log what the handler has raised."""
         _logger.error("an actor has failed", exc_info=why)
-        self._letter.fail(_words(why))
+        self.letter.fail(_words(why))
 
 
 class _BatchCall(_Call):
@@ -320,8 +322,7 @@ class _BatchCall(_Call):
     def __init__(
         self, function: Callable[..., Any], messages: list[Any], letters: list[_native.Letter]
     ) -> None:
-        super().__init__(function, messages, letters[0], None)
-        self._letters = letters
+        self.function, self.arguments, self._letters = function, (messages,), letters
 
     def settle(self, result: Any) -> None:
         """Reply to each with its part of the list."""

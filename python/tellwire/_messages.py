@@ -111,7 +111,7 @@ def read_reply(answer: Any, wanted: Any) -> Any:
         return answer
     wire_name, payload = answer
     kind, it = _by_wire_name.get(wire_name, (None, None))
-    if wanted is not None:
+    if wanted is not None and (kind is None or kind.type is not wanted):
         fitting = [own for own in _wanted_kinds(wanted) if kind and own.name == kind.name]
         if not fitting:
             raise UnexpectedReply(f"the reply is `{wire_name}`, and no {_title(wanted)}")

@@ -41,7 +41,10 @@ class Port:
 
 def current() -> Port:
     """Return the port of the event loop that runs here."""
-    loop = asyncio.get_running_loop()
+    return _port_of(asyncio.get_running_loop())
+
+
+def _port_of(loop: asyncio.AbstractEventLoop) -> Port:
     port = _ports.get(loop)
     if port is None:
         with _lock:
@@ -49,25 +52,26 @@ def current() -> Port:
     return port
 
 
-async def wait(begin: Callable[[_native.Port], Any]) -> Any:
+async def wait(begin: Callable[..., Any], *arguments: object) -> Any:
     """Begin something in Rust and wait for it; it is cancelled with the wait."""
-    port = current()
-    running: _native.Running = begin(port.native)
-    future = asyncio.get_running_loop().create_future()
-    port.waiting[running.number] = future
+    loop = asyncio.get_running_loop()
+    port = _port_of(loop)
+    running: _native.Running = begin(port.native, *arguments)
+    number = running.number
+    port.waiting[number] = future = loop.create_future()
     try:
         return await future
     except asyncio.CancelledError:
         running.cancel()
         raise
     finally:
-        port.waiting.pop(running.number, None)
+        port.waiting.pop(number, None)
 
 
-def wait_blocking(begin: Callable[[None], Any]) -> Any:
+def wait_blocking(begin: Callable[..., Any], *arguments: object) -> Any:
     """Do the same without an event loop."""
     try:
-        return begin(None)
+        return begin(None, *arguments)
     finally:
         hand_on_log()
 

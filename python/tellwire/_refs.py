@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from datetime import timedelta
-from functools import partial
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
 from tellwire import _native
@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from tellwire._node import Node
 
 R = TypeVar("R")
-_Begin = Callable[[Any, str, bytes], Any]
-"""What begins something for a port, given a wire name and bytes."""
+_Begin = Callable[..., Any]
+"""What begins something for a port, given a wire name, bytes and what else it needs."""
 
 
 class Terminated(NamedTuple):
@@ -44,73 +44,54 @@ class _Way:
 
     def _tell(self, tell: Callable[[str, bytes], R], message: object) -> R:
         kind = kind_of(message)
-        form = kind.formats[self._taken.get(kind.name, 0)]
-        try:
-            return tell(form.wire_name, form.encode(message))
-        except TellError as why:
-            attempts = _Attempts(kind, self._taken)
-            while attempts.may_try_again(why):
-                form = attempts.form
-                try:
-                    return tell(form.wire_name, form.encode(message))
-                except TellError as other:
-                    why = other
-            raise
-
-    async def _begin(self, begin: _Begin, message: object) -> Any:
-        attempts = _Attempts(kind_of(message), self._taken)
+        tried: tuple[int, ...] = (self._taken.get(kind.name, 0),)
         while True:
-            form = attempts.form
+            form = kind.formats[tried[-1]]
             try:
-                return await wait(partial(_begin, begin, form.wire_name, form.encode(message)))
-            except (TellError, AskError) as why:
-                if not attempts.may_try_again(why):
+                return tell(form.wire_name, form.encode(message))
+            except TellError as why:
+                if not (tried := self._try_another(kind, tried, why)):
                     raise
 
-    def _begin_blocking(self, begin: _Begin, message: object) -> Any:
+    async def _begin(self, begin: _Begin, message: object, *more: object) -> Any:
+        kind = kind_of(message)
+        tried: tuple[int, ...] = (self._taken.get(kind.name, 0),)
+        while True:
+            form = kind.formats[tried[-1]]
+            try:
+                return await wait(begin, form.wire_name, form.encode(message), *more)
+            except (TellError, AskError) as why:
+                if not (tried := self._try_another(kind, tried, why)):
+                    raise
+
+    def _begin_blocking(self, begin: _Begin, message: object, *more: object) -> Any:
         self._node._refuse_own_loop()
-        attempts = _Attempts(kind_of(message), self._taken)
+        kind = kind_of(message)
+        tried: tuple[int, ...] = (self._taken.get(kind.name, 0),)
         while True:
-            form = attempts.form
-            begun = partial(_begin, begin, form.wire_name, form.encode(message))
+            form = kind.formats[tried[-1]]
             try:
-                return wait_blocking(begun)
+                return wait_blocking(begin, form.wire_name, form.encode(message), *more)
             except (TellError, AskError) as why:
-                if not attempts.may_try_again(why):
+                if not (tried := self._try_another(kind, tried, why)):
                     raise
 
-
-class _Attempts:
-    """The formats in which a message is tried."""
-
-    def __init__(self, kind: Kind, taken: dict[str, int]) -> None:
-        self._kind, self._taken = kind, taken
-        self._at = taken.get(kind.name, 0)
-        self._tried = {self._at}
-
-    @property
-    def form(self) -> Any:
-        return self._kind.formats[self._at]
-
-    def may_try_again(self, why: TellError | AskError) -> bool:
-        """Choose another format, if that is what the peer wants."""
+    def _try_another(
+        self, kind: Kind, tried: tuple[int, ...], why: TellError | AskError
+    ) -> tuple[int, ...]:
+        """Add another format to those tried, if that is what the peer wants; else return none."""
         # Before there is a link, nobody knows what the peer takes; then it says so.
         is_unknown = isinstance(why, AskError) and why.reason == "unknown_manifest"
-        for at, form in enumerate(self._kind.formats):
-            if at not in self._tried and (is_unknown or form.codec in why.formats):
-                self._at = self._taken[self._kind.name] = at
-                self._tried.add(at)
-                return True
-        return False
+        for at, form in enumerate(kind.formats):
+            if at not in tried and (is_unknown or form.codec in why.formats):
+                self._taken[kind.name] = at
+                return (*tried, at)
+        return ()
 
 
-def _begin(begin: _Begin, name: str, payload: bytes, port: _native.Port | None) -> Any:
-    return begin(port, name, payload)
-
-
-def _asking(native: _native.Ref | _native.Entity | _native.Group, timeout: float) -> _Begin:
-    limit = timedelta(seconds=timeout)
-    return lambda port, name, payload: native.ask(port, name, payload, limit)
+@lru_cache(maxsize=64)
+def _limit(timeout: float) -> timedelta:
+    return timedelta(seconds=timeout)
 
 
 class _One(_Way):
@@ -136,7 +117,7 @@ class _One(_Way):
     async def ask(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
     async def ask(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
         """Send a message and return its reply, which has to be a `reply` if one is given."""
-        answer = await self._begin(_asking(self._actor, timeout), message)
+        answer = await self._begin(self._actor.ask, message, _limit(timeout))
         return read_reply(answer, reply)
 
     @overload
@@ -145,7 +126,7 @@ class _One(_Way):
     def ask_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
     def ask_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
         """Do the same without an event loop."""
-        answer = self._begin_blocking(_asking(self._actor, timeout), message)
+        answer = self._begin_blocking(self._actor.ask, message, _limit(timeout))
         return read_reply(answer, reply)
 
     async def watch(self) -> Terminated:
@@ -262,7 +243,7 @@ class Group(_Way):
     async def ask_any(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
     async def ask_any(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
         """Ask one member; another one, if the first has surely not begun."""
-        answer = await self._begin(_asking(self._native, timeout), message)
+        answer = await self._begin(self._native.ask, message, _limit(timeout))
         return read_reply(answer, reply)
 
     @overload
@@ -273,7 +254,7 @@ class Group(_Way):
     ) -> Any: ...
     def ask_any_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
         """Do the same without an event loop."""
-        answer = self._begin_blocking(_asking(self._native, timeout), message)
+        answer = self._begin_blocking(self._native.ask, message, _limit(timeout))
         return read_reply(answer, reply)
 
     def __repr__(self) -> str:
