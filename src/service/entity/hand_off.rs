@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::timeout;
+
 use super::kind::{Hosting, Kind};
 use super::run::Runs;
 use super::service::SERVICE_PATH;
@@ -36,12 +38,10 @@ impl Kind {
             }
             HostStep::End(shards) => running.end(&shards),
             HostStep::Hold { to, shards } => {
-                let tell = |member: &UniqueAddress| {
-                    self.tell(core, (SERVICE_PATH, member), Body::Hold(shards.clone()))
-                };
                 // Who is of a version without entities has told them nothing.
                 let is_without = |member: &UniqueAddress| {
-                    matches!(tell(member), Err(TellError::UnknownToPeer { .. }))
+                    let told = self.ask_to_hold(core, member, &shards);
+                    matches!(told, Err(TellError::UnknownToPeer { .. }))
                 };
                 let without: Vec<_> = to.into_iter().filter(is_without).collect();
                 if !without.is_empty() {
@@ -66,6 +66,23 @@ impl Kind {
                 }
             }
         }
+    }
+
+    /// Tells a member to hold what is for shards. States on their way there may leave no room for
+    /// that; then it follows them, since keys would wait until it is said again.
+    fn ask_to_hold(
+        &self,
+        core: &Arc<Core>,
+        member: &UniqueAddress,
+        shards: &Shards,
+    ) -> Result<(), TellError> {
+        let told = self.tell(core, (SERVICE_PATH, member), Body::Hold(shards.clone()));
+        let to = || RemoteRef::to_service(core, SERVICE_PATH, member.address());
+        if let Some(to) = matches!(told, Err(TellError::Full)).then(to).flatten() {
+            let pdu = EntityPdu { kind: self.name.to_string(), body: Body::Hold(shards.clone()) };
+            core.tasks.spawn(async move { drop(timeout(FOR_ROOM, to.send(&pdu)).await) });
+        }
+        told
     }
 
     /// Tells a member something about this kind, unless there is no room: it is said again.
@@ -187,5 +204,7 @@ fn parts(states: Vec<State>) -> Vec<Vec<State>> {
 
 /// Bytes after which no state is added to a message.
 const PART: usize = 1024 * 1024;
+/// How long a message waits for room: it is said again by then.
+const FOR_ROOM: Duration = Duration::from_secs(1);
 /// How long the new home may take for one part.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
