@@ -4,11 +4,14 @@
 //! `benches/instructions --scale` runs it with ever more paths and manifests registered and peers
 //! connected.
 //!
-//! Two nodes on the one thread of this process, joined by an in-process link, so that nothing
-//! depends on timing: [`tell_round`] fills the outbox, [`arrive_round`] runs writer, reader,
-//! dispatch and actor until all is consumed, [`ask_round`] runs both ways of 64 tasks that ask at a
-//! time, and [`ask_alone_round`] those of a single one. Each does nothing else, and callgrind is
-//! told to count inside one of them only.
+//! Two nodes on the one thread of this process, joined by an in-process link: [`tell_round`] fills
+//! the outbox, [`arrive_round`] runs writer, reader, dispatch and actor until all is consumed,
+//! [`ask_round`] runs both ways of 64 tasks that ask at a time, and [`ask_alone_round`] those of a
+//! single one. Each does nothing else, and callgrind is told to count inside one of them only;
+//! `--round NAME` leaves out the asks that it does not count.
+//!
+//! The clock stands still. Actors yield and writers flush by it, so with one that runs, a slower
+//! machine counts more: under callgrind, by a tenth and more.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -43,7 +46,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (paths, peers) = (argument("--paths")?, argument("--peers")?);
     let table = common::manifests::<Note>(argument("--manifests")?);
     let registry = CodecRegistry::from_tables(&[NOTES, table])?;
-    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let runtime = Builder::new_current_thread().enable_all().start_paused(true).build()?;
     let arrived = Arc::new(AtomicU64::new(0));
     let hub = InProcessNetwork::new();
     let (sender, receiver) = runtime.block_on(nodes(&hub, &registry, &arrived))?;
@@ -67,8 +70,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         Arc::new(sender.resolve(receiver.path("/user/echo")?)?)
     };
     ask(&runtime, &echo, ASKERS, PER_ROUND)?;
-    ask_round(&runtime, &echo, ROUNDS * PER_ROUND)?;
-    ask_alone_round(&runtime, &echo, ROUNDS * PER_ROUND)?;
+    let is_wanted = |round| option("--round").is_none_or(|wanted| wanted == round);
+    if is_wanted("ask_round") {
+        ask_round(&runtime, &echo, ROUNDS * PER_ROUND)?;
+    }
+    if is_wanted("ask_alone_round") {
+        ask_alone_round(&runtime, &echo, ROUNDS * PER_ROUND)?;
+    }
     println!("{} tells and as many asks", ROUNDS * PER_ROUND);
     drop(idle);
     runtime.block_on(async {
@@ -78,10 +86,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+/// Returns what is behind an option.
+fn option(name: &str) -> Option<String> {
+    std::env::args().skip_while(|argument| argument != name).nth(1)
+}
+
 /// Returns the number behind an option, or else 0.
 fn argument(name: &str) -> Result<u64, Box<dyn Error>> {
-    let mut arguments = std::env::args().skip_while(|argument| argument != name).skip(1);
-    Ok(arguments.next().map_or(Ok(0), |number| number.parse())?)
+    Ok(option(name).map_or(Ok(0), |number| number.parse())?)
 }
 
 async fn start(hub: &InProcessNetwork, registry: &CodecRegistry) -> Result<Node, Box<dyn Error>> {
@@ -196,6 +208,6 @@ fn ask(
 /// Within what the receiver grants and its mailbox takes: the warm way, not the one of a slow
 /// actor.
 const PER_ROUND: u64 = 2_000;
-const ROUNDS: u64 = 25;
+const ROUNDS: u64 = 10;
 const ASKERS: u64 = 64;
 const WAIT: Duration = Duration::from_secs(5);
