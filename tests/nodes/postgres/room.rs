@@ -1,11 +1,12 @@
 //! What long journals, large records and old transactions cost.
 
+use tellwire::node::Context;
 use tellwire::service::journal::Store;
 use tellwire::testkit::Postgres;
 
 use super::relay::Relay;
 use super::{Held, node, numbers, rounds};
-use crate::common::{until, within};
+use crate::common::{LONG, until, within};
 use crate::stores::server;
 
 /// Appends records one by one, and returns how many pages the server has looked at for that.
@@ -21,11 +22,36 @@ async fn pages(server: &Postgres, url: &str, records: u64) -> u64 {
         journal.append(&number).await.unwrap();
     }
     drop((node, journal));
-    // A connection says so when it ends.
+    counted(server, url).await;
+    looked() - before
+}
+
+/// Waits until the server has counted what stores have done: a connection says so when it ends.
+async fn counted(server: &Postgres, url: &str) {
     let open = "SELECT count(*) FROM pg_stat_activity \
         WHERE datname = current_database() AND application_name = 'tellwire'";
     until("its connections to end", || server.run(url, open).unwrap() == "0").await;
-    looked() - before
+}
+
+#[tokio::test]
+async fn a_follower_that_catches_up_has_the_server_read_each_record_a_few_times_at_most() {
+    const RECORDS: u64 = 4_000;
+    let Some(server) = server() else { return };
+    let (node, url) = (node().await, server.database().unwrap());
+    let texts = node.journal::<String>("texts", &Store::connect(&url).await.unwrap()).unwrap();
+    for _ in 0..RECORDS / 500 {
+        texts.append_all(&vec!["x".repeat(1_800); 500]).await.unwrap();
+    }
+    let actor = node.spawn("/user/reader", async |_: String, _: &mut Context| {}).unwrap();
+    let follower = texts.follow(&node.resolve(actor.path()).unwrap()).start().unwrap();
+    within("all records", follower.when_confirmed(RECORDS)).await;
+    node.shutdown(LONG).await;
+    drop((follower, actor, texts, node));
+    counted(server, &url).await;
+    let sql =
+        "SELECT idx_tup_fetch + seq_tup_read FROM pg_stat_user_tables WHERE relname = 'records'";
+    let read: u64 = server.run(&url, sql).unwrap().parse().unwrap();
+    assert!(read <= 4 * RECORDS, "{read} rows were read");
 }
 
 #[tokio::test]
