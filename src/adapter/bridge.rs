@@ -293,7 +293,8 @@ impl Guest {
 }
 
 impl<T: Behind> Drop for Stay<T> {
-    /// Counts what a node that ends leaves behind, as the process may end next.
+    /// Counts what a node that ends leaves behind, as the process may end next. If it does not, a
+    /// singleton must not go on beside its next run.
     fn drop(&mut self) {
         let left = if self.node.directory.is_closing() { self.to.left() } else { 0 };
         let count = u64::try_from(left).unwrap_or(u64::MAX);
@@ -304,6 +305,10 @@ impl<T: Behind> Drop for Stay<T> {
             letter.detail = Some("the node has ended before the actor had handled them".to_owned());
             letter
         });
+        if self.guest.is_single.load(Ordering::Acquire) && !self.to.is_gone() {
+            let to = self.to.clone();
+            self.node.tasks.spawn_detached(async move { to.kill().await });
+        }
     }
 }
 

@@ -74,6 +74,22 @@ async fn run_twice(begin: impl Fn(&Node) -> Result<Singleton, SingletonError>, b
     assert_eq!(node.stats().dead_letters_total(), 0);
 }
 
+/// Has the node of a run end before that has done its work: it does no more of it.
+async fn cut_short(begin: impl Fn(&Node) -> Result<Singleton, SingletonError>, books: &Books) {
+    let node = start().await;
+    node.cluster().join([node.address()]).await.unwrap();
+    let (till, _singleton) = (node.group("till"), begin(&node).unwrap());
+    let before = books.rests.load(Ordering::SeqCst);
+    let rests = || books.rests.load(Ordering::SeqCst) - before;
+    for _ in 0..50 {
+        till.send_any(&Rest(200)).await.unwrap();
+    }
+    until(|| rests() > 0).await;
+    node.shutdown(Duration::from_millis(200)).await;
+    until(|| books.running.load(Ordering::SeqCst) == 0).await;
+    assert!(rests() < 50, "it has gone on");
+}
+
 #[tokio::test]
 async fn a_kameo_actor_runs_once_in_the_cluster() {
     let books = Books::default();
@@ -87,7 +103,8 @@ async fn a_kameo_actor_runs_once_in_the_cluster() {
         });
         singleton.start()
     };
-    run_twice(begin, &books).await;
+    run_twice(&begin, &books).await;
+    cut_short(&begin, &books).await;
     assert_eq!(books.most.load(Ordering::SeqCst), 1);
 }
 
@@ -104,7 +121,8 @@ async fn a_ractor_actor_runs_once_in_the_cluster() {
         });
         singleton.start()
     };
-    run_twice(begin, &books).await;
+    run_twice(&begin, &books).await;
+    cut_short(&begin, &books).await;
     assert_eq!(books.most.load(Ordering::SeqCst), 1);
 }
 
