@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::kind::{Hosting, Kind};
 use super::run::Runs;
@@ -14,7 +14,9 @@ use crate::codec::Bytes;
 use crate::entity::HostStep;
 use crate::entity::pdu::{Body, Cargo, EntityAnswer, EntityPdu, Shards};
 use crate::node::core::Core;
+use crate::node::peer::Peer;
 use crate::node::{RemoteRef, TellError};
+use crate::service::watch::Rest;
 
 /// Key, wire name and state of an entity.
 type State = (String, String, Bytes);
@@ -83,6 +85,22 @@ impl Kind {
             core.tasks.spawn(async move { drop(timeout(FOR_ROOM, to.send(&pdu)).await) });
         }
         told
+    }
+
+    /// Waits until all has come that others have sent here for shards that are gone by now: the
+    /// hand-offs of a host that leaves do not wait for long, and what comes late is passed on.
+    pub(super) async fn hear_out(&self, core: &Arc<Core>) {
+        if !self.shards().is_empty() {
+            return;
+        }
+        let is_up = |peer: &Peer| peer.view().up_since.is_some() && !peer.address.is_nowhere();
+        let ask = |from: Arc<Peer>| Some((Rest::of(core, &from.address, &self.path)?, from));
+        let senders = core.peers.remote().into_iter().filter(|it| is_up(it));
+        let mut rests: Vec<_> = senders.filter_map(ask).collect();
+        while !rests.is_empty() {
+            sleep(LOOK_FOR_REST).await;
+            rests.retain_mut(|(rest, from)| is_up(from) && !rest.has_come());
+        }
     }
 
     /// Tells a member something about this kind, unless there is no room: it is said again.
@@ -206,5 +224,7 @@ fn parts(states: Vec<State>) -> Vec<Vec<State>> {
 const PART: usize = 1024 * 1024;
 /// How long a message waits for room: it is said again by then.
 const FOR_ROOM: Duration = Duration::from_secs(1);
+/// The time between two looks whether all senders have said that they have no more.
+const LOOK_FOR_REST: Duration = Duration::from_millis(5);
 /// How long the new home may take for one part.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);

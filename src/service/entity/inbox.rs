@@ -8,9 +8,11 @@ use tokio::time::sleep;
 use super::kind::Kind;
 use super::reference::EntityRef;
 use super::run::{Conversion, Room, Running};
+use super::service::Kinds;
 use super::shard_of;
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
+use crate::membership::Phase;
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Actor, Delivery, Envelope, Mailbox, Refused, TellError};
@@ -28,7 +30,7 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Mailbox<M> for Inb
     fn try_deliver(&self, delivery: Delivery<M>) -> Result<(), Refused<M>> {
         let Delivery { message, mut envelope, .. } = delivery;
         let Some(key) = envelope.key.clone() else {
-            nameless(envelope);
+            refuse(envelope, Reason::NotAccepted, NAMELESS);
             return Ok(());
         };
         let shard = shard_of(&key, self.running.of());
@@ -81,6 +83,10 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
         let Some(core) = self.core.upgrade() else {
             return Err(Refused::Gone(Delivery::new(message, envelope)));
         };
+        if !self.kind.homes.read().has_hosts() && is_out(&core) {
+            refuse(envelope, Reason::UnknownPath, "this node is no member any more");
+            return Ok(());
+        }
         if is_passed && envelope.reply.is_some() {
             // Its asker asks again where it belongs by then.
             return Err(Refused::Gone(Delivery::new(message, envelope)));
@@ -113,21 +119,27 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
     }
 }
 
-/// Refuses a message that does not say for which entity it is.
+/// Returns whether the node has left its cluster, or was declared dead: it knows no homes then.
+fn is_out(core: &Core) -> bool {
+    let kinds: Option<Arc<Kinds>> = core.slots.get();
+    kinds.is_some_and(|kinds| matches!(kinds.cluster.phase(), Phase::Stopped(_)))
+}
+
+/// Refuses a message. An asker gets the words, unless the reason tells it what to do.
 #[cold]
-fn nameless(mut envelope: Envelope) {
-    const WHY: &str =
-        "this is a kind of entities, and the message does not say for which key it is";
+fn refuse(mut envelope: Envelope, reason: Reason, why: &str) {
     match (envelope.reply.take(), envelope.source.take()) {
-        (Some(asker), _) => asker.fail_with(WHY),
+        (Some(asker), _) if reason == Reason::NotAccepted => asker.fail_with(why),
+        (Some(asker), _) => asker.fail(reason),
         (None, Some(source)) => {
-            let why = DeliverError { reason: Reason::NotAccepted, detail: Some(WHY.to_owned()) };
-            source.reject(why, envelope);
+            source.reject(DeliverError { reason, detail: Some(why.to_owned()) }, envelope);
         }
         (None, None) => {}
     }
 }
 
+const NAMELESS: &str =
+    "this is a kind of entities, and the message does not say for which key it is";
 /// The time before a message is passed on once more.
 const PAUSE: Duration = Duration::from_millis(50);
 /// What a task takes that waits with a message, roughly.

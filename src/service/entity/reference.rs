@@ -200,7 +200,7 @@ impl EntityRef {
     where
         M: Question<R>,
     {
-        let (until, mut refused) = (now() + wait, None);
+        let (until, mut refused, mut pause) = (now() + wait, None, LOOK_AGAIN);
         loop {
             let Some(way) = self.way_to_ask(until).await? else {
                 return Err(refused.map_or_else(|| self.no_home(), AskAnyError::Ask));
@@ -222,7 +222,11 @@ impl EntityRef {
                 }
                 Err(why) if is_of_the_gone(&why) && (self.repeats || !may_have_begun(&why)) => {
                     refused = Some(why);
-                    drop(timeout(LOOK_AGAIN, self.changed()).await);
+                    drop(timeout(pause.min(left), self.changed()).await);
+                    // A client hears of no change, and each try is a dead letter at its host.
+                    if self.via.is_some() {
+                        pause = (2 * pause).min(LONGEST_PAUSE);
+                    }
                 }
                 Err(AskError::Timeout(_)) => return Err(AskError::Timeout(wait).into()),
                 Err(why) => return Err(why.into()),
@@ -406,5 +410,7 @@ debug_by!(EntityRef, |it| kind: it.name, key: it.key);
 const LONGEST_KEY: usize = 512;
 /// The time before it is looked again whether there is room, or the link to the home.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// The longest time between two tries of a client's ask.
+const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 /// How long an ask is passed on whose asker did not say how long it waits.
 const LONGEST: Duration = Duration::from_secs(60);

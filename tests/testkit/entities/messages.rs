@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tellwire::event::Reason;
 use tellwire::node::{Context, Encoded, NodeBuilder};
-use tellwire::service::group::AnyError;
+use tellwire::service::group::{AnyError, AskAnyError};
 use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tellwire::testkit::network::Conditions;
@@ -230,6 +230,39 @@ async fn what_a_host_cannot_pass_on_has_a_bound_and_holds_up_none_of_its_own() {
     let refused = nodes[0].stats().dead_letters_for(Reason::MailboxFull);
     assert!(refused >= TELLS - 65_536, "{refused}");
     assert_eq!(lost.ask::<u64, u64>(&0, 20 * WAIT).await, Ok(TELLS - refused));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_host_that_leaves_stays_for_the_tells_of_who_is_not_heard_for_a_moment() {
+    let (network, _hosts) = start(3).await;
+    let nodes = network.nodes();
+    let host =
+        |node: &tellwire::Node| node.entities_with("o", 0_u64, add).shards(16).start().unwrap();
+    let hosts = [host(&nodes[0]), host(&nodes[1])];
+    settle(&hosts, &[8, 8]).await;
+    let entity = nodes[2].entity("o", &key_at(&nodes[1], "o"));
+    assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(0));
+    let mut late = Conditions::default();
+    late.latency = Duration::from_secs(3);
+    network.set_conditions(2, 1, late).unwrap();
+    (0..10).for_each(|_| entity.tell(&1_u64).unwrap());
+    nodes[1].shutdown(6 * WAIT).await;
+    assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_host_that_has_left_refuses_what_a_client_sends_through_it() {
+    let (network, hosts) = start(2).await;
+    settle(&hosts, &[32, 32]).await;
+    let (left, client) = (network.node(1).unwrap(), client(&network, 0).await);
+    left.cluster().leave().await.unwrap();
+    sleep(WAIT).await;
+    let entity = client.entity("k", "ada").via(&left.address());
+    let asked = entity.ask::<u64, u64>(&1, WAIT).await;
+    assert!(matches!(asked, Err(AskAnyError::NoHost { .. })), "{asked:?}");
+    entity.tell(&1_u64).unwrap();
+    sleep(WAIT).await;
+    assert_eq!(client.stats().refused_by_peers, [(Reason::UnknownPath, 1)]);
 }
 
 #[tokio::test(start_paused = true)]
