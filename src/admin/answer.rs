@@ -113,7 +113,8 @@ pub(super) fn log_order(node: &Node, by: &str, at: &str, question: &Question) {
 /// Says in the log who has told the node to do something, whatever else is logged.
 fn log(node: &Node, by: &str, order: &str) {
     if let Some(held_back) = Records::of(node).orders.admit() {
-        tracing::info!(by, order, held_back, "an operator's order");
+        let order: String = order.chars().take(LONGEST_ORDER).collect();
+        tracing::info!(by, order, held_back, "an operator's order has come; it may be refused");
     }
 }
 
@@ -296,3 +297,5 @@ fn milliseconds(time: Duration) -> f64 {
 const MOST_GROUPS: usize = 1_000;
 /// Members of a group that are shown.
 const MOST_OF_GROUP: usize = 100;
+/// Letters of an order that are logged.
+const LONGEST_ORDER: usize = 300;

@@ -49,6 +49,11 @@ impl Accepted {
         lines.split_terminator('\n').try_for_each(|line| self.add_line(line))
     }
 
+    /// Returns the bytes of all lines.
+    pub fn bytes(&self) -> usize {
+        self.text.len()
+    }
+
     /// Finds a name: its schema hash if it has one, or nothing where the name is not accepted.
     pub fn find(&self, codec: &str, manifest: &str) -> Option<Option<u64>> {
         let key = (codec, manifest);

@@ -98,9 +98,11 @@ impl Negotiation {
         are_listed
     }
 
-    /// Notes that the link has ended: the next one may lead to another build.
+    /// Notes that the link has ended: the next one may lead to another build, and carries its list
+    /// anyway. A long one is not kept, since the peer may never come again.
     pub(crate) fn part(&self) {
         self.is_settled.store(false, Ordering::Release);
+        self.known.write().take_if(|known| known.accepted.bytes() > LONGEST_KEPT);
     }
 
     /// Returns whether what is known holds for whoever gets the next message.
@@ -476,6 +478,8 @@ fn list<T>(list: &mut Vec<T>, more: &mut usize, item: impl FnOnce() -> T) {
 
 /// The fingerprint of a peer that reports nothing about its registry.
 const NO_FINGERPRINT: u64 = 0;
+/// Bytes of a list that is kept without a link: some 1 000 names.
+const LONGEST_KEPT: usize = 32 * 1024;
 
 #[cfg(test)]
 mod tests {
@@ -571,6 +575,16 @@ mod tests {
         let (manifest, codec) = ("x.v2.Item", "bincode".to_owned());
         let other = TellError::OtherFormats { manifest, codec, formats };
         assert_eq!(chosen(&known("json:x.v2.Item\nmessagepack:x.v2.Item\n", false)), Err(other));
+    }
+
+    #[test]
+    fn a_long_list_goes_with_its_link() {
+        for (names, is_kept) in [(100, true), (19_000, false)] {
+            let lines: Vec<_> = (0..names).map(|it| format!("json:x.v1.N{it:05}\n")).collect();
+            let negotiation = known(&lines.concat(), false);
+            negotiation.part();
+            assert_eq!(negotiation.known.read().is_some(), is_kept);
+        }
     }
 
     #[test]
