@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from datetime import timedelta
-from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
 from tellwire import _native
@@ -89,11 +88,6 @@ class _Way:
         return ()
 
 
-@lru_cache(maxsize=64)
-def _limit(timeout: float) -> timedelta:
-    return timedelta(seconds=timeout)
-
-
 class _One(_Way):
     """A way to one actor."""
 
@@ -117,7 +111,7 @@ class _One(_Way):
     async def ask(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
     async def ask(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
         """Send a message and return its reply, which has to be a `reply` if one is given."""
-        answer = await self._begin(self._actor.ask, message, _limit(timeout))
+        answer = await self._begin(self._actor.ask, message, timedelta(0, timeout))
         return read_reply(answer, reply)
 
     @overload
@@ -126,7 +120,7 @@ class _One(_Way):
     def ask_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
     def ask_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
         """Do the same without an event loop."""
-        answer = self._begin_blocking(self._actor.ask, message, _limit(timeout))
+        answer = self._begin_blocking(self._actor.ask, message, timedelta(0, timeout))
         return read_reply(answer, reply)
 
     async def watch(self) -> Terminated:
@@ -243,7 +237,7 @@ class Group(_Way):
     async def ask_any(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
     async def ask_any(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
         """Ask one member; another one, if the first has surely not begun."""
-        answer = await self._begin(self._native.ask, message, _limit(timeout))
+        answer = await self._begin(self._native.ask, message, timedelta(0, timeout))
         return read_reply(answer, reply)
 
     @overload
@@ -254,7 +248,7 @@ class Group(_Way):
     ) -> Any: ...
     def ask_any_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
         """Do the same without an event loop."""
-        answer = self._begin_blocking(self._native.ask, message, _limit(timeout))
+        answer = self._begin_blocking(self._native.ask, message, timedelta(0, timeout))
         return read_reply(answer, reply)
 
     def __repr__(self) -> str:

@@ -305,7 +305,7 @@ impl<T: Behind> Drop for Stay<T> {
             letter.detail = Some("the node has ended before the actor had handled them".to_owned());
             letter
         });
-        if self.guest.is_single.load(Ordering::Acquire) && !self.to.is_gone() {
+        if self.guest.is_single.load(Ordering::Acquire) && self.node.directory.is_closing() {
             let to = self.to.clone();
             self.node.tasks.spawn_detached(async move { to.kill().await });
         }

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
-
 use super::kind::{Hosting, Kind};
 use super::run::Runs;
 use super::service::SERVICE_PATH;
@@ -14,9 +12,7 @@ use crate::codec::Bytes;
 use crate::entity::HostStep;
 use crate::entity::pdu::{Body, Cargo, EntityAnswer, EntityPdu, Shards};
 use crate::node::core::Core;
-use crate::node::peer::Peer;
 use crate::node::{RemoteRef, TellError};
-use crate::service::watch::Rest;
 
 /// Key, wire name and state of an entity.
 type State = (String, String, Bytes);
@@ -40,10 +36,12 @@ impl Kind {
             }
             HostStep::End(shards) => running.end(&shards),
             HostStep::Hold { to, shards } => {
+                let tell = |member: &UniqueAddress| {
+                    self.tell(core, (SERVICE_PATH, member), Body::Hold(shards.clone()))
+                };
                 // Who is of a version without entities has told them nothing.
                 let is_without = |member: &UniqueAddress| {
-                    let told = self.ask_to_hold(core, member, &shards);
-                    matches!(told, Err(TellError::UnknownToPeer { .. }))
+                    matches!(tell(member), Err(TellError::UnknownToPeer { .. }))
                 };
                 let without: Vec<_> = to.into_iter().filter(is_without).collect();
                 if !without.is_empty() {
@@ -67,39 +65,6 @@ impl Kind {
                     core.tasks.spawn(carry);
                 }
             }
-        }
-    }
-
-    /// Tells a member to hold what is for shards. States on their way there may leave no room for
-    /// that; then it follows them, since keys would wait until it is said again.
-    fn ask_to_hold(
-        &self,
-        core: &Arc<Core>,
-        member: &UniqueAddress,
-        shards: &Shards,
-    ) -> Result<(), TellError> {
-        let told = self.tell(core, (SERVICE_PATH, member), Body::Hold(shards.clone()));
-        let to = || RemoteRef::to_service(core, SERVICE_PATH, member.address());
-        if let Some(to) = matches!(told, Err(TellError::Full)).then(to).flatten() {
-            let pdu = EntityPdu { kind: self.name.to_string(), body: Body::Hold(shards.clone()) };
-            core.tasks.spawn(async move { drop(timeout(FOR_ROOM, to.send(&pdu)).await) });
-        }
-        told
-    }
-
-    /// Waits until all has come that others have sent here for shards that are gone by now: the
-    /// hand-offs of a host that leaves do not wait for long, and what comes late is passed on.
-    pub(super) async fn hear_out(&self, core: &Arc<Core>) {
-        if !self.shards().is_empty() {
-            return;
-        }
-        let is_up = |peer: &Peer| peer.view().up_since.is_some() && !peer.address.is_nowhere();
-        let ask = |from: Arc<Peer>| Some((Rest::of(core, &from.address, &self.path)?, from));
-        let senders = core.peers.remote().into_iter().filter(|it| is_up(it));
-        let mut rests: Vec<_> = senders.filter_map(ask).collect();
-        while !rests.is_empty() {
-            sleep(LOOK_FOR_REST).await;
-            rests.retain_mut(|(rest, from)| is_up(from) && !rest.has_come());
         }
     }
 
@@ -222,9 +187,5 @@ fn parts(states: Vec<State>) -> Vec<Vec<State>> {
 
 /// Bytes after which no state is added to a message.
 const PART: usize = 1024 * 1024;
-/// How long a message waits for room: it is said again by then.
-const FOR_ROOM: Duration = Duration::from_secs(1);
-/// The time between two looks whether all senders have said that they have no more.
-const LOOK_FOR_REST: Duration = Duration::from_millis(5);
 /// How long the new home may take for one part.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);

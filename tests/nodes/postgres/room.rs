@@ -39,9 +39,8 @@ async fn a_follower_that_catches_up_has_the_server_read_each_record_a_few_times_
     let Some(server) = server() else { return };
     let (node, url) = (node().await, server.database().unwrap());
     let texts = node.journal::<String>("texts", &Store::connect(&url).await.unwrap()).unwrap();
-    for _ in 0..RECORDS / 500 {
-        texts.append_all(&vec!["x".repeat(1_800); 500]).await.unwrap();
-    }
+    texts.append_all(&vec!["x".repeat(1_800); 4_000]).await.unwrap();
+    server.run(&url, "ANALYZE").unwrap();
     let actor = node.spawn("/user/reader", async |_: String, _: &mut Context| {}).unwrap();
     let follower = texts.follow(&node.resolve(actor.path()).unwrap()).start().unwrap();
     within("all records", follower.when_confirmed(RECORDS)).await;

@@ -233,24 +233,6 @@ async fn what_a_host_cannot_pass_on_has_a_bound_and_holds_up_none_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_host_that_leaves_stays_for_the_tells_of_who_is_not_heard_for_a_moment() {
-    let (network, _hosts) = start(3).await;
-    let nodes = network.nodes();
-    let host =
-        |node: &tellwire::Node| node.entities_with("o", 0_u64, add).shards(16).start().unwrap();
-    let hosts = [host(&nodes[0]), host(&nodes[1])];
-    settle(&hosts, &[8, 8]).await;
-    let entity = nodes[2].entity("o", &key_at(&nodes[1], "o"));
-    assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(0));
-    let mut late = Conditions::default();
-    late.latency = Duration::from_secs(3);
-    network.set_conditions(2, 1, late).unwrap();
-    (0..10).for_each(|_| entity.tell(&1_u64).unwrap());
-    nodes[1].shutdown(6 * WAIT).await;
-    assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(10));
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_host_that_has_left_refuses_what_a_client_sends_through_it() {
     let (network, hosts) = start(2).await;
     settle(&hosts, &[32, 32]).await;

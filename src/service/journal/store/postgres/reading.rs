@@ -361,8 +361,8 @@ pub(super) fn plain(text: &str) -> String {
 /// behind which is read, if that is kept.
 /// Records that are read at a time at most, however many are asked for.
 const MOST_READ: usize = 1 << 30;
-/// Finds the last record that fits first, so that no more are read than are wanted: also where the
-/// server has no statistics of the table yet, and would sort all that follows.
+/// Finds the last record that fits first, so that no more are read than are wanted. A server that
+/// has no statistics of the table yet may look at `$3` of them, but not at all that follow.
 const READ: &str = "WITH journal AS (SELECT id FROM tellwire.journals WHERE name = $1), \
     next AS (SELECT number, upto - octet_length(message) AS before FROM tellwire.records \
         WHERE journal = (SELECT id FROM journal) AND number > $2 ORDER BY number LIMIT 1), \
