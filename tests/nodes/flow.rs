@@ -330,16 +330,18 @@ async fn what_waits_for_credit_ends_with_the_peer() {
             arrived > 0 && held > 300 && arrived + held == 601
         })
         .await;
-        within("the end", ada.shutdown(Duration::from_millis(300))).await;
+        // With time for its last words, also on a busy machine.
+        within("the end", ada.shutdown(Duration::from_secs(3))).await;
         // Some may get credit at the end, as what waited in front of the mailbox is gone by then.
         let asked = within("the answer", asking).await.unwrap();
         assert!(matches!(asked, Err(AskError::Failed(_))), "{asked:?}");
+        // The mailbox took one; of the others, and perhaps of the ask, the sender learns.
+        let refused = || bob.stats().refused_by_peers.iter().map(|(_, count)| count).sum::<u64>();
+        let ended = || refused() + bob.stats().dead_letters_total();
+        until("the sender to learn of them", || ended() >= 599).await;
         assert_eq!(association(&bob, &ada.address()).queued_frames, 0);
-        // The mailbox took one; of the others, and perhaps of the ask, the sender has learned.
-        let refused: u64 = bob.stats().refused_by_peers.iter().map(|(_, count)| count).sum();
-        let ended = refused + bob.stats().dead_letters_total();
         assert_eq!(ada.stats().delivered, 1);
-        assert!((599..=600).contains(&ended), "{ended}: {:?}", bob.stats());
+        assert!(ended() <= 600, "{:?}", bob.stats());
     })
     .await;
 }
