@@ -207,7 +207,7 @@ async fn of_a_node_that_is_killed_while_it_leaves_what_was_confirmed_goes_on() {
 }
 
 /// Returns how long a node takes to give its states away, and checks that all have arrived.
-/// With `TELLWIRE_ROUNDS=200` there are 100 000, which takes minutes.
+/// With `TELLWIRE_ROUNDS=200` there are 100 000.
 async fn time_to_leave(is_another_one_silent: bool) -> Duration {
     let keys = 500 * std::env::var("TELLWIRE_ROUNDS").map_or(1, |it| it.parse().unwrap_or(1));
     let (network, _hosts) = start(5).await;

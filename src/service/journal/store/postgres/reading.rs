@@ -357,10 +357,11 @@ pub(super) fn plain(text: &str) -> String {
     plain
 }
 
-/// The server bounds the bytes: no more come here than are wanted. The first row is the record
-/// behind which is read, if that is kept.
 /// Records that are read at a time at most, however many are asked for.
 const MOST_READ: usize = 1 << 30;
+/// The server bounds the bytes: no more come here than are wanted. The first row is the record
+/// behind which is read, if that is kept.
+///
 /// Finds the last record that fits first, so that no more are read than are wanted. A server that
 /// has no statistics of the table yet may look at `$3` of them, but not at all that follow.
 const READ: &str = "WITH journal AS (SELECT id FROM tellwire.journals WHERE name = $1), \
