@@ -183,6 +183,8 @@ impl Association {
                 current: UniqueAddress::new(self.remote.clone(), uid),
             });
             self.peer = None;
+            // The dials that have failed were for the former one.
+            self.backoff.reset();
         }
         self.peer.get_or_insert(KnownPeer { uid, generation: 0 });
     }

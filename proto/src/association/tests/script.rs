@@ -93,6 +93,19 @@ fn a_failed_dial_is_repeated_at_growing_distances() {
 }
 
 #[test]
+fn the_distances_do_not_grow_from_one_restart_of_the_peer_to_the_next() {
+    let mut pair = Pair::up(ADA);
+    for uid in 10..20 {
+        pair.roads[ADA] = Road::Refused;
+        pair.restart(BOB, uid);
+        pair.run_for(SECOND / 2);
+        pair.roads[ADA] = Road::Open;
+        pair.tell(ADA);
+        pair.run_until(SECOND, |pair| pair.agreed().is_some());
+    }
+}
+
+#[test]
 fn demand_does_not_cut_a_back_off_short() {
     let mut pair = Pair::new(1);
     pair.roads[ADA] = Road::Refused;
