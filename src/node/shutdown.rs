@@ -212,7 +212,7 @@ impl Shutdown {
         if !is_over {
             tracing::warn!(
                 actors = core.tasks.actors.len(),
-                "actors that block their threads do not end"
+                "actors do not end: they block their threads, or wait for a store"
             );
         }
         core.peers.own().outbox.close();

@@ -38,6 +38,8 @@ struct Passed {
     /// Bytes that the server has said.
     said: AtomicUsize,
     is_closed: AtomicBool,
+    /// Whether the server's words take a second for 100 kB.
+    is_slow: AtomicBool,
     /// A call that is late, and its connection.
     late: Mutex<Option<(Vec<u8>, UnixStream)>>,
 }
@@ -88,6 +90,10 @@ impl Relay {
         self.passed.is_closed.store(is_closed, Ordering::Relaxed);
     }
 
+    pub(super) fn slow_down(&self) {
+        self.passed.is_slow.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn next(&self, fault: Fault) {
         *self.fault.lock().unwrap() = Some(fault);
     }
@@ -127,6 +133,9 @@ async fn pass(
                     Some(Fault::Silence) => std::future::pending().await,
                     Some(_) => return,
                     None => {}
+                }
+                if passed.is_slow.load(Ordering::Relaxed) {
+                    tokio::time::sleep(Duration::from_micros(10 * count as u64)).await;
                 }
                 passed.said.fetch_add(count, Ordering::Relaxed);
                 if client.write_all(&said[..count]).await.is_err() {

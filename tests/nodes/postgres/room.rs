@@ -90,3 +90,16 @@ async fn two_large_records_are_in_memory_at_most() {
     }
     assert_eq!(records.next().await, Ok(None));
 }
+
+#[tokio::test]
+async fn a_follower_gets_past_a_record_that_takes_longer_to_read_than_an_answer_may() {
+    let Some(server) = server() else { return };
+    let relay = Relay::start(server.socket(), &server.database().unwrap()).await;
+    let (node, store) = (node().await, Store::connect(relay.url()).await.unwrap());
+    let texts = node.journal::<String>("texts", &store).unwrap();
+    texts.append(&"x".repeat(1_100_000)).await.unwrap();
+    relay.slow_down();
+    let actor = node.spawn("/user/reader", async |_: String, _: &mut Context| {}).unwrap();
+    let follower = texts.follow(&node.resolve(actor.path()).unwrap()).start().unwrap();
+    within("the record", follower.when_confirmed(1)).await;
+}

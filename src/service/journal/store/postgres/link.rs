@@ -143,7 +143,7 @@ impl Link {
         let args: Vec<_> = args.iter().map(|Arg(value, of)| (&**value as _, of.clone())).collect();
         match timeout(time, self.client.query_typed(sql, &args)).await {
             Ok(rows) => rows.map_err(|error| target.failure(&error)),
-            Err(_) => Err(Failure::Lost(format!("no answer within {time:?}"))),
+            Err(_) => Err(Failure::silence(time)),
         }
     }
 
@@ -151,7 +151,7 @@ impl Link {
     pub(super) async fn run(&self, target: &Target, sql: &str) -> Result<(), Failure> {
         match timeout(TO_ANSWER, self.client.batch_execute(sql)).await {
             Ok(done) => done.map_err(|error| target.failure(&error)),
-            Err(_) => Err(Failure::Lost(format!("no answer within {TO_ANSWER:?}"))),
+            Err(_) => Err(Failure::silence(TO_ANSWER)),
         }
     }
 }
@@ -164,6 +164,11 @@ impl Drop for Link {
 }
 
 impl Failure {
+    /// The server has not answered, or not to the end, within this time.
+    pub(super) fn silence(time: Duration) -> Self {
+        Self::Lost(format!("no answer within {time:?}"))
+    }
+
     pub(super) fn why(&self) -> &str {
         match self {
             Self::Lost(why) | Self::Refused(why) => why,

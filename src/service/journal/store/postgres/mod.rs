@@ -161,12 +161,28 @@ impl Shared {
 
     /// Asks for rows, and once more if the connection breaks.
     async fn rows(&self, sql: &str, args: Vec<Arg>) -> Result<Vec<Row>, StoreError> {
+        self.rows_within(TO_ANSWER, sql, args).await
+    }
+
+    /// Asks for rows that may be large: a try that the server has not answered in its time is
+    /// followed by a longer one, up to `longest`.
+    async fn rows_within(
+        &self,
+        longest: Duration,
+        sql: &str,
+        args: Vec<Arg>,
+    ) -> Result<Vec<Row>, StoreError> {
         let Ok(_turn) = timeout(2 * TO_ANSWER, self.turns.acquire()).await else {
             return Err(self.target.away("it does not answer those who have asked before"));
         };
         let (until, mut pause) = (Instant::now() + PATIENCE, SHORTEST_PAUSE);
+        let mut time = TO_ANSWER;
         loop {
-            let rows = self.rows_once(sql, &args).await;
+            let rows = self.rows_once(time, (sql, &args)).await;
+            if time < longest && rows.as_ref().is_err_and(|why| *why == Failure::silence(time)) {
+                time = (4 * time).min(longest);
+                continue;
+            }
             self.note_read(rows.as_ref().err());
             let failure = match rows {
                 Ok(rows) => return Ok(rows),
@@ -193,13 +209,13 @@ impl Shared {
         }
     }
 
-    async fn rows_once(&self, sql: &str, args: &[Arg]) -> Result<Vec<Row>, Failure> {
+    async fn rows_once(&self, time: Duration, call: (&str, &[Arg])) -> Result<Vec<Row>, Failure> {
         let idle = self.idle.lock().pop().filter(|link| !link.is_closed());
         let link = match idle {
             Some(link) => link,
             None => self.target.connect().await?,
         };
-        let rows = link.rows(&self.target, sql, args).await?;
+        let rows = link.rows_within(&self.target, time, call).await?;
         self.idle.lock().push(link);
         Ok(rows)
     }

@@ -4,12 +4,14 @@ use std::collections::HashMap;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio_postgres::Row;
 
 use super::Shared;
 use super::batch::text;
 use super::link::{Arg, number};
+use super::target::TO_ANSWER;
 use crate::lease::Lease;
 use crate::service::journal::pdu::{Bytes, Record};
 use crate::service::journal::store::backend::{Backend, SharedBackend};
@@ -47,7 +49,9 @@ impl Shared {
             format: format_of(&row, 3),
             message: row.get(4),
         };
-        let records: Vec<_> = self.ask(READ, args)?.into_iter().map(stored).collect();
+        let shared = Arc::clone(self);
+        let rows = self.wait(async move { shared.rows_within(TO_READ, READ, args).await })?;
+        let records: Vec<_> = rows.into_iter().map(stored).collect();
         let formats = records.chunk_by(|one, next| one.format == next.format);
         self.know_formats(formats.map(|of_one| of_one[0].format))?;
         if let Some(last) = records.last() {
@@ -185,7 +189,7 @@ impl Backend for Arc<Shared> {
         let rows = self.wait(async move {
             let rows = tokio::time::timeout(AT_A_GLANCE, async {
                 let _turn = shared.turns.acquire().await;
-                shared.rows_once(COUNT_ASIDE, &args).await.ok()
+                shared.rows_once(TO_ANSWER, (COUNT_ASIDE, &args)).await.ok()
             });
             rows.await.ok().flatten().ok_or_else(|| shared.target.away("it does not answer"))
         })?;
@@ -418,3 +422,5 @@ const ASKED: &str = "SELECT a.number, a.time, a.format::int8, a.message FROM tel
     AND a.asked IS NOT NULL ORDER BY a.number LIMIT 1";
 const DONE: &str = "SELECT d.last, d.lacks FROM tellwire.done d \
     JOIN tellwire.journals j ON j.id = d.journal WHERE j.name = $1 AND d.receiver = $2";
+/// The longest time for a read of records: for the largest one on a line of 1 Mbit/s.
+const TO_READ: Duration = Duration::from_secs(160);

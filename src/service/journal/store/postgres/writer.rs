@@ -138,7 +138,7 @@ impl Writer {
         self.number += 1;
         let (names, number) = (batch.journals.clone(), self.number);
         let call = batch.call(&self.name, number);
-        let mut pause = SHORTEST_PAUSE;
+        let (mut pause, mut may_be_done) = (SHORTEST_PAUSE, false);
         loop {
             let failure = match self.attempt(&mut batch, &call).await {
                 Ok(outcomes) => {
@@ -153,6 +153,8 @@ impl Writer {
             let error = self.shared.target.away(failure.why());
             self.shared.health.note(Some(error.clone()));
             let is_refused = matches!(failure, Failure::Refused(_));
+            may_be_done |= !is_refused;
+            let error = if may_be_done { in_doubt(error) } else { error };
             let now = Instant::now();
             let before = if is_refused { Some(now) } else { now.checked_sub(PATIENCE) };
             let waits = before.is_none_or(|before| batch.give_up(before, &error));
@@ -243,12 +245,9 @@ impl Writer {
     fn expire(&mut self, batch: &mut Batch) {
         let Some(before) = Instant::now().checked_sub(PATIENCE) else { return };
         let why = self.shared.health.trouble();
-        let error = why.unwrap_or_else(|| {
-            self.shared
-                .target
-                .away(format!("no answer within {PATIENCE:?}: it may be done all the same"))
-        });
-        batch.give_up(before, &error);
+        let error = why
+            .unwrap_or_else(|| self.shared.target.away(format!("no answer within {PATIENCE:?}")));
+        batch.give_up(before, &in_doubt(error.clone()));
         while self.waiting.front().is_some_and(|(_, since)| *since <= before) {
             let Some((Write { steps, done }, _)) = self.waiting.pop_front() else { return };
             match done {
@@ -260,6 +259,14 @@ impl Writer {
             }
         }
     }
+}
+
+/// Adds to an error what its caller has to know of a call that may have reached the server.
+fn in_doubt(mut error: StoreError) -> StoreError {
+    if let StoreError::Away { why, .. } = &mut error {
+        why.push_str("; it may be done all the same");
+    }
+    error
 }
 
 /// Notes a call as done unless it is, which waits for one that is under way.
