@@ -255,9 +255,9 @@ impl RemoteRef {
         message: &M,
         asker: ReplyTo,
     ) -> Result<(), AskError> {
-        let wait = asker.wait().unwrap_or(RELAY_WAIT).min(RELAY_WAIT);
+        let wait = asker.wait().unwrap_or(RELAY_WAIT).min(LONGEST_RELAY);
         let formats = asker.formats();
-        let open = self.open_ask(asker.into_completion(), wait)?;
+        let open = self.open_ask(asker.into_completion(wait), wait)?;
         let ask = AskHeader { formats: formats.as_deref(), ..open.header(wait) };
         self.offer(Some(sender), message, Some(ask), false).map_err(TellError::from)?;
         std::mem::forget(open);
@@ -553,6 +553,8 @@ debug_by!(RemoteRef, |it| it.path.to_string());
 
 /// How long an ask that is handed on waits if its asker did not say.
 const RELAY_WAIT: Duration = Duration::from_secs(60);
+/// How long it waits at most: it takes a place among the asks of this node.
+const LONGEST_RELAY: Duration = Duration::from_secs(3_600);
 
 /// A wait for as good as ever, a century, that can be added to any time.
 const LONGEST_WAIT: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);

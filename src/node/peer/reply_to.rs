@@ -145,6 +145,12 @@ impl ReplyTo {
         self.0.handling.as_ref()
     }
 
+    /// Returns whether it comes with a record of a journal, and nobody reads a reply.
+    #[must_use]
+    pub fn is_of_record(&self) -> bool {
+        self.handling().is_some()
+    }
+
     /// Ends it without a reply, as an actor does that returns: an asker learns that there is none,
     /// and a record of a journal is handled.
     pub fn confirm(mut self) {
@@ -194,7 +200,7 @@ impl ReplyTo {
     /// # Errors
     /// [`TellError`] as for a tell; the asker is told the reason.
     pub fn reply<R: RemoteMessage>(mut self, reply: &R) -> Result<(), TellError> {
-        if self.handling().is_some() {
+        if self.is_of_record() {
             self.end(if R::IS_FAILURE(reply) { Err(Unhandled::by_error(reply)) } else { Ok(()) });
             return Ok(());
         }
@@ -243,7 +249,7 @@ impl ReplyTo {
     /// if not.
     #[must_use]
     pub fn takes(&self, wire_name: &str) -> bool {
-        self.handling().is_some() || self.name(wire_name).is_ok()
+        self.is_of_record() || self.name(wire_name).is_ok()
     }
 
     /// Sends a reply that is encoded already, under its wire name, as in `json:shop.v1.Receipt`;
@@ -268,7 +274,7 @@ impl ReplyTo {
     /// Ends the ask with [`AskError::ActorFailed`](crate::node::AskError::ActorFailed), in words
     /// for the asker; what exceeds 1 KiB is cut off.
     pub fn fail_with(mut self, why: impl fmt::Display) {
-        if self.handling().is_some() {
+        if self.is_of_record() {
             let why = Some(why.to_string());
             self.end(Err(Unhandled { reason: Reason::NoReply, why }));
             return;
@@ -315,8 +321,9 @@ impl ReplyTo {
         }
     }
 
-    /// Lets the answer to another ask, which hands this one on, be the answer to this one.
-    pub(crate) fn into_completion(self) -> Arc<dyn Completion> {
+    /// Lets the answer to another ask, which hands this one on and waits for so long, be the answer
+    /// to this one.
+    pub(crate) fn into_completion(self, wait: Duration) -> Arc<dyn Completion> {
         let asker = Mutex::new(Some(self));
         Arc::new(move |answer: Answer<'_>| {
             let asker = asker.lock().take();
@@ -327,6 +334,10 @@ impl ReplyTo {
                 }
                 (Some(asker), Answer::Failed(reason)) => asker.fail(reason),
                 (Some(asker), Answer::ActorFailed(text)) => asker.fail_with(text),
+                // Its own deadline tells it, within a moment.
+                (Some(mut asker), Answer::Late) if asker.wait() == Some(wait) => {
+                    asker.0.is_answered = true;
+                }
                 (Some(asker), Answer::Late) => asker.fail(Reason::NoReply),
             }
         })

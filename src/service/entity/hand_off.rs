@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::sleep;
+
 use super::kind::{Hosting, Kind};
 use super::run::Runs;
 use super::service::SERVICE_PATH;
@@ -12,7 +14,9 @@ use crate::codec::Bytes;
 use crate::entity::HostStep;
 use crate::entity::pdu::{Body, Cargo, EntityAnswer, EntityPdu, Shards};
 use crate::node::core::Core;
+use crate::node::peer::Peer;
 use crate::node::{RemoteRef, TellError};
+use crate::service::watch::Rest;
 
 /// Key, wire name and state of an entity.
 type State = (String, String, Bytes);
@@ -59,12 +63,28 @@ impl Kind {
             }
             HostStep::Carry { to, mut shards } => {
                 // Large ones may take longer than the machine expects.
-                shards.retain(|(shard, _)| hosting.carried.insert(*shard));
+                shards.retain(|stay| hosting.carried.insert(*stay));
                 if !shards.is_empty() {
                     let carry = Arc::clone(self).carry(Arc::clone(core), running, to, shards);
                     core.tasks.spawn(carry);
                 }
             }
+        }
+    }
+
+    /// Waits until all has come that others have sent here for shards that are gone by now: the
+    /// hand-offs of a host that leaves do not wait for long, and what comes late is passed on.
+    pub(super) async fn hear_out(&self, core: &Arc<Core>) {
+        if !self.shards().is_empty() {
+            return;
+        }
+        let is_up = |peer: &Peer| peer.view().up_since.is_some() && !peer.address.is_nowhere();
+        let ask = |from: Arc<Peer>| Some((Rest::of(core, &from.address, &self.path)?, from));
+        let senders = core.peers.remote().into_iter().filter(|it| is_up(it));
+        let mut rests: Vec<_> = senders.filter_map(ask).collect();
+        while !rests.is_empty() {
+            sleep(LOOK_FOR_REST).await;
+            rests.retain_mut(|(rest, from)| is_up(from) && !rest.has_come());
         }
     }
 
@@ -126,7 +146,7 @@ impl Kind {
         to: UniqueAddress,
         mut shards: Shards,
     ) {
-        let all: Vec<u16> = shards.iter().map(|(shard, _)| *shard).collect();
+        let all = shards.clone();
         if let Some(service) = RemoteRef::to_service(&core, SERVICE_PATH, to.address()) {
             let mut states = Vec::new();
             shards.retain(|(shard, _)| match running.pack(*shard, &service) {
@@ -187,5 +207,7 @@ fn parts(states: Vec<State>) -> Vec<Vec<State>> {
 
 /// Bytes after which no state is added to a message.
 const PART: usize = 1024 * 1024;
+/// The time between two looks whether all senders have said that they have no more.
+const LOOK_FOR_REST: Duration = Duration::from_millis(5);
 /// How long the new home may take for one part.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);

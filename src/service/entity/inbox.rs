@@ -83,13 +83,13 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
         let Some(core) = self.core.upgrade() else {
             return Err(Refused::Gone(Delivery::new(message, envelope)));
         };
-        if !self.kind.homes.read().has_hosts() && is_out(&core) {
-            refuse(envelope, Reason::UnknownPath, "this node is no member any more");
-            return Ok(());
-        }
         if is_passed && envelope.reply.is_some() {
             // Its asker asks again where it belongs by then.
             return Err(Refused::Gone(Delivery::new(message, envelope)));
+        }
+        if !self.kind.homes.read().has_hosts() && is_out(&core) {
+            refuse(envelope, Reason::UnknownPath, "this node is no member any more");
+            return Ok(());
         }
         let entity = EntityRef::new(&core, Some(Arc::clone(&self.kind)), &self.kind.name, &key);
         let entity = entity.sent_by_local(self.kind.path.as_str().into());

@@ -61,11 +61,12 @@ pub(super) struct Hosting {
     pub(super) hosted: Option<Hosted>,
     /// Orders that are answered when the shards have moved.
     orders: Vec<OpenOrder>,
-    /// Cargo of which parts are missing, by who sends it and its first shard: a member sends
-    /// several at a time.
-    arriving: HashMap<(Address, Option<u16>), Arriving>,
-    /// Shards whose states are being sent.
-    pub(super) carried: HashSet<u16>,
+    /// Cargo of which parts are missing, by who sends it and its first shard with its number: a
+    /// member sends several at a time.
+    arriving: HashMap<(Address, Option<(u16, u64)>), Arriving>,
+    /// Shards whose states are being sent, with their next numbers: one that was taken back may go
+    /// again before its first shipment has ended.
+    pub(super) carried: HashSet<(u16, u64)>,
     /// What this node has said last.
     said: Option<Said>,
     /// Whether it says nothing of its shards any more, so that others keep what is for them.
@@ -342,7 +343,7 @@ impl Kind {
     ) -> Option<EntityAnswer> {
         let mut hosting = self.hosting.lock();
         let running = Arc::clone(&hosting.hosted.as_ref()?.running);
-        let which = (from.address().clone(), cargo.shards.first().map(|(shard, _)| *shard));
+        let which = (from.address().clone(), cargo.shards.first().copied());
         let arriving = hosting.arriving.entry(which.clone()).or_default();
         if cargo.part == 0 {
             *arriving = Arriving::default();
@@ -371,7 +372,7 @@ impl Kind {
     }
 
     /// Notes that the states of these shards are on their way no more.
-    pub(super) fn carried(&self, shards: &[u16]) {
+    pub(super) fn carried(&self, shards: &[(u16, u64)]) {
         self.hosting.lock().carried.retain(|shard| !shards.contains(shard));
     }
 

@@ -489,7 +489,10 @@ impl Entities {
                 }
                 self.kind.end_actors().await;
             };
+            let begun = now();
             let is_in_time = tokio::time::timeout(wait, giving).await.is_ok();
+            let left = wait.saturating_sub(now() - begun);
+            drop(tokio::time::timeout(left, self.kind.hear_out(core)).await);
             self.kind.note_left(core, is_in_time);
             core.unregister(&self.kind.path);
             self.kind.host_no_more(core);

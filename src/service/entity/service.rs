@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
 use tokio::sync::Notify;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout, timeout_at};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout_at};
 
 use super::kind::{Kind, PREFIX};
 use super::pulse::{Pulse, UNSURE, is_member};
@@ -260,6 +260,8 @@ impl Kinds {
         let Some(core) = self.core.upgrade() else { return };
         let (begun, mut hosted) = (now(), self.all());
         hosted.retain(|kind| kind.running().is_some());
+        let had_shards: Vec<_> =
+            hosted.iter().filter(|it| !it.shards().is_empty()).cloned().collect();
         hosted.iter().for_each(|kind| kind.leave(&core));
         let heard_by = self.heard_by(&core);
         let giving = async {
@@ -267,7 +269,11 @@ impl Kinds {
                 sleep(LOOK_AGAIN).await;
             }
         };
-        let is_in_time = timeout(time * 4 / 5, giving).await.is_ok();
+        let until = (begun + time * 4 / 5).into();
+        let is_in_time = timeout_at(until, giving).await.is_ok();
+        for kind in had_shards {
+            drop(timeout_at(until, kind.hear_out(&core)).await);
+        }
         // What is left begins elsewhere later, and so do messages that nobody has sent yet.
         hosted.retain(|kind| kind.close(&core));
         if !hosted.is_empty() {

@@ -13,6 +13,8 @@ use tokio::time::{Instant, sleep};
 use super::{WAIT, add_to, host, settle, start};
 
 const KEYS: usize = 1_000;
+/// Bytes of a state that fills a part of a shipment.
+const LARGE: u64 = 1_100_000;
 
 /// Lets a third host come to two others, and returns as soon as it has its first shards. It has not
 /// confirmed them, as what it says to the others takes long. Also returns where the shards were.
@@ -251,4 +253,47 @@ async fn time_to_leave(is_another_one_silent: bool) -> Duration {
 async fn a_member_that_stands_still_hardly_delays_another_one_that_leaves() {
     let (usual, delayed) = (time_to_leave(false).await, time_to_leave(true).await);
     assert!(delayed < usual + Duration::from_secs(2), "{delayed:?} in place of {usual:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_that_is_taken_back_on_its_way_goes_again_without_a_pause() {
+    let (network, _hosts) = start(2).await;
+    let nodes = network.nodes();
+    let grow = async |text: &mut String, size: u64, cx: &mut Context| {
+        text.push_str(&"x".repeat(usize::try_from(size).unwrap()));
+        cx.reply(&(text.len() as u64))
+    };
+    let host = |node: &tellwire::Node| {
+        node.entities_with("t", String::new(), grow).shards(16).start().unwrap()
+    };
+    let old = host(&nodes[0]);
+    let all: Vec<_> = (0..320).map(|key| nodes[0].entity("t", &key.to_string())).collect();
+    for entity in &all {
+        assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(0));
+    }
+    let first_to_move = async || loop {
+        let moving: Vec<_> = all.iter().filter(|it| it.home().is_none()).collect();
+        if !moving.is_empty() {
+            return moving;
+        }
+        sleep(Duration::from_millis(1)).await;
+    };
+    // The shard that moves first gets states of many parts, so that others overtake it next time.
+    let new = host(&nodes[1]);
+    let large = first_to_move().await;
+    sleep(Duration::from_millis(100)).await;
+    new.stop(WAIT).await;
+    for entity in &large {
+        assert_eq!(entity.ask::<u64, u64>(&LARGE, WAIT).await, Ok(LARGE));
+    }
+    sleep(WAIT).await;
+    let _new = host(&nodes[1]);
+    first_to_move().await;
+    sleep(Duration::from_millis(3)).await;
+    let begun = Instant::now();
+    old.stop(WAIT).await;
+    assert!(begun.elapsed() < Duration::from_millis(500), "{:?}", begun.elapsed());
+    for entity in &large {
+        assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(LARGE));
+    }
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tellwire::event::Reason;
-use tellwire::node::{Context, Encoded, NodeBuilder};
+use tellwire::node::{AskError, Context, Encoded, NodeBuilder};
 use tellwire::service::group::{AnyError, AskAnyError};
 use tellwire::settings::Preset;
 use tellwire::testkit::Network;
@@ -233,6 +233,27 @@ async fn what_a_host_cannot_pass_on_has_a_bound_and_holds_up_none_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_host_that_leaves_stays_for_the_tells_of_who_is_not_heard_for_a_moment() {
+    let (network, _hosts) = start(3).await;
+    let nodes = network.nodes();
+    let host =
+        |node: &tellwire::Node| node.entities_with("o", 0_u64, add).shards(16).start().unwrap();
+    let hosts = [host(&nodes[0]), host(&nodes[1])];
+    settle(&hosts, &[8, 8]).await;
+    let entity = nodes[2].entity("o", &key_at(&nodes[1], "o"));
+    assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(0));
+    network.cut(2, 1).unwrap();
+    (0..10).for_each(|_| entity.tell(&1_u64).unwrap());
+    let mended = async {
+        // For long enough to be found unreachable, and not for their link to end.
+        sleep(Duration::from_secs(7)).await;
+        network.recover();
+    };
+    tokio::join!(nodes[1].shutdown(6 * WAIT), mended);
+    assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(10));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_host_that_has_left_refuses_what_a_client_sends_through_it() {
     let (network, hosts) = start(2).await;
     settle(&hosts, &[32, 32]).await;
@@ -338,4 +359,19 @@ async fn tells_for_a_home_that_has_crashed_wait_for_the_next_one_within_their_bo
     assert_eq!(told, 65_536, "`max_held_frames`");
     assert_eq!(entity.ask::<u64, u64>(&0, 20 * WAIT).await, Ok(65_536));
     let _ = (add, host);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ask_of_a_client_lasts_as_long_as_its_asker_says() {
+    // They would take the client's link for a second one of the node whose place it has.
+    let network = Network::builder(2).seeds(0..1).invariants(Vec::new()).start().await.unwrap();
+    network.members().all_up(2).await;
+    let hosts: Vec<_> = network.nodes().iter().map(host).collect();
+    settle(&hosts, &[32, 32]).await;
+    let (nodes, client) = (network.nodes(), client(&network, 1).await);
+    let entity = client.entity("k", &key_at(&nodes[1], "k")).via(&nodes[0].address());
+    let (slow, wait) = (100_000 * SLOW + 1, Duration::from_secs(120));
+    assert_eq!(entity.ask::<u64, u64>(&slow, wait).await, Ok(1));
+    let wait = Duration::from_micros(1_000_900);
+    assert_eq!(entity.ask::<u64, u64>(&slow, wait).await, Err(AskError::Timeout(wait).into()));
 }
