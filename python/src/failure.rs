@@ -77,6 +77,9 @@ impl From<AskError> for Failure {
         // The words of the actor alone: the class says the rest.
         let text = match &why {
             AskError::ActorFailed(words) => words.clone(),
+            AskError::Failed(Reason::HandshakeRefused) => {
+                format!("{why}: the log says why, as that the node goes by another address")
+            }
             AskError::Failed(Reason::Undecodable) => {
                 format!("{why}: the log of the actor's node names the field that differs")
             }
@@ -102,7 +105,7 @@ impl From<AskAnyError> for Failure {
         match why {
             AskAnyError::Ask(why) => why.into(),
             AskAnyError::NoHost { .. } => Self::new("NoHost", why),
-            AskAnyError::NoHome { .. } => Self::new("Unreached", why),
+            AskAnyError::NoHome { .. } => Self { reason: "no_home".to_owned(), ..Self::new("Unreached", why) },
             AskAnyError::Key { .. } => Self::new("ResolveError", why),
             why => Self::new("EmptyGroup", why),
         }

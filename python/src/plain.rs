@@ -46,10 +46,10 @@ pub(crate) fn reply(
     reply: ReplyTo,
     value: &Bound<'_, PyAny>,
 ) -> Result<Result<(), TellError>, ReplyTo> {
-    // A `bool` is an `int` in Python.
-    if value.is_none() {
+    if value.is_none() || reply.is_of_record() {
         return Ok(reply.reply(&()));
     }
+    // A `bool` is an `int` in Python.
     if let Ok(value) = value.cast::<PyBool>() {
         return Ok(reply.reply(&value.is_true()));
     }

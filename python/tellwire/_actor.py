@@ -8,6 +8,7 @@ import logging
 import threading
 import time
 import typing
+import weakref
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
@@ -77,7 +78,9 @@ class Context:
     def take_reply(self) -> Reply:
         """Take the right to answer, to do so later. What the handler returns is then no reply."""
         self._is_taken = True
-        return Reply(self._letter)
+        reply, kept = Reply(self._letter), self._actor.kept
+        kept.add(weakref.ref(reply, kept.discard))
+        return reply
 
     def stop(self) -> None:
         """End the actor after this message."""
@@ -125,6 +128,8 @@ class Actor:
         self._free = plan.concurrency
         self._tasks: set[asyncio.Task[None]] = set()
         self._rounds: set[_Round] = set()
+        # No `WeakSet`: another thread may look through them.
+        self.kept: set[weakref.ref[Reply]] = set()
         self._port: Port | None = None
         self._is_stopping = False
         self.node: Node
@@ -169,6 +174,10 @@ class Actor:
         self.end()
         for it in list(self._rounds):
             it.give_up()
+        for kept in list(self.kept):
+            if (reply := kept()) is not None and reply._letter.is_ask:
+                reply._letter.interrupted()
+                has_some = True
         return has_some
 
     def cancel(self) -> None:

@@ -76,9 +76,13 @@ class UnexpectedReply(AskError):
 class EmptyGroup(TellError, AskError):
     """Nobody is in the group."""
 
+    reason = "empty_group"
+
 
 class NoHost(TellError, AskError):
     """No member runs entities of that kind."""
+
+    reason = "no_host"
 
 
 def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[str]) -> Error:
@@ -86,7 +90,7 @@ def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[st
     if name == "StartError":
         text = _FOR_TLS.sub("say `tls=Tls(certificate, key, authorities)`", text)
     error = _CLASSES[name](text)
-    if isinstance(error, AskError):
+    if isinstance(error, AskError) and reason:
         error.reason, error.may_have_run = reason, may_have_run
     if isinstance(error, (TellError, AskError)) and formats:
         error.formats = tuple(formats)

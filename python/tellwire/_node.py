@@ -280,9 +280,12 @@ class Node:
         unhandled, unsent, is_in_time = report
         self._give_up()
         self._has_left_work |= bool(unhandled or unsent or not is_in_time)
-        if self._has_left_work:
+        if unhandled or unsent:
             text = "the node has ended with work left: %d messages not handled, %d not sent"
             _logger.warning(text, unhandled, unsent)
+        elif self._has_left_work:
+            text = "the node has ended with work left: actors or links were not done in time"
+            _logger.warning(text)
         for actor in self._actors:
             actor.cancel()
         self._native = self._thread = None

@@ -282,3 +282,22 @@ def test_what_cannot_be_decoded_is_a_dead_letter() -> None:
         await ref.ask(Text("still there"))
 
     run(test)
+
+
+def test_a_reply_that_is_never_sent_is_work_left(caplog: pytest.LogCaptureFixture) -> None:
+    async def test(a: tellwire.Node, b: tellwire.Node) -> None:
+        kept: asyncio.Queue[tellwire.Reply] = asyncio.Queue()
+
+        @a.actor("/user/never")
+        async def never(text: Text, cx: tellwire.Context) -> None:
+            kept.put_nowait(cx.take_reply())
+
+        asked = asyncio.ensure_future(way(a, b, "/user/never").ask(Text("x"), timeout=30))
+        reply = await kept.get()
+        await a.shutdown(2)
+        with pytest.raises(tellwire.ActorFailed, match="ended before the actor was done"):
+            await asked
+        assert "work left" in caplog.text
+        reply.send()
+
+    run(test)

@@ -103,6 +103,8 @@ def test_a_mismatch_is_explained_to_who_asks(
     with pytest.raises(error) as why:
         asyncio.run(ask(rust, path, message))
     assert words in str(why.value)
+    if isinstance(why.value, tellwire.UnexpectedReply):
+        assert (why.value.reason, why.value.may_have_run) == ("reply", True)
 
 
 def test_what_a_peer_does_not_take_is_refused_by_name(rust: str) -> None:

@@ -14,7 +14,7 @@ node = tellwire.Node("Search", listen=f"tcp://127.0.0.1:{port}")
 
 
 @node.actor("/user/follower")
-def follow(text: Text) -> None:
+def follow(text: Text) -> dict[str, str]:
     marks = file.with_suffix(f".{text.body}")
     if text.body in ("5", "9") and not marks.exists():
         marks.touch()
@@ -23,6 +23,8 @@ def follow(text: Text) -> None:
         raise ValueError("not yet")
     with file.open("a") as out:
         print(text.body, file=out)
+    # No reply, and nobody waits for one.
+    return {"written": text.body}
 
 
 node.run()
