@@ -105,7 +105,9 @@ impl From<AskAnyError> for Failure {
         match why {
             AskAnyError::Ask(why) => why.into(),
             AskAnyError::NoHost { .. } => Self::new("NoHost", why),
-            AskAnyError::NoHome { .. } => Self { reason: "no_home".to_owned(), ..Self::new("Unreached", why) },
+            AskAnyError::NoHome { .. } => {
+                Self { reason: "no_home".to_owned(), ..Self::new("Unreached", why) }
+            }
             AskAnyError::Key { .. } => Self::new("ResolveError", why),
             why => Self::new("EmptyGroup", why),
         }
