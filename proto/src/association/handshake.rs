@@ -167,7 +167,7 @@ impl Association {
         self.close_all_but(link);
         let up = Up { link, since: now, liveness: Liveness::new(now), incoming: None };
         self.state = State::Up(up);
-        self.away_since = None;
+        (self.away_since, self.is_last_try) = (None, false);
         self.actions.push_back(Action::Activate { link, peer, terms, generation });
     }
 
@@ -222,6 +222,7 @@ impl Association {
     /// one.
     pub(super) fn give_up_quarantined(&mut self) {
         let has_no_link = matches!(self.state, State::Idle | State::Backoff { .. });
+        self.is_last_try = !has_no_link && self.away_since.is_some();
         if has_no_link && self.away_since.take().is_some() {
             let why = QUARANTINED.to_owned();
             self.actions.push_back(Action::GiveUp { reason: Reason::Quarantined, why });

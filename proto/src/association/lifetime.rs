@@ -95,6 +95,9 @@ impl Association {
             }
             let is_wanted = self.away_since.is_some();
             self.state = if is_wanted { self.back_off(now) } else { State::Idle };
+            if std::mem::take(&mut self.is_last_try) && self.is_quarantined() {
+                self.give_up_quarantined();
+            }
         } else {
             self.choose(now);
         }
@@ -151,7 +154,7 @@ impl Association {
     pub(super) fn give_up(&mut self, reason: Reason) {
         self.close_pending("given up");
         self.state = State::Idle;
-        self.away_since = None;
+        (self.away_since, self.is_last_try) = (None, false);
         self.backoff.reset();
         self.actions.push_back(Action::GiveUp { reason, why: self.last_why.clone() });
         if self.is_stopping {

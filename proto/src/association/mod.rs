@@ -138,6 +138,9 @@ pub struct Association {
     rng: fastrand::Rng,
     /// Since when a link is wanted and there is none; `give_up_after` counts from here.
     away_since: Option<Instant>,
+    /// Whether what waits is given up with the links that are under way: its incarnation was
+    /// quarantined while these could still lead to a later one.
+    is_last_try: bool,
     last_why: String,
     next_link: u64,
     is_stopping: bool,
@@ -163,6 +166,7 @@ impl Association {
             quarantine: Quarantine::default(),
             rng: fastrand::Rng::with_seed(seed),
             away_since: None,
+            is_last_try: false,
             last_why: "nobody has answered yet".to_owned(),
             next_link: 0,
             is_stopping: false,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::pair::Pair;
+use super::pair::{Pair, Road};
 use super::{ADA, BOB, Side};
 use crate::address::Uid;
 use crate::association::AssociationState;
@@ -34,6 +34,19 @@ fn a_quarantined_peer_is_cut_off_and_neither_side_gets_through() {
         assert!(pair.has_given_up(1 - side, Reason::HandshakeRefused));
         assert_eq!(pair.open_wires(), 0);
     }
+}
+
+#[test]
+fn what_waits_for_a_peer_that_is_quarantined_during_a_dial_ends_with_that_dial() {
+    let mut pair = Pair::up(ADA);
+    pair.roads = [Road::Blackhole; 2];
+    pair.cut([true, true]);
+    pair.tell(ADA);
+    pair.run_for(SECOND);
+    assert_eq!(pair.states()[ADA], AssociationState::Dialing);
+    pair.quarantine(ADA, pair.shells[BOB].uid());
+    pair.run_for(5 * SECOND);
+    assert!(pair.has_given_up(ADA, Reason::Quarantined));
 }
 
 #[test]
