@@ -4,8 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tellwire::Settings;
+use tellwire::node::NodeBuilder;
 use tellwire::settings::StateSettings;
-use tellwire::testkit::Spread;
+use tellwire::testkit::network::Conditions;
+use tellwire::testkit::{Network, Spread};
+use tokio::time::sleep;
 
 #[test]
 fn members_that_wrote_at_random_and_were_cut_off_end_alike() {
@@ -219,4 +223,31 @@ fn keys_that_come_and_go_leave_nothing_behind_with_little_room() {
             assert!(there.eq(19_950..20_000), "on member {member}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_that_did_not_know_each_other_yet_get_their_writes_soon() {
+    let mut settings = Settings::lan();
+    settings.state.gossip_interval = Duration::from_secs(3_600);
+    let each = move |_, node: NodeBuilder| node.settings(settings.clone());
+    let network = Network::builder(3).seed(7).seeds(0..1).each(each).start().await.unwrap();
+    network.members().all_up(3).await;
+    network.node(2).unwrap().shutdown(Duration::from_secs(30)).await;
+    let old = network.node(1).unwrap().state::<u64>("stock");
+    old.set("salt", &1).unwrap();
+    sleep(Duration::from_secs(20)).await;
+    let mut slow = Conditions::default();
+    slow.latency = Duration::from_millis(500);
+    [0, 2].into_iter().for_each(|from| network.set_conditions(from, 1, slow.clone()).unwrap());
+    let node = network.restart(2).await.unwrap();
+    let new = node.state::<u64>("stock");
+    while node.cluster().self_member().is_none() {
+        sleep(Duration::from_millis(1)).await;
+    }
+    sleep(Duration::from_millis(100)).await;
+    assert_eq!(network.node(1).unwrap().cluster().members().len(), 2);
+    old.set("tea", &2).unwrap();
+    new.set("milk", &3).unwrap();
+    sleep(Duration::from_secs(8)).await;
+    assert_eq!((new.get("tea"), old.get("milk")), (Ok(Some(2)), Ok(Some(3))));
 }

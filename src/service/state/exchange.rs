@@ -273,7 +273,7 @@ pub(super) fn choose<T>(members: &mut Vec<T>, push_to: PushTo, random: &mut fast
 /// Entries that may wait to be told; more are found by comparing.
 const MOST_UNTOLD: usize = 65_536;
 /// Bytes of entries in one message about what was written.
-const MOST_NEWS: usize = 64 * 1024;
+pub(super) const MOST_NEWS: usize = 64 * 1024;
 /// Hashes after which no part is added to a message.
 const MOST_HASHES: usize = 8_192;
 /// How long a comparison may go on without a word before another one begins.

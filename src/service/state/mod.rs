@@ -10,6 +10,7 @@
 //! that no member that was away brings the value back.
 
 mod exchange;
+mod lately;
 mod past;
 pub(super) mod pdu;
 pub(super) mod service;

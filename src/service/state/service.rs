@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout, timeout_at};
 
 use super::exchange::{Exchange, Step, choose};
+use super::lately::Lately;
 use super::pdu::{Content, Entry, Shared, StatePdu, Stored};
 use super::{Members, NotReached, Reached, StateError};
 use crate::address::{Address, UniqueAddress};
@@ -293,16 +294,24 @@ impl States {
         let mut round = interval(self.settings.gossip_interval);
         round.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut view, mut is_member) = (self.cluster.view(), false);
+        let mut lately = Lately::default();
+        view.mark_changed();
         loop {
-            let is_round = tokio::select! {
-                () = self.written.notified() => false,
-                _ = round.tick() => true,
-                // A new member learns at once what the others have.
-                Ok(_) = view.wait_for(|view| view.phase == Phase::Member), if !is_member => true,
+            let (mut is_round, has_changed) = tokio::select! {
+                () = self.written.notified() => (false, false),
+                _ = round.tick() => (true, false),
+                Ok(()) = view.changed() => (false, true),
             };
-            is_member = self.cluster.phase() == Phase::Member;
             let Some(core) = self.core.upgrade() else { return };
+            if has_changed {
+                let was_member = is_member;
+                is_member = self.cluster.phase() == Phase::Member;
+                // A new member learns at once what the others have.
+                is_round = is_member && !was_member;
+                self.tell_again(&core, &mut lately);
+            }
             let news = self.exchange.lock().news();
+            lately.note(now(), &news);
             if !news.is_empty() {
                 let to = self.choose(&core, self.settings.push_to);
                 for pdu in &news {
@@ -317,10 +326,32 @@ impl States {
         }
     }
 
+    /// Tells the last writes to members that may have missed them.
+    fn tell_again(&self, core: &Arc<Core>, lately: &mut Lately) {
+        let is_up = self.cluster.self_member().is_some_and(|it| it.status() == MemberStatus::Up);
+        let missed = lately.who_missed(self.members(&[]), is_up);
+        if missed.is_empty() {
+            return;
+        }
+        let Some(news) = lately.news(self.exchange.lock().table()) else { return };
+        let to = self.choose_among(core, self.settings.push_to, |it| missed.contains(it));
+        to.iter().for_each(|member| tell(core, member.address(), &news));
+    }
+
     /// Chooses among the other members that can be reached and have states.
     fn choose(&self, core: &Core, push_to: PushTo) -> Vec<UniqueAddress> {
+        self.choose_among(core, push_to, |_| true)
+    }
+
+    fn choose_among(
+        &self,
+        core: &Core,
+        push_to: PushTo,
+        is_wanted: impl Fn(&UniqueAddress) -> bool,
+    ) -> Vec<UniqueAddress> {
         let state = self.cluster.state();
         let mut members = self.members(&state.unreachable().iter().collect::<Vec<_>>());
+        members.retain(is_wanted);
         members.retain(|node| {
             let leaves = state.member(node).is_some_and(|member| {
                 matches!(member.status(), MemberStatus::Leaving | MemberStatus::Exiting)
