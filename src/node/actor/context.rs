@@ -117,8 +117,8 @@ impl Context {
         Ok(self.resolve(sender)?.tell_as(Some(self.path.local()), reply)?)
     }
 
-    /// Tells an asker in words why there is no reply; does nothing if the message is no ask, or was
-    /// replied to already.
+    /// Tells an asker in words why there is no reply; does nothing if the message is a tell, or was
+    /// replied to already. A record of a journal has failed then, and comes again.
     ///
     /// The asker gets [`AskError::ActorFailed`]. An actor that returns an error instead keeps the
     /// words for this node's log, and the asker learns only that there is no reply.
