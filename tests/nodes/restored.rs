@@ -127,6 +127,13 @@ impl Clinic {
         Self::follow(folder, billing, tried).await
     }
 
+    /// Has the journal note how far the actor has come.
+    async fn end_in_order(self) -> Self {
+        self.follower.stop();
+        assert!(!self.follower.when_confirmed(u64::MAX).await);
+        self
+    }
+
     /// Returns the way from the journal to the actor.
     fn actor(&self) -> RemoteRef {
         self.node.resolve(self.follower.name()).unwrap()
@@ -206,6 +213,126 @@ async fn a_follower_is_restored_after_its_journal_was() {
         let expected = [&[1, 2, 3, 4, 5, 6][..], &new, &[20]].concat();
         assert_eq!(run.bills().await, expected, "{after}");
     }
+}
+
+/// Numbers stand for visits. `J` takes a backup of the journal and `j` goes back to it; `F` and
+/// `f` do so for the follower. With `r` the journal's program starts again.
+#[tokio::test]
+async fn a_restored_follower_gets_all_that_it_lacks_however_often_its_journal_has_started() {
+    for story in [
+        "J 4 5 F j 6 7 r 8 f",
+        "J 4 5 j F 6 7 r 8 f",
+        "J 4 5 F j 6 7 r f",
+        "J r 4 5 j F 6 7 r 8 f",
+        "J 4 5 6 7 F j 8 r 9 r 10 r 11 r 12 r 13 f",
+        "J 4 5 j 6 F 7 r 8 f",
+    ] {
+        let (mut clinic, mut run) = Clinic::begin(Writes::Together).await;
+        for step in story.split(' ') {
+            match step {
+                "J" => clinic.back_up_visits("old visits").await,
+                "F" => run.store.back_up(clinic.file("backup")).await.unwrap(),
+                "j" => clinic = clinic.go_on(Some("old visits")).await,
+                "f" => run = clinic.restart(run, Some("backup")).await,
+                "r" => clinic = clinic.end_in_order().await.go_on(None).await,
+                visit => clinic.visit(&[visit.parse().unwrap()]).await,
+            }
+        }
+        clinic.visit(&[20]).await;
+        let (bills, mut visits) = (run.bills().await, clinic.visits.records(1));
+        while let Some(visit) = visits.next().await.unwrap() {
+            let times = bills.iter().filter(|bill| **bill == visit.message).count();
+            assert_eq!(times, 1, "{story}: {} in {bills:?}", visit.message);
+        }
+    }
+}
+
+/// The journal's backup has the record, and knows nothing of what has become of it.
+#[tokio::test]
+async fn what_was_set_aside_since_the_backup_of_a_journal_comes_again() {
+    for writes in [Writes::Together, Writes::Apart] {
+        for begins_term in [false, true] {
+            let (mut clinic, run) = Clinic::begin(writes).await;
+            if begins_term {
+                clinic = clinic.end_in_order().await.go_on(None).await;
+            }
+            let clinic = clinic.end_in_order().await;
+            clinic.visits.append_all(&[FAILS, 5, FAILS + 1, 7]).await.unwrap();
+            clinic.back_up_visits("old visits").await;
+            let mut clinic = clinic.go_on(None).await;
+            assert!(within("the bills", clinic.follower.when_confirmed(7)).await);
+            assert_eq!(clinic.visits.set_aside().await.unwrap().len(), 2);
+            // One of them fails again.
+            clinic.billing.fails_from = FAILS + 1;
+            run.bills.keep(Keep::All).await.unwrap();
+            let run = clinic.restart(run, None).await;
+            let clinic = clinic.go_on(Some("old visits")).await;
+            clinic.visit(&[8]).await;
+            let mut bills = run.bills().await;
+            if writes == Writes::Apart {
+                // Its last position may not have been written.
+                bills.sort_unstable();
+                bills.dedup();
+                assert_eq!(bills, [1, 2, 3, 5, 7, 8, FAILS], "{begins_term}");
+            } else {
+                assert_eq!(bills, [1, 2, 3, 5, 7, FAILS, 8], "{begins_term}");
+            }
+            let aside = clinic.visits.set_aside().await.unwrap();
+            assert_eq!(aside.iter().map(|it| it.number).collect::<Vec<_>>(), [6]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_follower_that_was_forgotten_gets_what_was_set_aside_and_is_not_handled_since() {
+    for restarts in [false, true] {
+        let (mut clinic, run) = Clinic::begin(Writes::Together).await;
+        clinic.visit(&[FAILS, FAILS + 1, 6]).await;
+        clinic.billing.fails_from = u64::MAX;
+        let mut run = clinic.restart(run, None).await;
+        assert_eq!(clinic.visits.try_again(clinic.follower.name(), 4..=4).await, Ok(1));
+        let handled = async {
+            while clinic.visits.set_aside().await.unwrap().len() > 1 {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        within("the second try", handled).await;
+        for last in [7, 8] {
+            if restarts {
+                run.bills.keep(Keep::All).await.unwrap();
+                run = clinic.restart(run, None).await;
+            }
+            clinic.visits.forget(clinic.follower.name()).await.unwrap();
+            clinic.follower = clinic.visits.follow(&clinic.actor()).start().unwrap();
+            clinic.visit(&[last]).await;
+        }
+        assert_eq!(run.bills().await, [1, 2, 3, 6, FAILS, FAILS + 1, 7, 8], "{restarts}");
+    }
+}
+
+/// Its node keeps no positions, and lives on.
+#[tokio::test]
+async fn an_actor_without_a_store_gets_what_a_restored_journal_has_not_set_aside() {
+    let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let (heard, tried) = mpsc::unbounded_channel();
+    let hear = async |heard: &mut mpsc::UnboundedSender<u64>, visit: u64, _: &mut Context| {
+        heard.send(visit).unwrap();
+        if visit < FAILS { Ok(()) } else { Err("too much") }
+    };
+    node.spawn_with("/user/billing", heard.clone(), hear).unwrap();
+    let at = Some(node.address());
+    let billing = Billing { writes: Writes::Apart, fails_from: FAILS, tried: heard, at };
+    let clinic = Clinic::follow(folder, billing, tried).await;
+    clinic.visit(&[1]).await;
+    let clinic = clinic.end_in_order().await;
+    clinic.visits.append_all(&[FAILS, 3]).await.unwrap();
+    clinic.back_up_visits("old visits").await;
+    let clinic = clinic.go_on(None).await;
+    assert!(within("the bills", clinic.follower.when_confirmed(3)).await);
+    let mut clinic = clinic.go_on(Some("old visits")).await;
+    clinic.visit(&[4]).await;
+    assert_eq!(clinic.tried(), [1, FAILS, 3, FAILS, 4]);
+    assert_eq!(clinic.visits.set_aside().await.unwrap().len(), 1);
 }
 
 #[tokio::test]

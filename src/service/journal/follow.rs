@@ -91,6 +91,8 @@ struct Single {
     failed: (u64, u32),
     /// How often it has said in a row that it lacks records before those that it gets.
     doubts: u32,
+    /// That it has said so, until it is known which ones: it does not say that for ever.
+    lack: Option<Handled>,
     /// The last [beginning](Source::begun) after which it has got records.
     begun: Option<u64>,
     pause: Duration,
@@ -130,6 +132,7 @@ impl Follow {
             given: 0,
             failed: (0, 0),
             doubts: 0,
+            lack: None,
             begun: None,
             pause: SHORTEST_PAUSE,
         };
@@ -310,6 +313,10 @@ impl Single {
         if !self.begin(source).await {
             return;
         }
+        if let Some(answer) = self.lack.take() {
+            self.go_back(source, &answer).await;
+            return;
+        }
         let first = records.first().map_or(0, |record| record.number);
         let batch = match source.pack(self.actor.path(), records.iter(), false) {
             Ok(batch) => batch,
@@ -325,7 +332,7 @@ impl Single {
         let answer = outcome(answer);
         if !answer.lacks_before(first) {
             self.doubts = 0;
-        } else if source.go_back(&answer).await || self.doubts < MOST_DOUBTS {
+        } else if self.go_back(source, &answer).await || self.doubts < MOST_DOUBTS {
             // It takes the same records when it has said so a few times.
             self.doubts += 1;
             return;
@@ -350,6 +357,21 @@ impl Single {
         }
     }
 
+    /// Has an actor get the records that it lacks, as it has answered. Returns false if there are
+    /// none.
+    async fn go_back(&mut self, source: &mut Source, answer: &Handled) -> bool {
+        let (single, asking) = (&*self, &*source);
+        let ask = |batch| async move { outcome(single.ask(asking, &batch).await) };
+        match source.last_known((self.actor.path(), answer), ask).await {
+            Ok(number) => source.go_back(answer, number).await,
+            Err(why) => {
+                self.lack = Some(answer.clone());
+                self.rest(source, source.confirmed() + 1, why).await;
+                true
+            }
+        }
+    }
+
     /// Tries a record again later, or sets it aside if its actor has failed with it too often.
     async fn failed(&mut self, source: &mut Source, record: &Record, trouble: &Trouble) {
         self.given = 0;
@@ -361,7 +383,9 @@ impl Single {
                 match source.set_aside(self.actor.path(), record, trouble).await {
                     Ok(()) => {
                         self.pause = SHORTEST_PAUSE;
-                        return source.confirm(record.number);
+                        source.confirm(record.number);
+                        // Or it would come again after a crash, though it is set aside.
+                        return source.save();
                     }
                     Err(error) => why = not_set_aside(&why, &error),
                 }

@@ -15,6 +15,7 @@ mod follow;
 mod missed;
 mod outflows;
 mod pdu;
+mod position;
 mod queue;
 mod reach;
 mod receive;

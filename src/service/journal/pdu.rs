@@ -23,6 +23,8 @@ pub(super) struct Batch {
     /// The wire names that the records refer to by their place here.
     pub(super) formats: Vec<String>,
     /// None if the actor is new to the journal: its node is to forget what it has handled before.
+    /// None, and shared: it is to [say](Handled::in_term) how far the actor has come in that term.
+    /// Older versions refuse that as malformed.
     pub(super) records: Vec<Record>,
 }
 

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 
 use super::MAX_NAME;
 use super::pdu::{Batch, Handled, Record, Trouble, was_handled};
+use super::position::{Gaps, Position};
 use super::restored::Remembered;
 use super::store::{Step, Store, of_any_term};
 use super::subscriptions::{Place, Subscriptions, Waiting};
@@ -55,6 +56,8 @@ pub(super) struct Subscription {
     followed: Weak<Followed>,
     /// Store, journal and actor.
     key: Arc<str>,
+    /// The registration of the actor.
+    actor: u64,
     /// The local path of the actor.
     follower: String,
     /// Whether it shares the records with others.
@@ -64,9 +67,13 @@ pub(super) struct Subscription {
 
 #[derive(Default)]
 struct State {
-    /// Time and number of the last record that is handled.
-    position: (u64, u64),
+    /// What is handled.
+    position: Position,
+    /// Whether the batch has one record only, as when that is tried again.
+    is_alone: bool,
     saved_at: Option<Instant>,
+    /// Whether it has handled a record since then that it had gone past.
+    is_made_up: bool,
     /// The last record whose transaction was committed; 0 if none.
     committed: u64,
     first_committed: Option<u64>,
@@ -161,6 +168,8 @@ impl Followed {
         if batch.records.is_empty() && !batch.is_shared {
             return send(Some((asker, self.begin_anew(&core, &batch))));
         }
+        // Without records it asks how far the actor has come by itself.
+        let batch = Batch { is_shared: batch.is_shared && !batch.records.is_empty(), ..batch };
         let Some((store, key)) = self.position_to_read(&core, &batch) else {
             return self.take_known(batch, from, asker);
         };
@@ -199,6 +208,26 @@ impl Followed {
         }
     }
 
+    /// Notes that an actor has handled a record that came as a shared one: it may have been set
+    /// aside for that actor, and tried again.
+    fn make_up(&self, of: &Subscription, record: (u64, u64)) {
+        let key = of.key.strip_prefix(SHARED).unwrap_or(&of.key);
+        let made_up = self.subscriptions.lock().make_up((of.actor, key), record);
+        // A shared store keeps no gaps, and a failover may have undone the rest of the position.
+        let keeps_gaps = self.store.get().is_some_and(|store| store.tables().shared().is_none());
+        if let Some((key, position)) = made_up.filter(|_| keeps_gaps) {
+            self.save(&key, position);
+        }
+    }
+
+    /// Has it kept soon how far an actor has come; returns false if not.
+    fn save(&self, key: &Arc<str>, Position { last: (time, number), gaps }: Position) -> bool {
+        let Some(store) = self.store.get() else { return false };
+        let core = self.core.upgrade();
+        let key = core.map_or_else(|| Arc::clone(key), |core| key_in(store, key, core.address()));
+        store.write_later(Step::Handled { key, time, number, gaps, is_first: false, behind: 0 })
+    }
+
     /// Returns whether a store keeps how far the actors of this node have come, and knows nothing
     /// of what one of them follows.
     fn has_new_store(&self, key: &str) -> bool {
@@ -231,6 +260,11 @@ impl Followed {
 
     fn take_known(self: &Arc<Self>, batch: Batch, from: &Address, asker: ReplyTo) {
         let Some(core) = self.core.upgrade() else { return };
+        if batch.records.is_empty() {
+            let position = |place| self.subscriptions.lock().position(&place).last.1;
+            let answer = place_of(&core, &batch).map(position);
+            return send(Some((asker, answer.map_or_else(Handled::from, Handled::in_term))));
+        }
         let Some(peer) = core.peers.get(from) else {
             return asker.fail(Reason::OutboxFull);
         };
@@ -270,18 +304,18 @@ impl Followed {
         place: Place,
     ) -> Result<Option<Arc<Subscription>>, Handled> {
         let position = self.subscriptions.lock().kept(&place.1);
-        let next = batch.records.iter().find(|record| !was_handled(position, record.at()));
+        let next = batch.records.iter().find(|record| !position.has(record.at()));
         let first = next.or(batch.records.last()).ok_or(Trouble::of(Reason::Malformed))?;
         let format = batch.formats.get(usize::from(first.format));
         let codec = format.and_then(|format| core.codec(&batch.follower, format));
         let refused = |error: DeliverError| Trouble { reason: error.reason, why: error.detail };
         core.route(&batch.follower, codec, peer).map_err(refused)?;
         if let Some(next) = next.filter(|_| !batch.is_shared) {
-            self.remembered.lock().check(&place.1, position.1, next.number)?;
+            self.remembered.lock().check(&place.1, position.last.1, next.number)?;
         }
-        let followed = (Arc::downgrade(self), Arc::clone(&place.1));
+        let may_have_lost = position.last == (0, 0) && first.number > 1 && !batch.is_shared;
+        let followed = (Arc::downgrade(self), place.clone());
         let subscription = Subscription::new(followed, &batch.follower, batch.is_shared, position);
-        let may_have_lost = position == (0, 0) && first.number > 1 && !batch.is_shared;
         subscription.state.lock().has_new_store = may_have_lost && self.has_new_store(&place.1);
         let (subscription, mut subscriptions) = (Arc::new(subscription), self.subscriptions.lock());
         if !subscriptions.knows(&peer.address) {
@@ -295,18 +329,23 @@ impl Followed {
 
 impl Subscription {
     pub(super) fn new(
-        (followed, key): (Weak<Followed>, Arc<str>),
+        (followed, (actor, key)): (Weak<Followed>, Place),
         follower: &str,
         is_shared: bool,
-        position: (u64, u64),
+        position: Position,
     ) -> Self {
         let state = Mutex::new(State { position, ..State::default() });
-        Self { followed, key, follower: follower.to_owned(), is_shared, state }
+        Self { followed, key, actor, follower: follower.to_owned(), is_shared, state }
     }
 
-    /// Returns time and number of the last record that is handled.
-    pub(super) fn position(&self) -> (u64, u64) {
-        self.state.lock().position
+    /// Returns what is handled.
+    pub(super) fn position(&self) -> Position {
+        self.state.lock().position.clone()
+    }
+
+    /// Notes that a record is handled which the actor had gone past.
+    pub(super) fn make_up(&self, record: (u64, u64)) {
+        self.state.lock().position.note(record);
     }
 
     /// Forgets how far the actor has come, and what waits for it; returns the record that it is
@@ -316,7 +355,7 @@ impl Subscription {
         state.queue = Waiting::default();
         let busy = state.at_hand.map(|(_, number)| number);
         if busy.is_none() {
-            (state.position, state.has_doubted) = ((0, 0), false);
+            (state.position, state.has_doubted) = (Position::default(), false);
         }
         busy
     }
@@ -361,14 +400,20 @@ impl Subscription {
         if std::mem::take(&mut state.has_new_store) {
             self.warn_of_new_store(batch.records.first());
         }
-        state.formats = formats;
-        let (position, known) = (state.position, state.at_hand.unwrap_or(state.position));
         let mut records = VecDeque::from(batch.records);
-        // The one at hand counts once it is handled.
-        let is_handled = |record: &&Record| was_handled(position, record.at());
-        let handled = records.iter().take_while(is_handled).last();
-        state.through = handled.map_or(0, |record| record.number);
-        records.retain(|record| !was_handled(known, record.at()));
+        state.is_alone = records.len() == 1;
+        let through = state.leave_unhandled(&mut records);
+        let next = records.front().map(Record::at);
+        let is_beyond = |at_hand: &_| next.is_some_and(|next| was_handled(*at_hand, next));
+        if state.at_hand == next {
+            records.pop_front();
+        } else if let Some((_, number)) = state.at_hand.filter(is_beyond) {
+            // The end of the one at hand would say that these are handled too.
+            state.queue = Waiting::default();
+            let trouble = Some(Trouble::busy(number, None));
+            return send(Some((asker, Handled { through, trouble, took: 0 })));
+        }
+        (state.formats, state.through) = (formats, through);
         (state.queue, state.way) = (Waiting::new(records, waiting), None);
         let former = state.asker.take().filter(|_| state.at_hand.is_some());
         state.is_awaited = former.is_some();
@@ -477,10 +522,13 @@ impl Subscription {
         state.at_hand = None;
         // Whatever the actor has made of the error.
         let how = if state.is_undone { Err(undone::unhandled()) } else { how };
+        let record = (at_hand.time, at_hand.number);
+        let may_make_up = how.is_ok() && self.is_shared && state.is_alone;
         let answer = match how {
             Ok(()) => {
                 if !self.is_shared {
-                    state.position = (at_hand.time, at_hand.number);
+                    state.is_made_up |= state.position.has_passed(record);
+                    state.position.note(record);
                 }
                 state.through = at_hand.number;
                 // Who asks is to know how far a slow actor is. What is left of the batch stays, and
@@ -495,6 +543,9 @@ impl Subscription {
             }
         };
         drop(state);
+        if may_make_up {
+            followed.make_up(self, record);
+        }
         send(answer);
         if let Some(core) = followed.core.upgrade() {
             self.go_on(&core);
@@ -503,30 +554,39 @@ impl Subscription {
 
     /// Has it kept how far the actor has come, from time to time: the other side knows that too.
     fn save(&self) {
-        let followed = self.followed.upgrade();
-        let Some(store) = followed.as_ref().and_then(|it| it.store.get()) else { return };
-        let mut state = self.state.lock();
-        let (time, number) = state.position;
-        // Else it might say so again after a failover has undone what the transaction did.
-        let is_noted = state.is_undone || number == state.committed;
-        if self.is_shared || is_noted || state.saved_at.is_some_and(|at| now() < at + SAVE_EVERY) {
+        let Some(followed) = self.followed.upgrade().filter(|it| it.store.get().is_some()) else {
             return;
-        }
-        let address = followed.as_ref().and_then(|it| it.core.upgrade());
-        let key = address
-            .map_or_else(|| Arc::clone(&self.key), |core| key_in(store, &self.key, core.address()));
-        if store.write_later(Step::Handled { key, time, number, is_first: false, behind: 0 }) {
-            state.saved_at = Some(now());
+        };
+        let mut state = self.state.lock();
+        // Else it might say so again after a failover has undone what the transaction did.
+        let is_noted = state.is_undone || state.position.last.1 == state.committed;
+        let is_due = state.is_made_up || state.saved_at.is_none_or(|at| now() >= at + SAVE_EVERY);
+        if !self.is_shared
+            && !is_noted
+            && is_due
+            && followed.save(&self.key, state.position.clone())
+        {
+            (state.saved_at, state.is_made_up) = (Some(now()), false);
         }
     }
 }
 
 impl State {
+    /// Leaves the first row of records that are not handled, and returns the last one before these;
+    /// 0 if none. An answer cannot say more than how far all are handled, so the others come again.
+    fn leave_unhandled(&self, records: &mut VecDeque<Record>) -> u64 {
+        let is_handled = |record: &Record| self.position.has(record.at());
+        let handled = records.iter().take_while(|record| is_handled(record)).count();
+        let through = records.drain(..handled).next_back().map_or(0, |record| record.number);
+        records.truncate(records.iter().position(is_handled).unwrap_or(records.len()));
+        through
+    }
+
     /// Returns whether the journal is to say once more that an actor which has handled nothing
     /// begins here. A following that has ended may have left these records on their way, and
     /// nobody comes with them again; but all before them would count as handled.
     fn doubts(&mut self, first: &Record) -> bool {
-        let is_new = self.position == (0, 0) && self.at_hand.is_none() && first.number > 1;
+        let is_new = self.position.last == (0, 0) && self.at_hand.is_none() && first.number > 1;
         is_new && !std::mem::replace(&mut self.has_doubted, true)
     }
 
@@ -576,7 +636,7 @@ fn place_of(core: &Core, batch: &Batch) -> Result<Place, Trouble> {
     };
     let actor = core.directory.registered(follower).ok_or_else(missing)?;
     let key = format!("{source:032x}\0{journal}\0{follower}");
-    let key = if batch.is_shared { format!("shared\0{key}") } else { key };
+    let key = if batch.is_shared { format!("{SHARED}{key}") } else { key };
     Ok((actor.number, key.into()))
 }
 
@@ -609,6 +669,13 @@ impl AtHand {
         }
     }
 
+    /// Returns the records before this one that the actor is not known to have handled.
+    pub(super) fn gaps(&self) -> Gaps {
+        let mut position = self.subscription.position();
+        position.note((self.time, self.number));
+        position.gaps
+    }
+
     /// Returns by which key a store knows which actor follows which journal; none if it shares the
     /// records with others.
     pub(super) fn key_in(&self, store: &Store) -> Option<Arc<str>> {
@@ -638,6 +705,8 @@ impl Handling for AtHand {
     }
 }
 
+/// What the key begins with of a journal whose records an actor shares with others.
+const SHARED: &str = "shared\0";
 /// Why a record is not handled if the store of its actor has failed. It costs no try.
 const STORE_FAILED: Reason = Reason::MailboxFull;
 /// How long an actor may take for a batch before it is told how far it has come.
@@ -684,7 +753,7 @@ mod tests {
             (batch("j", "/user/open", "bincode:tellwire.v1.String"), Reason::NotAccepted),
             (batch("j", "/user/open", "bincode:a.v1.Unknown"), Reason::UnknownManifest),
             (batch(&"j".repeat(MAX_NAME + 1), "/user/open", number), Reason::Malformed),
-            (none(true), Reason::Malformed),
+            (none(true), Reason::NotAccepted),
         ] {
             let answer: Handled = service.ask(&refused, TIME).await.unwrap();
             assert_eq!((answer.through, answer.trouble.unwrap().reason), (0, why));

@@ -6,16 +6,20 @@
 //!          confirmed up to 5 ◀─ handled through 5, ──┘
 //!                            └─ records from 6 on ──▶ taken
 //! ```
+//! A follower that knows nothing of the term of these records is asked about each term before, back
+//! to one that it knows. Its last number says too little: the journal may have lost that record.
 
 use std::collections::HashMap;
+use std::future::Future;
 use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::pdu::{Handled, Trouble};
+use super::pdu::{Batch, Handled, Trouble};
 use super::source::Source;
-use super::store::{Step, Store, of_any_term};
+use super::store::{Step, Store, Term, of_any_term};
 use crate::event::Reason;
+use crate::path::ActorPath;
 
 /// What the store of a node knew when that started, of actors that have got no records since.
 #[derive(Default)]
@@ -92,6 +96,11 @@ impl Handled {
         Self { through: first.saturating_sub(1), trouble, took: 0 }
     }
 
+    /// Says which is the last record that an actor has handled in a term; 0 if none.
+    pub(super) fn in_term(through: u64) -> Self {
+        Self { through, trouble: Some(Trouble::of(IN_THIS_TERM)), took: 0 }
+    }
+
     /// Returns whether the follower says that it lacks records before the first one of a batch.
     pub(super) fn lacks_before(&self, first: u64) -> bool {
         let is_before = self.trouble.is_some() && (1..first).contains(&self.through);
@@ -104,14 +113,60 @@ impl Handled {
 }
 
 impl Source {
-    /// Has the follower go on behind the last record that its store knows, as it has answered to
-    /// the last batch. Returns false if it has lost nothing.
-    pub(super) async fn go_back(&mut self, answer: &Handled) -> bool {
+    /// Returns the last record of this journal that the store of the follower knows, after its
+    /// answer to the last batch.
+    ///
+    /// # Errors
+    /// Why that is not known yet.
+    pub(super) async fn last_known<F: Future<Output = Handled>>(
+        &self,
+        (actor, answer): (&ActorPath, &Handled),
+        ask: impl Fn(Batch) -> F,
+    ) -> Result<u64, String> {
+        if !answer.is_of_another_term() {
+            return Ok(answer.through);
+        }
+        let mut end = self.term.first.saturating_sub(1);
+        while end > 0 {
+            let term = self.term_of(end).await?;
+            let Handled { through, trouble, .. } = ask(self.inquiry(actor, term)).await;
+            match trouble {
+                Some(trouble) if trouble.reason == IN_THIS_TERM => {}
+                Some(trouble) if trouble.reason != Reason::Malformed => {
+                    return Err(trouble.to_string());
+                }
+                // Its node is of an older version.
+                _ => break,
+            }
+            if through > 0 {
+                return Ok(through.min(end));
+            }
+            if end < *self.store.tables().there(&self.journal).start() {
+                // No record from here back is kept, and nor are their terms.
+                break;
+            }
+            end = term.first.saturating_sub(1);
+        }
+        Ok(answer.through.min(end))
+    }
+
+    async fn term_of(&self, number: u64) -> Result<Term, String> {
+        let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
+        let term = self.core.tasks.block(move || store.tables().term(&journal, number)).await;
+        term.ok_or(Reason::NodeStopped.text())?.map_err(|error| error.to_string())
+    }
+
+    /// Makes the question how far an actor has come in a term.
+    fn inquiry(&self, actor: &ActorPath, term: Term) -> Batch {
+        let (journal, follower) = (self.journal.to_string(), actor.local().to_owned());
+        let (formats, records) = (Vec::new(), Vec::new());
+        Batch { source: term.id, journal, follower, is_shared: true, formats, records }
+    }
+
+    /// Has the follower go on behind the last record that its store knows. Returns false if it has
+    /// lost nothing.
+    pub(super) async fn go_back(&mut self, answer: &Handled, number: u64) -> bool {
         let last = self.confirmed();
-        let number = match answer.is_of_another_term() {
-            true => answer.through.min(self.term.first.saturating_sub(1)),
-            false => answer.through,
-        };
         if number >= last || self.has_skipped(number, last).await {
             self.warn_of_new_store(answer).await;
             return false;

@@ -14,8 +14,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use super::pdu::Record;
+use super::position::Position;
 use super::receive::Subscription;
-use super::store::of_any_term;
+use super::store::{is_of_any_term, of_any_term};
 use crate::address::Address;
 
 /// The journals that the actors of a node follow.
@@ -28,8 +29,8 @@ pub(super) struct Subscriptions {
     kept: Option<Positions>,
 }
 
-/// Time and number of the last record that is handled, by the key of the journal.
-pub(super) type Positions = HashMap<Arc<str>, (u64, u64)>;
+/// What is handled, by the key of the journal.
+pub(super) type Positions = HashMap<Arc<str>, Position>;
 
 struct Entry {
     subscription: Arc<Subscription>,
@@ -63,8 +64,43 @@ impl Subscriptions {
     }
 
     /// Returns how far an actor without an entry had come.
-    pub(super) fn kept(&self, key: &str) -> (u64, u64) {
-        self.kept.as_ref().and_then(|kept| kept.get(key)).copied().unwrap_or_default()
+    pub(super) fn kept(&self, key: &str) -> Position {
+        self.kept.as_ref().and_then(|kept| kept.get(key)).cloned().unwrap_or_default()
+    }
+
+    /// Returns how far an actor has come, with an entry or without.
+    pub(super) fn position(&self, (actor, key): &Place) -> Position {
+        let entry = self.by_actor.get(actor).and_then(|of_actor| of_actor.get(key));
+        entry.map_or_else(|| self.kept(key), |entry| entry.subscription.position())
+    }
+
+    /// Notes that an actor has handled a record out of its order. If it had gone past that, returns
+    /// the key of its term, and what is handled there. `key` is that of any term.
+    pub(super) fn make_up(
+        &mut self,
+        (actor, key): (u64, &str),
+        record: (u64, u64),
+    ) -> Option<(Arc<str>, Position)> {
+        let entries = self.by_actor.get(&actor);
+        let is_of_journal = |other: &str| is_of_any_term(other, key);
+        let living = entries.into_iter().flatten().filter(|(key, _)| is_of_journal(key));
+        let living = living.map(|(key, entry)| (key, entry.subscription.position()));
+        let kept = self.kept.iter().flatten().filter(|(key, position)| {
+            is_of_journal(key)
+                && position.has_passed(record)
+                && entries.is_none_or(|entries| !entries.contains_key(*key))
+        });
+        let all = living.chain(kept.map(|(key, position)| (key, position.clone())));
+        // Each later term begins with a gap, for all records before it.
+        let passed = all.filter(|(_, position)| position.has_passed(record));
+        let (key, mut position) = passed.min_by_key(|(_, position)| position.last)?;
+        let key = Arc::clone(key);
+        position.note(record);
+        match entries.and_then(|entries| entries.get(&key)) {
+            Some(entry) => entry.subscription.make_up(record),
+            None => drop(self.kept.as_mut()?.insert(Arc::clone(&key), position.clone())),
+        }
+        Some((key, position))
     }
 
     /// Notes how far an actor had come, as its store says.
@@ -74,7 +110,7 @@ impl Subscriptions {
             // Each can be read again.
             kept.clear();
         }
-        kept.insert(Arc::clone(key), position);
+        kept.insert(Arc::clone(key), Position::at(position));
     }
 
     /// Returns whether it is known how far an actor has come.
@@ -204,7 +240,7 @@ impl Subscriptions {
 
     fn note_position(&mut self, key: &Arc<str>, subscription: &Subscription) {
         let position = subscription.position();
-        let Some(kept) = self.kept.as_mut().filter(|_| position != (0, 0)) else { return };
+        let Some(kept) = self.kept.as_mut().filter(|_| position.last != (0, 0)) else { return };
         if kept.len() < MOST_KEPT || kept.contains_key(key) {
             kept.insert(Arc::clone(key), position);
         }
@@ -255,8 +291,8 @@ mod tests {
     }
 
     fn add(subscriptions: &mut Subscriptions, from: usize, place: Place) -> bool {
-        let followed = (Weak::new(), Arc::clone(&place.1));
-        let subscription = Subscription::new(followed, "/user/a", false, (7, 8));
+        let followed = (Weak::new(), place.clone());
+        let subscription = Subscription::new(followed, "/user/a", false, Position::at((7, 8)));
         subscriptions.add(&peer(from), place, Arc::new(subscription))
     }
 
@@ -296,10 +332,10 @@ mod tests {
         let mut subscriptions = Subscriptions::default();
         assert!(add(&mut subscriptions, 1, place(1, 3)));
         subscriptions.forget_actor(1);
-        assert_eq!(subscriptions.kept("3"), (0, 0));
-        subscriptions.keep(Positions::from([("4".into(), (5, 6))]));
+        assert_eq!(subscriptions.kept("3").last, (0, 0));
+        subscriptions.keep(Positions::from([("4".into(), Position::at((5, 6)))]));
         assert!(add(&mut subscriptions, 1, place(1, 3)));
         subscriptions.forget_actor(1);
-        assert_eq!((subscriptions.kept("3"), subscriptions.kept("4")), ((7, 8), (5, 6)));
+        assert_eq!((subscriptions.kept("3").last, subscriptions.kept("4").last), ((7, 8), (5, 6)));
     }
 }

@@ -76,7 +76,8 @@ impl Transaction {
         let key = at_hand.as_ref().and_then(|it| it.key_in(&self.store));
         if let Some((at_hand, key)) = at_hand.as_ref().zip(key) {
             let (time, number, behind) = (at_hand.time, at_hand.number, at_hand.behind());
-            self.steps.push(Step::Handled { key, time, number, is_first: true, behind });
+            let gaps = at_hand.gaps();
+            self.steps.push(Step::Handled { key, time, number, gaps, is_first: true, behind });
         }
         self.at_hand = at_hand;
         self

@@ -11,7 +11,7 @@ use super::skipped::SKIPPED;
 use super::steps::{Outcome, Step, snapshot_follower};
 use super::tables::{Failure, Head, SNAPSHOTS};
 use super::writer::{Open, Tail, Writer};
-use crate::service::journal::pdu::was_handled;
+use crate::service::journal::position::Position;
 
 impl Writer {
     /// Does all steps, or none if what they are about was handled before.
@@ -22,8 +22,7 @@ impl Writer {
     ) -> Result<Outcome, Failure> {
         for step in steps {
             if let Step::Handled { key, time, number, is_first: true, .. } = step {
-                let handled = open.handled.get(&**key)?;
-                if handled.is_some_and(|it| was_handled(it.value(), (*time, *number))) {
+                if open.position(key)?.is_some_and(|it| it.has((*time, *number))) {
                     return Ok(Outcome::WasHandled);
                 }
             }
@@ -66,8 +65,9 @@ impl Writer {
                 self.go_back(open, (journal, follower), *number)
             }
             Step::Forget { journal, follower } => self.forget_follower(open, journal, follower),
-            Step::Handled { key, time, number, is_first, .. } => {
-                Self::note_handled(open, key, (*time, *number), *is_first)
+            Step::Handled { key, time, number, gaps, is_first, .. } => {
+                let more = Position { last: (*time, *number), gaps: gaps.clone() };
+                Self::note_handled(open, key, &more, *is_first)
             }
             Step::Keep { journal, .. } => self.tidy_soon(open, journal),
             Step::Split { journal, part, after, new } => {
@@ -106,20 +106,25 @@ impl Writer {
         self.note_done(open, (journal, follower), None)
     }
 
-    /// Notes the last record that an actor here has handled of what it follows, by time and number.
+    /// Adds to what an actor here has handled of what it follows.
     fn note_handled(
         open: &mut Open<'_>,
         key: &str,
-        at: (u64, u64),
+        more: &Position,
         by_transaction: bool,
     ) -> Result<(), Failure> {
-        let last = open.handled.get(key)?.map(|it| it.value());
-        if last.is_none() {
+        let known = open.position(key)?;
+        if known.is_none() {
             Self::forget_position(open, key)?;
         }
-        if last.is_none_or(|last| !was_handled(last, at)) {
-            open.handled.insert(key, at)?;
+        let mut position = known.clone().unwrap_or_default();
+        position.join(more);
+        if known.as_ref().is_none_or(|known| known.last != position.last) {
+            open.handled.insert(key, position.last)?;
             open.note_exact(key, by_transaction)?;
+        }
+        if known.unwrap_or_default().gaps != position.gaps {
+            open.gaps()?.insert(key, position.gaps)?;
         }
         Ok(())
     }

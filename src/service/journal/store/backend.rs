@@ -18,6 +18,7 @@ use super::tables::Tables;
 use super::{Aside, KeptState, Passed, Progress, StoreError, Stored, Term};
 use crate::lease::Lease;
 use crate::service::journal::pdu::Record;
+use crate::service::journal::position::Position;
 
 /// What a store says of its tables. It writes them by the [`Write`](super::Write)s that it gets.
 pub(crate) trait Backend: fmt::Display + Send + Sync + 'static {
@@ -41,8 +42,8 @@ pub(crate) trait Backend: fmt::Display + Send + Sync + 'static {
     /// Returns the followers for which records of a journal are kept.
     #[cfg(feature = "admin")]
     fn followers(&self, journal: &str) -> Vec<String>;
-    /// Returns what actors here have handled of journals that they follow: time and number by key.
-    fn handled(&self) -> HashMap<Arc<str>, (u64, u64)>;
+    /// Returns what actors here have handled of journals that they follow, by key.
+    fn handled(&self) -> HashMap<Arc<str>, Position>;
     /// Returns the last record that each actor here has handled, by what it follows in any term;
     /// only where that is exact.
     fn exact(&self) -> HashMap<String, u64>;
@@ -189,7 +190,7 @@ impl Backend for Tables {
         Tables::followers(self, journal)
     }
 
-    fn handled(&self) -> HashMap<Arc<str>, (u64, u64)> {
+    fn handled(&self) -> HashMap<Arc<str>, Position> {
         Tables::handled(self)
     }
 

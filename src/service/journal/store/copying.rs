@@ -13,6 +13,7 @@ use super::ages::{LOOKS, SEEN};
 use super::aside::{ASIDE, ASKED, DONE, optional};
 use super::entities::{ENTITIES, STAYS};
 use super::exact::EXACT;
+use super::gaps::GAPS;
 use super::parts::{PARTS, RUNS};
 use super::skipped::SKIPPED;
 use super::tables::{
@@ -76,6 +77,7 @@ fn copy_rest(old: &ReadTransaction, new: &WriteTransaction) -> Result<(), Failur
     copy(old, new, CONFIRMED)?;
     copy(old, new, HANDLED)?;
     copy(old, new, EXACT)?;
+    copy(old, new, GAPS)?;
     copy(old, new, SNAPSHOTS)?;
     copy(old, new, PARTS)?;
     copy(old, new, RUNS)?;

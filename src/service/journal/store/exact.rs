@@ -19,6 +19,7 @@ use super::known::Contents;
 use super::tables::{ABOUT, Failure, HANDLED, Tables};
 use super::terms::of_any_term;
 use super::writer::Open;
+use crate::service::journal::position::Position;
 
 pub(super) const EXACT: TableDefinition<'_, &str, bool> = TableDefinition::new("exact");
 
@@ -28,7 +29,7 @@ impl Tables {
     pub(crate) fn exact(&self) -> HashMap<String, u64> {
         let contents = self.known.contents();
         let mut latest = HashMap::<String, (u64, &Arc<str>, u64)>::new();
-        for (key, (time, number)) in &contents.handled {
+        for (key, Position { last: (time, number), .. }) in &contents.handled {
             let Some(place) = of_any_term(key) else { continue };
             let last = latest.entry(place).or_insert((*time, key, *number));
             *last = (*last).max((*time, key, *number));
@@ -120,7 +121,14 @@ mod tests {
         let (tables, mut writer) = (Tables::in_memory(), Writer::default());
         let mut note = |term: u8, number: u64, is_first: bool| {
             let key = format!("{:016x}{term:016x}\0visits\0/user/billing", 7).into();
-            let steps = vec![Step::Handled { key, time: 10 * number, number, is_first, behind: 0 }];
+            let steps = vec![Step::Handled {
+                key,
+                time: 10 * number,
+                number,
+                gaps: Vec::new(),
+                is_first,
+                behind: 0,
+            }];
             writer.write_all(&tables, &mut vec![Write { steps, done: None }]);
             // What the file has, also after it has moved.
             let copy = tables.beside().unwrap();

@@ -10,9 +10,10 @@ use redb::{ReadTransaction, ReadableTable};
 
 use super::aside::optional;
 use super::exact::EXACT;
+use super::gaps::GAPS;
 use super::steps::{Step, snapshot_follower};
 use super::tables::{CONFIRMED, FORMATS, Failure, HANDLED, JOURNALS, RECORDS, Tables};
-use crate::service::journal::pdu::was_handled;
+use crate::service::journal::position::Position;
 
 /// What the tables had when the file was opened, and what was written since.
 #[derive(Debug, Default)]
@@ -22,8 +23,8 @@ pub(super) struct Known(RwLock<Contents>);
 pub(super) struct Contents {
     pub(super) journals: HashMap<Arc<str>, Journal>,
     pub(super) formats: HashMap<u16, Arc<str>>,
-    /// Time and number of the last record that actors here have handled of what they follow.
-    pub(super) handled: HashMap<Arc<str>, (u64, u64)>,
+    /// What actors here have handled of what they follow.
+    pub(super) handled: HashMap<Arc<str>, Position>,
     /// Whether these say all, where that is known.
     pub(super) exact: HashMap<Arc<str>, bool>,
 }
@@ -81,8 +82,8 @@ impl Tables {
         followers.map(ToString::to_string).collect()
     }
 
-    /// Returns what actors here have handled of journals that they follow: time and number by key.
-    pub(crate) fn handled(&self) -> HashMap<Arc<str>, (u64, u64)> {
+    /// Returns what actors here have handled of journals that they follow, by key.
+    pub(crate) fn handled(&self) -> HashMap<Arc<str>, Position> {
         self.known.contents().handled.clone()
     }
 
@@ -103,13 +104,9 @@ impl Tables {
                 Step::Snapshot { journal, name, number, .. } => {
                     self.note_confirmed(journal, &snapshot_follower(name).into(), Some(*number));
                 }
-                Step::Handled { key, time, number, is_first, .. } => {
-                    let mut contents = self.known.contents_mut();
-                    let handled = contents.handled.entry(Arc::clone(key)).or_default();
-                    if !was_handled(*handled, (*time, *number)) {
-                        *handled = (*time, *number);
-                        contents.note_exact(key, *is_first);
-                    }
+                Step::Handled { key, time, number, gaps, is_first, .. } => {
+                    let more = Position { last: (*time, *number), gaps: gaps.clone() };
+                    self.known.contents_mut().note_handled(key, &more, *is_first);
                 }
                 Step::TryAgain { .. } => {
                     self.asked_times.fetch_add(1, Ordering::Release);
@@ -175,7 +172,14 @@ impl Contents {
         }
         for entry in read.open_table(HANDLED)?.iter()? {
             let (key, position) = entry?;
-            contents.handled.insert(key.value().into(), position.value());
+            contents.handled.insert(key.value().into(), Position::at(position.value()));
+        }
+        if let Some(table) = optional(read, GAPS)? {
+            for entry in table.iter()? {
+                let (key, gaps) = entry?;
+                let position = contents.handled.get_mut(key.value());
+                position.into_iter().for_each(|position| position.gaps = gaps.value());
+            }
         }
         if let Some(exact) = optional(read, EXACT)? {
             for entry in exact.iter()? {

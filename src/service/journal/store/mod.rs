@@ -17,6 +17,7 @@ mod disk;
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
 mod entities;
 mod exact;
+mod gaps;
 mod guard;
 mod health;
 mod journals;
@@ -60,7 +61,7 @@ pub(super) use self::passed::Passed;
 pub(super) use self::steps::{Outcome, Step, Write, snapshot_follower};
 pub(super) use self::tables::Stored;
 use self::tables::Tables;
-pub(super) use self::terms::{Term, of_any_term};
+pub(super) use self::terms::{Term, is_of_any_term, of_any_term};
 use crate::files::shown;
 use crate::lease::{Lease, LeaseError, Taken};
 use crate::node::clock::from_thread;

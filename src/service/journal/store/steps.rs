@@ -10,6 +10,7 @@ use super::entities::KeptState;
 use super::passed::Passed;
 use crate::service::journal::Keep;
 use crate::service::journal::pdu::Record;
+use crate::service::journal::position::Gaps;
 
 /// Steps of which all are done, or none.
 pub(crate) struct Write {
@@ -42,6 +43,8 @@ pub(crate) enum Step {
         key: Arc<str>,
         time: u64,
         number: u64,
+        /// Records that it is not known to have handled. A shared store does not keep these.
+        gaps: Gaps,
         is_first: bool,
         #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "a file loses nothing"))]
         behind: u64,

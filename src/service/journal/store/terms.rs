@@ -92,6 +92,7 @@ impl Writer {
         if let Some((_, oldest)) = oldest.filter(|_| count >= MOST_TERMS) {
             open.handled.remove(&*oldest)?;
             open.exact()?.remove(&*oldest)?;
+            open.gaps()?.remove(&*oldest)?;
         }
         Ok(())
     }
@@ -101,6 +102,11 @@ impl Writer {
 pub(crate) fn of_any_term(key: &str) -> Option<String> {
     let (store, place) = (key.get(..16)?, key.get(32..)?);
     Some([store, place].concat())
+}
+
+/// Returns whether two such keys differ in their term at most.
+pub(crate) fn is_of_any_term(one: &str, other: &str) -> bool {
+    (one.get(..16), one.get(32..)) == (other.get(..16), other.get(32..))
 }
 
 /// The part of the id of a term that says whose it is.

@@ -90,6 +90,8 @@ pub(super) struct Open<'a> {
     pub(super) handled: Table<'a, &'static str, (u64, u64)>,
     /// None until it is needed.
     pub(super) exact: Option<Table<'a, &'static str, bool>>,
+    /// The same.
+    pub(super) gaps: Option<Table<'a, &'static str, Vec<(u64, u64)>>>,
 }
 
 /// Writes until nobody can write any more.
@@ -322,6 +324,7 @@ impl Writer {
                 confirmed: transaction.open_table(CONFIRMED)?,
                 handled: transaction.open_table(HANDLED)?,
                 exact: None,
+                gaps: None,
             };
             for step in later.values() {
                 self.apply(&mut open, slice::from_ref(step))?;

@@ -237,7 +237,7 @@ impl Batch {
                 self.numbers.journals.push(journal);
                 self.numbers.numbers.push(number);
             }
-            Step::Handled { key, time, number, is_first, behind } => {
+            Step::Handled { key, time, number, is_first, behind, .. } => {
                 self.positions.writes.push(write);
                 self.positions.keys.push(text(&key));
                 self.positions.times.push(time);
@@ -418,6 +418,7 @@ impl Step {
                 key: Arc::clone(key),
                 time: *time,
                 number: *number,
+                gaps: Vec::new(),
                 is_first: false,
                 behind: 0,
             }),

@@ -14,6 +14,7 @@ use super::link::{Arg, number};
 use super::target::TO_ANSWER;
 use crate::lease::Lease;
 use crate::service::journal::pdu::{Bytes, Record};
+use crate::service::journal::position::Position;
 use crate::service::journal::store::backend::{Backend, SharedBackend};
 use crate::service::journal::store::entities::slot_of;
 use crate::service::journal::store::health::Health;
@@ -107,7 +108,7 @@ impl Backend for Arc<Shared> {
         self.known.followers(journal)
     }
 
-    fn handled(&self) -> HashMap<Arc<str>, (u64, u64)> {
+    fn handled(&self) -> HashMap<Arc<str>, Position> {
         // Read one by one, when an actor gets its first records.
         HashMap::new()
     }

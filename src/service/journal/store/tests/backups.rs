@@ -108,8 +108,15 @@ fn backups_of_earlier_versions_say_how_far_followers_were() {
             desk.write(vec![Step::SetAside { journal, follower, record, why, after }]).unwrap();
         }
         let key = format!("{:032x}\0visits\0{here}", 7).into();
-        desk.write(vec![Step::Handled { key, time: 8, number: 9, is_first: false, behind: 0 }])
-            .unwrap();
+        desk.write(vec![Step::Handled {
+            key,
+            time: 8,
+            number: 9,
+            gaps: Vec::new(),
+            is_first: false,
+            behind: 0,
+        }])
+        .unwrap();
         assert!(desk.store.tables().exact().is_empty());
         back_up(&desk, &path).unwrap();
         fs::write(golden, lz4_flex::compress_prepend_size(&fs::read(&path).unwrap())).unwrap();

@@ -165,6 +165,7 @@ fn a_transaction_counts_as_done_for_its_very_record() {
     let desk = Desk::new(0);
     let handle = |time, number| {
         desk.write(vec![Step::Handled {
+            gaps: Vec::new(),
             key: "key".into(),
             time,
             number,
