@@ -50,6 +50,12 @@ impl Records {
                 since: now(),
                 clock: core.clock.clone(),
             });
+            let weak = Arc::downgrade(&records);
+            core.directory.services().on_end(Arc::new(move |registered, has_panicked| {
+                if let Some(records) = weak.upgrade().filter(|_| !has_panicked) {
+                    records.troubles.stopped(registered.local());
+                }
+            }));
             core.tasks.spawn(Arc::clone(&records).gather(node));
             records
         })

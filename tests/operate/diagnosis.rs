@@ -116,6 +116,23 @@ async fn an_actor_that_panicked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_panic_is_over_when_the_next_actor_has_stopped_in_order() {
+    let shop = Shop::start(1, |_, builder| builder).await;
+    let (node, at) = (&shop.nodes[0], shop.address(0));
+    let spawn = || {
+        let cart = async |count: u32, _: &mut Context| assert_ne!(count, 0, "as the test wants it");
+        node.spawn("/user/cart", cart).unwrap()
+    };
+    node.resolve(spawn().path()).unwrap().tell(&0_u32).unwrap();
+    explains(&["-n", &at, "explain"], &["/user/cart panicked"]).await;
+    let next = spawn();
+    next.stop();
+    next.stopped().await;
+    let output = tellwire(&["-n", &at, "explain"]).await;
+    assert!(text(&output.stdout).contains("nothing is wrong"), "{}", text(&output.stdout));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_journal_that_stands_still() {
     let shop = Shop::start(1, |_, builder| builder).await;
     let (node, at) = (&shop.nodes[0], shop.address(0));

@@ -101,6 +101,13 @@ impl Troubles {
         self.note(Trouble::Panicked(path.clone()));
     }
 
+    /// Forgets the panic of an actor when one that has taken its place has stopped in order.
+    pub(super) fn stopped(&self, local: &str) {
+        let is_mended =
+            |it: &Trouble| matches!(it, Trouble::Panicked(path) if path.local() == local);
+        self.lately.lock().retain(|(_, trouble)| !is_mended(trouble));
+    }
+
     fn note(&self, trouble: Trouble) {
         let mut lately = self.lately.lock();
         lately.retain(|(_, known)| !known.is_covered_by(&trouble));
@@ -140,8 +147,13 @@ impl Troubles {
     ) -> Vec<Wrong> {
         // The latest events may not have been taken yet.
         self.mend(&node.cluster().members());
+        // Not under the lock, which whoever ends an actor takes.
+        let known = self.lately.lock().clone();
+        let replaced = |(_, it): &(Instant, Trouble)| matches!(it, Trouble::Panicked(path) if is_replaced(node, path));
+        let replaced: Vec<_> = known.into_iter().filter(replaced).collect();
         let now = now();
         let mut lately = self.lately.lock();
+        lately.retain(|it| !replaced.contains(it));
         lately.retain(|(at, trouble)| {
             let is_recent = now.saturating_duration_since(*at) <= LATELY;
             is_recent
@@ -152,7 +164,7 @@ impl Troubles {
                         let is_own = lost == node.core().address();
                         !is_own && !self.is_back_elsewhere(node, lost, *heard)
                     }
-                    Trouble::Panicked(path) => !node.core().directory.contains(path.local()),
+                    Trouble::Panicked(_) => true,
                 }
         });
         let counts = |trouble: &Trouble| match (trouble.of_node(), explanation) {
@@ -213,6 +225,13 @@ impl Trouble {
         let met = Met { since: Some(since), ..met_with(node, address, explanation) };
         Wrong::of_each(address, &name, said, met)
     }
+}
+
+/// Returns whether another actor has the place of one: at its path, or anywhere for a singleton.
+fn is_replaced(node: &Node, path: &ActorPath) -> bool {
+    let singleton = path.local().strip_prefix("/singleton/");
+    node.core().directory.contains(path.local())
+        || singleton.is_some_and(|name| !node.group(name).members().is_empty())
 }
 
 /// Returns when this node has last heard a member; none if it never has.
