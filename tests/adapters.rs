@@ -17,6 +17,8 @@ mod ractor_till;
 mod ring;
 #[path = "adapters/singletons.rs"]
 mod singletons;
+#[path = "adapters/starts.rs"]
+mod starts;
 #[path = "adapters/tower_till.rs"]
 mod tower_till;
 

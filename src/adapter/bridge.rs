@@ -20,7 +20,7 @@ use tokio::task;
 use tokio_util::sync::CancellationToken;
 
 use crate::codec::{CodecEntry, RemoteMessage};
-use crate::event::{DeadLetter, Reason};
+use crate::event::{DeadLetter, OneLine, Reason};
 use crate::node::core::Core;
 use crate::node::mailbox::decode::Convert;
 use crate::node::mailbox::directory::Registered;
@@ -29,7 +29,7 @@ use crate::node::observers::Observers;
 use crate::node::peer::Peer;
 use crate::node::{Actor, ActorBuilder, Context, LocalActor, Node, RegisterError, ReplyTo};
 use crate::path::{ActorPath, IntoActorPath};
-use crate::service::singleton::SingletonActor;
+use crate::service::singleton::{SingletonActor, note_failure};
 
 /// The actor that hands its messages over to another one.
 pub(super) struct Bridge<T>(T);
@@ -42,6 +42,10 @@ pub(super) trait Behind: Clone + Send + Sync + 'static {
     /// Returns how many messages it was given and has not handled.
     fn left(&self) -> usize;
     fn is_gone(&self) -> bool;
+    /// Returns why it has not started, if that has ended it and its framework tells.
+    fn failure(&self) -> Option<String> {
+        None
+    }
     /// Notes that it was given one more message.
     fn note(&self) {}
     /// Waits until it ends, and returns whether that was a panic.
@@ -208,6 +212,9 @@ impl<T: Behind> Accepted<T> {
     ) -> Result<ActorPath, RegisterError> {
         self.check()?;
         if to.is_gone() {
+            if let Ok(path) = path.into_actor_path() {
+                report(node.core(), &path, to.failure());
+            }
             return Err(RegisterError::Ended);
         }
         let builder = node.actor(path, Bridge(to.clone())).behind(Box::new(Known(to.clone())));
@@ -217,7 +224,7 @@ impl<T: Behind> Accepted<T> {
         let guests = core.slots.get_or(Arc::<Guests>::default);
         let stay = Stay { guest: guests.admit(bridge), to, node: Arc::clone(&core) };
         core.tasks.spawn(async move {
-            stay.guest.attend(&stay.to).await;
+            stay.guest.attend(&stay.to, &stay.node).await;
             guests.forget(&stay.guest);
         });
         Ok(path)
@@ -272,7 +279,7 @@ impl Guests {
 
 impl Guest {
     /// Waits for the end of the actor or of its registration, and has the one follow the other.
-    async fn attend(&self, to: &impl Behind) {
+    async fn attend(&self, to: &impl Behind, node: &Core) {
         let _ended = self.ended.clone().drop_guard();
         tokio::select! { biased;
             has_panicked = to.ended() => {
@@ -289,7 +296,17 @@ impl Guest {
                 }
             }
         }
+        report(node, self.bridge.path(), to.failure());
     }
+}
+
+/// Says why an actor has not started, if that is so.
+pub(super) fn report(node: &Core, path: &ActorPath, failure: Option<String>) {
+    let Some(error) = failure.map(|why| OneLine(why).to_string()) else { return };
+    if let Some(held_back) = node.log.admit() {
+        tracing::warn!(%path, error, held_back, "an actor has not started");
+    }
+    note_failure(node, path, error);
 }
 
 impl<T: Behind> Drop for Stay<T> {

@@ -10,7 +10,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
-use super::bridge::{Behind, HandedOver, Parcel};
+use super::bridge::{Behind, HandedOver, Parcel, report};
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
 use crate::node::{Actor, Context, Node, ReplyTo};
@@ -78,6 +78,7 @@ type Done<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 trait Housed: Send + Sync {
     fn hand_over(&self, message: Passed, asker: Option<ReplyTo>, cx: &Context) -> HandedOver;
     fn is_gone(&self) -> bool;
+    fn failure(&self) -> Option<String>;
     /// Waits until it has handled what it was given.
     fn handled(&self) -> Done<'_>;
     fn finish(&self) -> Done<'_>;
@@ -94,6 +95,10 @@ impl<T: Behind> Housed for T {
 
     fn is_gone(&self) -> bool {
         Behind::is_gone(self)
+    }
+
+    fn failure(&self) -> Option<String> {
+        Behind::failure(self)
     }
 
     fn handled(&self) -> Done<'_> {
@@ -151,6 +156,7 @@ impl Actor<Passed> for Resident {
         if let Some(entity) = cx.entity().filter(|_| self.actor.is_gone()) {
             // It has ended by itself since the last message.
             self.actor.finish().await;
+            report(cx.core(), cx.path(), self.actor.failure());
             self.actor = (self.begin)(entity.clone());
         }
         let asker = cx.take_reply();
@@ -161,9 +167,11 @@ impl Actor<Passed> for Resident {
             HandedOver::Waits(room) => room.await,
         };
         if !is_taken {
+            report(cx.core(), cx.path(), self.actor.failure());
             return cx.give_up();
         }
         self.actor.handled().await;
+        report(cx.core(), cx.path(), self.actor.failure());
         self.is_busy = false;
         if self.actor.is_gone() {
             cx.stop();

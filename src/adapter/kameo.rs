@@ -33,7 +33,9 @@
 //! The registered path counts as a reference, so it keeps the actor alive. An actor that its
 //! supervisor starts again keeps the path, and watchers hear how its last run has ended. kameo does
 //! not tell that of a run that ends with its supervisor, nor of one that ends at once without a
-//! message to the path: they hear then how the first run has ended.
+//! message to the path: they hear then how the first run has ended, or that it has stopped if its
+//! last start was some seconds ago. After `stop_gracefully` kameo gives no later run a message, so
+//! the path is free once that run is over, whatever the supervisor does.
 //!
 //! With the feature `entities`, `adapter::entities` has one such actor for each key.
 
@@ -41,13 +43,13 @@ mod witness;
 
 use std::future::{Future, poll_fn, ready};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
 use ::kameo::Actor;
 use ::kameo::actor::{ActorId, ActorRef, Spawn};
-use ::kameo::error::{ActorStopReason, Infallible, SendError};
+use ::kameo::error::{ActorStopReason, HookError, Infallible, PanicError, PanicReason, SendError};
 use ::kameo::mailbox::Signal;
 use ::kameo::message::Message;
 use ::kameo::reply::Reply;
@@ -234,6 +236,11 @@ async fn has_panicked<A: Actor>(actor: &ActorRef<A>) -> bool {
     false
 }
 
+/// Returns what a hook has failed with. Nothing but `Debug` is known of its error.
+fn words(error: &PanicError) -> String {
+    error.with_str(str::to_owned).unwrap_or_else(|| error.with(|error| format!("{error:?}")))
+}
+
 fn pass_on<A, M>(reply: Result<OkOf<A, M>, SendError<M, ErrorOf<A, M>>>, hearer: Hearer)
 where
     A: Message<M>,
@@ -274,6 +281,8 @@ struct Progress {
     task: Mutex<Option<task::Id>>,
     /// Whether it waits for the end of its node, which does not wait for that message then.
     is_asking: AtomicBool,
+    /// What has ended its last run, if that was heard.
+    end: OnceLock<ActorStopReason>,
 }
 
 impl<A: Actor> Target<A> {
@@ -306,6 +315,23 @@ impl<A: Actor> Target<A> {
             self.actor.mailbox_sender().send(self.step(|| drop(on_its_way))).await.is_ok();
         if is_sent {
             drop(reached.await);
+        }
+    }
+
+    /// Waits until a supervisor has started it again after `stop_gracefully`. That closes the
+    /// mailbox to messages for good, so no later run gets any.
+    async fn started_in_vain(&self) {
+        loop {
+            sleep(LOOK_AT_MAILBOX).await;
+            if self.actor.is_alive() {
+                continue;
+            }
+            let (ran, has_run) = oneshot::channel();
+            // Behind the order to stop, so only another run comes to it.
+            let step = self.step(move || ran.send(()).unwrap_or_default());
+            if self.actor.mailbox_sender().send(step).await.is_ok() && has_run.await.is_ok() {
+                return;
+            }
         }
     }
 
@@ -372,6 +398,22 @@ impl<A: Actor> Behind for Target<A> {
         !self.actor.is_alive()
     }
 
+    fn failure(&self) -> Option<String> {
+        let why = match self.progress.end.get() {
+            Some(ActorStopReason::Panicked(error)) if error.reason() == PanicReason::OnStart => {
+                words(error)
+            }
+            Some(_) => return None,
+            // A later run has come to a mark.
+            None if self.progress.task.lock().is_some() => return None,
+            None => self.actor.with_startup_result(|start| match start.err()? {
+                HookError::Panicked(error) => Some(words(&error)),
+                HookError::Error(error) => Some(format!("{error:?}")),
+            })??,
+        };
+        Some(format!("`on_start` has failed: {why}"))
+    }
+
     fn note(&self) {
         // After the message, which a mark for it must not overtake.
         let given = self.progress.given.fetch_add(1, Ordering::AcqRel) + 1;
@@ -382,11 +424,17 @@ impl<A: Actor> Behind for Target<A> {
 
     async fn ended(&self) -> bool {
         let panicked = |end: &ActorStopReason| matches!(end, ActorStopReason::Panicked(_));
-        // That is when the mailbox is closed: a supervisor keeps it for the next run.
-        self.witness.attend(&self.actor).await;
+        tokio::select! { biased;
+            // That is when the mailbox is closed: a supervisor keeps it for the next run.
+            () = self.witness.attend(&self.actor) => {}
+            () = self.started_in_vain() => return false,
+        }
         // Of the first run, which mostly is the last one too.
         let first = self.actor.wait_for_shutdown_with_result(|end| end.is_ok_and(panicked)).await;
-        self.witness.end().await.as_ref().map_or(first, panicked)
+        match self.witness.end().await {
+            Some(end) => panicked(self.progress.end.get_or_init(|| end)),
+            None => (first && !self.witness.has_recovered()) || self.failure().is_some(),
+        }
     }
 
     #[cfg(feature = "entities")]
@@ -457,3 +505,5 @@ const MARK_EVERY: u64 = 16;
 /// How often, and after what time each, it is looked how an actor has ended that has not replied.
 const LOOKS: u32 = 20;
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// The time between two looks whether an actor still takes messages, which kameo does not tell.
+const LOOK_AT_MAILBOX: Duration = Duration::from_millis(250);

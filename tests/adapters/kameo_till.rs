@@ -10,11 +10,13 @@ use std::fmt;
 use std::future::IntoFuture;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tellwire::event::Reason;
 use tellwire::node::{AskError, RegisterError, ShutdownReport};
 use tellwire::service::journal::Store;
 use tellwire::service::watch::Cause;
+use tellwire::transport::InProcessNetwork;
 use tellwire::{Node, adapter};
 use tokio::sync::mpsc;
 
@@ -171,6 +173,42 @@ async fn a_kameo_actor_that_is_restarted_keeps_its_path() {
     }
     supervisor.stop_gracefully().await.unwrap();
     until(|| !ada.directory().contains("/user/till")).await;
+}
+
+/// kameo starts it again, but gives it no more messages.
+#[tokio::test]
+async fn a_supervised_kameo_actor_that_was_stopped_gracefully_leaves_its_group() {
+    let (ada, (supervisor, _died), till) = (start().await, spawn(), Till::default());
+    let ((links, _died), rests) = (mpsc::unbounded_channel(), Arc::clone(&till.rests));
+    let start_again = move || KameoTill {
+        till: Till { rests: Arc::clone(&till.rests), ..Till::default() },
+        links: links.clone(),
+    };
+    let till = KameoTill::supervise_with(&supervisor, start_again).spawn().await;
+    let path = adapter::kameo(&till).accept::<Rest>().register(&ada, "/user/till").unwrap();
+    ada.group("tills").join(&path).unwrap();
+    till.tell(Rest(600)).await.unwrap();
+    till.stop_gracefully().await.unwrap();
+    until(|| ada.group("tills").members().is_empty()).await;
+    assert!(!ada.directory().contains("/user/till"));
+    assert_eq!(rests.load(Ordering::SeqCst), 1, "its run is over by then");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_kameo_actor_that_ends_with_its_supervisor_has_not_panicked_as_it_did_long_ago() {
+    let builder = Node::builder("Tills").transport(InProcessNetwork::new());
+    let (ada, (supervisor, _died)) =
+        (builder.listen("mem://ada:1").start().await.unwrap(), spawn());
+    let (links, _died) = mpsc::unbounded_channel();
+    let start_again = move || KameoTill { till: Till::default(), links: links.clone() };
+    let till = KameoTill::supervise_with(&supervisor, start_again).spawn().await;
+    let path = adapter::kameo(&till).accept::<Close>().register(&ada, "/user/till").unwrap();
+    let there = ada.resolve(path).unwrap();
+    let end = tokio::spawn(there.watch().into_future());
+    there.tell(&Close { in_panic: true }).unwrap();
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    supervisor.stop_gracefully().await.unwrap();
+    assert_eq!(within(end).await.unwrap().unwrap().cause, Cause::Stopped);
 }
 
 /// Also if that run has had one message alone.

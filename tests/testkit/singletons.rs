@@ -150,6 +150,64 @@ async fn what_a_sender_holds_back_is_done_however_late_it_comes() {
     assert_eq!(lost, 0);
 }
 
+/// How the first run of a singleton comes to its end.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum End {
+    NodeLeaves,
+    IsStopped,
+    /// Its node crashes in the middle of the hand-over, and no other one would run it.
+    IsCutShort,
+}
+
+/// It has work for two minutes, and tells wait for 30 s if it runs nowhere.
+#[tokio::test(start_paused = true)]
+async fn tells_wait_as_long_as_a_hand_over_goes_on() {
+    for end in [End::NodeLeaves, End::IsStopped, End::IsCutShort] {
+        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+        let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
+        network.members().all_up(3).await;
+        let (nodes, done) = (network.nodes(), Arc::<AtomicU64>::default());
+        let start = |node: &Node| {
+            let done = Arc::clone(&done);
+            let work = async |done: &mut Arc<AtomicU64>, seconds: u64, _: &mut Context| {
+                sleep(Duration::from_secs(seconds)).await;
+                done.fetch_add(1, Ordering::SeqCst);
+            };
+            let start =
+                move |node: &Node, run: Run| node.spawn_with(run.path, Arc::clone(&done), work);
+            node.singleton_with("slow", start)
+        };
+        let first = start(&nodes[0]).start().unwrap();
+        let group = nodes[2].group("slow");
+        group.when_members(1).await.unwrap();
+        let next = start(&nodes[1]);
+        let next = if end == End::IsCutShort { next.role("of nobody") } else { next };
+        next.start().unwrap();
+        (0..12).for_each(|_| group.tell_any(&10_u64).unwrap());
+        sleep(Duration::from_secs(2)).await;
+        if end == End::IsStopped {
+            first.stop();
+        } else {
+            let node = nodes[0].clone();
+            tokio::spawn(async move { node.shutdown(Duration::from_secs(300)).await });
+        }
+        sleep(Duration::from_secs(5)).await;
+        (0..5).for_each(|_| group.tell_any(&0_u64).unwrap());
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(nodes[2].stats().dead_letters_total(), 0, "{end:?}");
+        assert_eq!(nodes[2].groups(), [""; 0]);
+        if end == End::IsCutShort {
+            network.split(&[&[0], &[1, 2]]).unwrap();
+        }
+        sleep(Duration::from_secs(90)).await;
+        let lost = nodes[2].stats().dead_letters_total();
+        match end {
+            End::IsCutShort => assert_eq!(lost, 5),
+            _ => assert_eq!((done.load(Ordering::SeqCst), lost), (17, 0), "{end:?}"),
+        }
+    }
+}
+
 /// Waits until it runs on one of these.
 async fn runs_on(singletons: &[Singleton], nodes: impl Iterator<Item = usize> + Clone) -> usize {
     let begun = Instant::now();

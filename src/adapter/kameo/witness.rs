@@ -6,6 +6,7 @@
 //!                                        Witness, linked again ───────────────────────────┘
 //! ```
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ::kameo::Actor;
@@ -21,6 +22,10 @@ use super::{LOOK_EVERY, LOOKS, StandIn};
 pub(super) struct Witness {
     own: ActorRef<StandIn>,
     heard: Mutex<MailboxReceiver<StandIn>>,
+    /// How often it was linked.
+    links: AtomicU64,
+    /// Which of these has lasted from one look to the next, after the first run; 0 if none.
+    lasting: AtomicU64,
 }
 
 impl Witness {
@@ -28,18 +33,30 @@ impl Witness {
         let (sender, heard) = mailbox::bounded(1);
         let (_, unused) = mailbox::bounded(1);
         let own = PreparedActor::new((sender, unused)).actor_ref().clone();
-        Self { own, heard: Mutex::new(heard) }
+        Self { own, heard: Mutex::new(heard), links: AtomicU64::new(0), lasting: AtomicU64::new(0) }
     }
 
     /// Keeps the link to an actor as long as that has a mailbox, which goes from run to run.
     pub(super) async fn attend<A: Actor>(&self, actor: &ActorRef<A>) {
         loop {
             self.link(actor).await;
+            let links = self.links.load(Ordering::Acquire);
+            let is_later = actor.with_shutdown_result(|_| ()).is_some();
             tokio::select! { biased;
                 () = actor.wait_for_shutdown() => return,
                 () = sleep(LOOK_AT_LEAST_EVERY) => {}
             }
+            if is_later && self.is_linked() {
+                self.lasting.store(links, Ordering::Release);
+            }
         }
+    }
+
+    /// Returns whether the last run that it was linked to was a later one, and has lasted. How the
+    /// first one has ended says nothing then.
+    pub(super) fn has_recovered(&self) -> bool {
+        let lasting = self.lasting.load(Ordering::Acquire);
+        lasting > 0 && lasting == self.links.load(Ordering::Acquire)
     }
 
     /// Returns what has ended the last run; none if that was over before there was a link to it.
@@ -62,6 +79,7 @@ impl Witness {
     pub(super) async fn link<A: Actor>(&self, actor: &ActorRef<A>) {
         if !self.is_linked() {
             actor.link(&self.own).await;
+            self.links.fetch_add(1, Ordering::AcqRel);
         }
     }
 

@@ -260,6 +260,26 @@ impl Groups {
         self.take_away(core, &(state_of(name), core.address().to_string()));
     }
 
+    /// Says that the singleton of this name finishes here what it was told, and takes no more.
+    pub(crate) fn begin_hand_over(&self, core: &Arc<Core>, name: &str) {
+        self.stand_by(core, &format!("{HANDED_OVER}{name}"), &Selector::default());
+    }
+
+    /// Takes that back.
+    pub(crate) fn end_hand_over(&self, core: &Arc<Core>, name: &str) {
+        self.stand_down(core, &format!("{HANDED_OVER}{name}"));
+    }
+
+    /// Returns the member that has said so, if this node has a link with it, or is that one.
+    pub(crate) fn handing_over(&self, core: &Core, name: &str) -> Option<UniqueAddress> {
+        let present = Arc::clone(&self.present.read());
+        self.standing_by(&format!("{HANDED_OVER}{name}")).into_iter().find(|node| {
+            let at = node.address();
+            present.0.get(at).is_some_and(|it| it.uid == node.uid())
+                && (at == core.address() || core.live_incarnation(at).as_ref() == Some(node))
+        })
+    }
+
     /// Returns the nodes that can run the singleton of this name.
     pub(crate) fn standing_by(&self, name: &str) -> HashSet<UniqueAddress> {
         let node = |entry: &Arc<Entry>| {
@@ -509,6 +529,7 @@ impl Groups {
             let Serving { core, topic } = &serving;
             let patience = core.settings.association.give_up_after;
             let mut changes = topic.changes.subscribe();
+            let mut handed_over = None;
             while let Some(since) = topic.waiting.since() {
                 changes.borrow_and_update();
                 let view = groups.view(topic, &Selector::default());
@@ -521,11 +542,15 @@ impl Groups {
                     sleep(AGAIN_AFTER).await;
                     continue;
                 }
+                // It takes as long as it takes: the next run is sure to come.
+                let is_handed_over = groups.handing_over(core, &topic.name).is_some();
+                handed_over = is_handed_over.then(now).or(handed_over);
+                let since = handed_over.map_or(since, |until| since.max(until));
                 tokio::select! {
                     _ = changes.changed() => {}
                     // Its link may be there again.
                     () = sleep(LOOK_AT_LINK) => {}
-                    () = sleep_until((since + patience).into()) => {
+                    () = sleep_until((since + patience).into()), if !is_handed_over => {
                         let until = now().checked_sub(patience);
                         let why = format!("`{}` runs nowhere", topic.name);
                         if topic.waiting.end(core, until, Reason::Unreachable, &why) {
@@ -600,6 +625,9 @@ fn state_of(name: &str) -> String {
 
 /// What the names of the states begin with that groups are kept in.
 const PREFIX: &str = "\0group/";
+/// What the name of a group begins with for which a node stands by while it hands over the
+/// singleton of the rest of the name. Such a group has no members, so nobody lists it.
+const HANDED_OVER: &str = "\0handed-over/";
 /// The wire name of [`Seated`].
 const SEATED: &str = "bincode:tellwire.v1.Seated";
 /// What the names of singletons begin with that services have for themselves.

@@ -236,6 +236,14 @@ impl Singleton {
     }
 }
 
+/// Notes why the actor at a path has not started, if that is a singleton's.
+#[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
+pub(crate) fn note_failure(core: &crate::node::core::Core, path: &ActorPath, why: String) {
+    if let Some(singletons) = core.slots.get::<Singletons>() {
+        singletons.note_failure(path, why);
+    }
+}
+
 debug_by!(SingletonBuilder, |it| it.name);
 
 /// The service, as nodes start it.

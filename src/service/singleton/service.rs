@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 use parking_lot::Mutex;
@@ -52,6 +52,8 @@ struct Standing {
     numbers: Numbers,
     /// Why it does not run anywhere, as far as this node knows.
     remark: Option<String>,
+    /// Why its actor of another framework has not started, until the task has heard that.
+    failure: Option<String>,
 }
 
 /// The claim of another node, and the way back.
@@ -94,6 +96,8 @@ struct Task {
     candidate: Candidate,
     /// What runs here.
     actor: Option<LocalActor>,
+    /// When the last run here has begun.
+    begun: Instant,
     /// Members that have asked for it and are answered when it has stopped.
     askers: HashMap<UniqueAddress, ReplyTo>,
     /// Why it did not start here the last time.
@@ -159,6 +163,7 @@ impl Singletons {
             is_standing_down: false,
             plan,
             actor: None,
+            begun: now(),
             askers: HashMap::new(),
             failure: None,
             answers: Errands::default(),
@@ -188,6 +193,19 @@ impl Singletons {
         // Asked again in a second if there is no room.
         let claimed = Claimed { claim, from: node, asker };
         drop(claims.try_send(claimed));
+    }
+
+    /// Notes why the actor at a path has not started, if that is a singleton's.
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
+    pub(super) fn note_failure(&self, path: &ActorPath, why: String) {
+        let Some(name) = path.local().strip_prefix("/singleton/") else { return };
+        if let Some(standing) = self.by_name.lock().get_mut(name) {
+            standing.failure = Some(why);
+        }
+    }
+
+    fn take_failure(&self, name: &str) -> Option<String> {
+        self.by_name.lock().get_mut(name)?.failure.take()
     }
 
     /// Says which singletons run nowhere, and why.
@@ -341,6 +359,7 @@ impl Task {
         else {
             return;
         };
+        self.begun = now();
         let begun = self.begin(&node, shown);
         let name = &self.plan.name;
         let joined = match begun {
@@ -359,18 +378,20 @@ impl Task {
                 self.failure = None;
             }
             Err(error) => {
-                self.failure = Some(error.clone());
-                tracing::warn!(
-                    singleton = name,
-                    error,
-                    "it does not start here; tried again in a second"
-                );
+                self.note_failure(self.singletons.take_failure(name).unwrap_or(error));
                 match &self.actor {
                     Some(actor) => actor.stop(),
                     None => self.stopped(),
                 }
             }
         }
+    }
+
+    /// Says why it does not start.
+    fn note_failure(&mut self, error: String) {
+        let singleton = &self.plan.name;
+        tracing::warn!(singleton, error, "it does not start here; tried again in a second");
+        self.failure = Some(error);
     }
 
     /// Has the factory start the actor.
@@ -396,6 +417,10 @@ impl Task {
     async fn stop_run(&mut self, at_once: bool) {
         let Some(actor) = self.actor.take() else { return };
         self.plan.runs.send_replace(None);
+        // Nobody tells the singleton of a service anything that would wait.
+        if !at_once && !self.plan.name.starts_with(OF_SERVICES) {
+            self.groups.begin_hand_over(&self.core, &self.plan.name);
+        }
         let left = self.groups.leave(&self.plan.name, actor.path());
         if at_once {
             actor.stop();
@@ -425,6 +450,7 @@ impl Task {
                 );
             }
         }
+        self.groups.end_hand_over(&self.core, &self.plan.name);
         tracing::info!(singleton = self.plan.name, "it has stopped here");
     }
 
@@ -464,6 +490,12 @@ impl Task {
     fn stopped(&mut self) {
         if self.actor.take().is_some() {
             tracing::info!(singleton = self.plan.name, "it has ended by itself");
+            let is_news = self.failure.is_none() && !self.core.directory.is_closing();
+            let is_early = is_news && now() < self.begun + AT_ITS_START;
+            let early = is_early.then(|| "it has ended by itself right after its start".to_owned());
+            if let Some(why) = self.singletons.take_failure(&self.plan.name).or(early) {
+                self.note_failure(why);
+            }
         }
         self.plan.runs.send_replace(None);
         self.begins = None;
@@ -530,8 +562,14 @@ impl Task {
         let name = &self.plan.name;
         let state = self.singletons.cluster.state();
         let fits = |member: &Member| self.plan.selector.includes(member.profile());
-        let remark = if self.actor.is_some() || self.groups.has_member(name) {
+        let remark = if self.actor.is_some() {
             None
+        } else if self.groups.has_member(name) {
+            // What kept it from running here is not why it may run nowhere later.
+            self.failure = None;
+            None
+        } else if let Some(host) = self.groups.handing_over(&self.core, name) {
+            Some(format!("it finishes on {host} what it was told, and later tells wait"))
         } else if let Some(failure) = &self.failure {
             Some(format!("it does not start here: {failure}"))
         } else if facts.incarnation.is_none() {
@@ -603,6 +641,9 @@ const NOTICE: Duration = Duration::from_secs(1);
 const QUIET: Duration = Duration::from_millis(200);
 /// The time between two looks at what an actor has to do before its end.
 const LOOK_FOR_END: Duration = Duration::from_millis(20);
+/// A run that ends by itself within this time counts as one that has not started: not all
+/// frameworks tell.
+const AT_ITS_START: Duration = Duration::from_secs(1);
 /// The time after which it is logged that a run does not end.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 /// Members that are listed in a remark.
