@@ -149,7 +149,10 @@ impl Troubles {
         self.mend(&node.cluster().members());
         // Not under the lock, which whoever ends an actor takes.
         let known = self.lately.lock().clone();
-        let replaced = |(_, it): &(Instant, Trouble)| matches!(it, Trouble::Panicked(path) if is_replaced(node, path));
+        let replaced = |(_, trouble): &(Instant, Trouble)| match trouble {
+            Trouble::Panicked(path) => is_replaced(node, path),
+            Trouble::Lost { .. } => false,
+        };
         let replaced: Vec<_> = known.into_iter().filter(replaced).collect();
         let now = now();
         let mut lately = self.lately.lock();
