@@ -5,7 +5,8 @@
 //!
 //! Floor 0.
 
-use std::fs::OpenOptions;
+use std::fs::{File, Metadata, OpenOptions};
+use std::io;
 use std::path::Path;
 
 /// Returns options to write a file, which is its owner's alone if that makes it; one that is there
@@ -16,6 +17,25 @@ pub(crate) fn private() -> OpenOptions {
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     options
+}
+
+/// Gives a file the owner, the group and the mode of the one whose place it is to take; returns
+/// whether this process may do all that. Another group gets none of the rights of the old one.
+pub(crate) fn inherit(file: &File, old: &Metadata) -> io::Result<bool> {
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+
+        let new = file.metadata()?;
+        let has_group = new.gid() == old.gid() || fchown(file, None, Some(old.gid())).is_ok();
+        let mode = if has_group { old.mode() } else { old.mode() & !0o070 };
+        // While it is still this process's own.
+        file.set_permissions(PermissionsExt::from_mode(mode))?;
+        let has_owner = new.uid() == old.uid() || fchown(file, Some(old.uid()), None).is_ok();
+        Ok(has_group && has_owner)
+    }
+    #[cfg(not(unix))]
+    file.set_permissions(old.permissions()).map(|()| true)
 }
 
 /// Names a file in errors and in the log. What leads nowhere and looks like a secret may be one

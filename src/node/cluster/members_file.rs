@@ -18,9 +18,10 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::address::Address;
-use crate::files::{private, shown};
+use crate::files::{inherit, private, shown};
 use crate::membership::ClusterId;
 use crate::membership::machine::{MAX_SEEDS, Phase};
+use crate::membership::member::Member;
 use crate::node::cluster::ClusterView;
 use crate::node::cluster::seeds::{SeedError, SeedRules};
 use crate::node::cluster::seeds_file::SeedsFile;
@@ -87,7 +88,7 @@ impl MembersFile {
 }
 
 /// Replaces a file as a whole, so that a crash leaves the old or the new one. The new one has the
-/// mode that its owner gave the old one.
+/// owner, the group and the mode of the old one.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let beside = beside(path);
     // What a crash has left there may have any mode.
@@ -97,7 +98,10 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     })?;
     let written = private().create_new(true).open(&beside).and_then(|mut file| {
         if let Ok(old) = fs::metadata(path) {
-            file.set_permissions(old.permissions())?;
+            let may_overwrite = || File::options().write(true).open(path).is_ok();
+            if !inherit(&file, &old)? && may_overwrite() {
+                return Err(io::Error::other("another file would not have its owner and group"));
+            }
         }
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
@@ -166,11 +170,14 @@ pub(crate) async fn run(
 }
 
 /// Returns who is worth remembering; none while this node is no full member.
+///
+/// A member counts until it is removed. Before that others may not know that it goes, and the
+/// majorities of their files and of a shorter one need have nobody in common.
 fn remember(view: &ClusterView) -> Option<Remembered> {
     let cluster = view.state.cluster().filter(|_| view.phase == Phase::Member)?;
-    view.state.self_member().filter(|own| own.status().takes_part())?;
-    let up = view.state.members().iter().filter(|member| member.status().takes_part());
-    let mut up: Vec<_> = up.collect();
+    let was_up = |member: &&Member| member.up_number().is_some();
+    view.state.self_member().filter(was_up).filter(|own| own.status().takes_part())?;
+    let mut up: Vec<_> = view.state.members().iter().filter(was_up).collect();
     up.sort_unstable_by(|one, other| one.age_order(other));
     let members = up.into_iter().map(|member| member.node().address().clone());
     let members = members.take(MAX_SEEDS).collect();
@@ -229,6 +236,52 @@ mod tests {
         let kept = mode();
         std::fs::remove_file(&file.path).unwrap();
         assert_eq!(kept, 0o640);
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn it_keeps_its_owner_and_its_group() {
+        use std::os::unix::fs::{MetadataExt, chown};
+
+        let file = file("group");
+        let remembered = Remembered { cluster: ClusterId::new(1), members: Vec::new() };
+        file.write(&remembered).unwrap();
+        let owners = || fs::metadata(&file.path).map(|it| (it.uid(), it.gid())).unwrap();
+        // Only root may give a file away.
+        drop(chown(&file.path, Some(65_534), Some(65_534)));
+        let before = owners();
+        file.write(&remembered).unwrap();
+        let after = owners();
+        fs::remove_file(&file.path).unwrap();
+        assert_eq!(after, before);
+    }
+
+    #[cfg(feature = "testkit")]
+    #[test]
+    fn who_goes_is_remembered_until_it_is_removed() {
+        use crate::membership::member::MemberStatus;
+        use crate::testkit::cluster::{SimCluster, SimSettings};
+
+        let minute = Duration::from_secs(60);
+        for status in [MemberStatus::Exiting, MemberStatus::Down] {
+            let mut cluster = SimCluster::new(SimSettings::seeded(1));
+            cluster.boot(1..=5, &[1, 2]);
+            cluster.run_until("all are up", minute, SimCluster::agrees).unwrap();
+            let second = cluster.own(2).unwrap().clone();
+            let known = |it: &SimCluster| it.gossip(1)?.member(&second).map(Member::status);
+            let remembered = |it: &SimCluster| {
+                let node = it.membership(1).unwrap();
+                remember(&ClusterView::new(node.phase(), node.state())).unwrap().members.len()
+            };
+            match status {
+                MemberStatus::Down => cluster.down(1, 2),
+                _ => cluster.leave(2, 2),
+            }
+            cluster.run_until("it goes", minute, |it| known(it) == Some(status)).unwrap();
+            assert_eq!(remembered(&cluster), 5, "{status}");
+            cluster.run_until("it is removed", minute, |it| known(it).is_none()).unwrap();
+            assert_eq!(remembered(&cluster), 4, "{status}");
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ use redb::backends::FileBackend;
 use redb::{DatabaseError, StorageBackend};
 
 use super::mount::Mount;
-use crate::files::private;
+use crate::files::{inherit, private};
 
 /// Where the file of a store lies.
 pub(super) trait Disk: fmt::Debug + Send + Sync {
@@ -82,7 +82,10 @@ impl Disk for PathBuf {
         // What a crash has left there may have any mode.
         self.clear();
         let file = private().create_new(true).open(&beside)?;
-        file.set_permissions(fs::metadata(self)?.permissions())?;
+        if !inherit(&file, &fs::metadata(self)?)? {
+            let path = self.display();
+            tracing::warn!(%path, "the store is written anew, and cannot keep its owner and group");
+        }
         Ok(Box::new(beside))
     }
 
