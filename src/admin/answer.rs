@@ -66,9 +66,10 @@ pub(super) async fn answer(
         }
         Question::Join { seeds } => json(&joining::join(node, seeds).await?),
         Question::Leave => json_or_why(cluster()?.leave().await.map(|it| it.to_string())),
-        Question::Down { node } => {
+        Question::Down { node, warn } => {
             let address = node.parse().map_err(|error| format!("`{node}`: {error}"))?;
-            json_or_why(cluster()?.down(&address).await)
+            let warnings = cluster()?.down_with_warnings(&address).await;
+            json_or_why(warnings.map(|warnings| warn.then_some(warnings)))
         }
     }
 }
@@ -99,7 +100,7 @@ pub(super) fn log_order(node: &Node, by: &str, at: &str, question: &Question) {
     match question {
         Question::Join { seeds } => log(node, by, &format!("{at} joins {}", seeds.join(", "))),
         Question::Leave => log(node, by, &format!("{at} leaves its cluster")),
-        Question::Down { node: dead } => log(node, by, &format!("{at} declares {dead} dead")),
+        Question::Down { node: dead, .. } => log(node, by, &format!("{at} declares {dead} dead")),
         Question::TryAgain { journal, .. } => {
             log(node, by, &format!("{at} tries records of {journal} again"));
         }
@@ -155,10 +156,13 @@ pub(super) async fn report(
         let of_member = accusations.filter(|it| it.subject == *member);
         of_member.flat_map(|it| &it.observers).map(ToString::to_string).collect()
     };
+    let up = known.iter().filter(|member| member.up_number().is_some());
+    let oldest = up.min_by(|one, other| one.age_order(other)).map(Member::node);
     let members = known.iter().map(|member| MemberReport {
         node: member.node().to_string(),
         status: member.status().to_string(),
         is_reachable: !state.unreachable().contains(member.node()),
+        is_oldest: oldest == Some(member.node()),
         unreachable_by: accusers(member.node()),
         roles: member.profile().roles().map(ToString::to_string).collect(),
         app_version: member.profile().app_version().to_string(),

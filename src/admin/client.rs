@@ -279,7 +279,18 @@ impl Admin {
     /// # Errors
     /// [`AdminError`]; after [`AdminError::Unknown`] it may have done so.
     pub async fn down(&self, member: &Address) -> Result<(), AdminError> {
-        self.ask(&Question::Down { node: member.to_string() }).await
+        self.ask(&Question::Down { node: member.to_string(), warn: false }).await
+    }
+
+    /// Does the same as [`down`](Self::down), and says what comes of it if the member still runs,
+    /// as [`Cluster::down_with_warnings`](crate::node::Cluster::down_with_warnings). A node of an
+    /// earlier version says nothing.
+    ///
+    /// # Errors
+    /// [`AdminError`]; after [`AdminError::Unknown`] it may have done so.
+    pub async fn down_with_warnings(&self, member: &Address) -> Result<Vec<String>, AdminError> {
+        let question = Question::Down { node: member.to_string(), warn: true };
+        self.ask(&question).await.map(Option::unwrap_or_default)
     }
 
     async fn ask<A: DeserializeOwned>(&self, question: &Question) -> Result<A, AdminError> {

@@ -5,7 +5,7 @@
 
 mod cause;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use self::cause::Cause;
@@ -145,7 +145,8 @@ fn different_fields(node: &Node) -> Vec<String> {
 /// Says why handshakes fail, each reason once, unless another line has it.
 fn refused(unproven: &[NodeEvent], said: &[String]) -> Vec<String> {
     // With all for whom a reason holds, and as it was given last: it may say what time it is.
-    let mut reasons: BTreeMap<String, (BTreeSet<&str>, String)> = BTreeMap::new();
+    // In the order of the refusals, of which those that matter come first.
+    let mut reasons: Vec<(Vec<&str>, String)> = Vec::new();
     for event in unproven {
         let NodeEvent::HandshakeRefused { peer, why, .. } = event else { continue };
         let (who, why) = match peer {
@@ -156,16 +157,21 @@ fn refused(unproven: &[NodeEvent], said: &[String]) -> Vec<String> {
                 (who, why.to_owned())
             }
         };
-        let (all, latest) = reasons.entry(cause(&why).to_owned()).or_default();
-        all.insert(who);
-        *latest = why;
+        match reasons.iter_mut().find(|(_, known)| cause(known) == cause(&why)) {
+            Some((all, latest)) => {
+                all.extend(Some(who).filter(|who| !all.contains(who)));
+                *latest = why;
+            }
+            None => reasons.push((vec![who], why)),
+        }
     }
-    reasons.retain(|why, _| !said.iter().any(|line| line.contains(why)));
-    let line = |(who, why): (BTreeSet<&str>, String)| {
-        let who: Vec<_> = who.into_iter().take(MOST_LISTED).collect();
+    reasons.retain(|(_, why)| !said.iter().any(|line| line.contains(cause(why))));
+    let line = |(mut who, why): (Vec<&str>, String)| {
+        who.truncate(MOST_LISTED);
+        who.sort_unstable();
         format!("a handshake was refused: {why} ({})", who.join(", "))
     };
-    reasons.into_values().take(MOST_LISTED).map(line).collect()
+    reasons.into_iter().take(MOST_LISTED).map(line).collect()
 }
 
 /// Leaves out of a reason where the peer is, so that it is the same for all of whom it holds.
@@ -307,6 +313,16 @@ mod tests {
         ];
         assert_eq!(distinct(super::refused(&same, &[])), said);
         assert!(covers(said[1], &said[1].replace("June", "July")));
+    }
+
+    #[test]
+    fn the_refusals_that_come_first_are_said_however_many_follow() {
+        let refused = |why: String| NodeEvent::HandshakeRefused { peer: None, uid: None, why };
+        let others = (10..30).flat_map(|n| [format!("10.0.0.{n}: a{n}"), format!("10.0.0.{n}: z")]);
+        let all: Vec<_> =
+            ["10.0.0.9: z".to_owned()].into_iter().chain(others).map(refused).collect();
+        let said = super::refused(&all, &[]);
+        assert!(said[0].contains(": z (") && said[0].contains("10.0.0.9"), "{said:?}");
     }
 
     #[test]

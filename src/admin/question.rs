@@ -87,6 +87,9 @@ pub(super) enum Question {
     /// Declare a member dead.
     Down {
         node: String,
+        /// Whether the answer is to say what comes of it; who does not ask for that expects none.
+        #[serde(default)]
+        warn: bool,
     },
 }
 

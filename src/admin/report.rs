@@ -66,6 +66,8 @@ pub struct MemberReport {
     pub is_reachable: bool,
     /// Who says so.
     pub unreachable_by: Vec<String>,
+    /// Whether it has come up before all others.
+    pub is_oldest: bool,
     /// Its roles.
     pub roles: Vec<String>,
     /// The version of the application on it.

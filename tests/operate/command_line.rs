@@ -71,7 +71,8 @@ async fn a_cluster_is_shown_to_people_and_to_scripts() {
         let (code, why) = fails(&["-n", &first, order, &format!("{second}#1")]).await;
         assert!(code == 4 && why.contains("is no member"), "that incarnation is gone: {why}");
     }
-    prints(&["-n", &first, "down", second.rsplit('@').next().unwrap()]).await;
+    let said = prints(&["-n", &first, "down", second.rsplit('@').next().unwrap()]).await;
+    assert!(said.contains("still runs and is cut off") && said.contains("two clusters"), "{said}");
     let (code, why) = fails(&["-n", &first, "down", "127.0.0.1:1"]).await;
     assert_eq!(code, 4, "{why}");
     assert!(why.contains("is no member"), "{why}");
@@ -92,6 +93,11 @@ async fn a_node_that_is_in_no_cluster_is_told_to_form_one_and_another_to_join_it
     prints(&["-n", &other, "join", &at, &other]).await;
     within("the second", second.cluster().when_up()).await.unwrap();
     assert_eq!(second.cluster().members().len(), 2);
+    let seen: Value =
+        serde_json::from_str(&prints(&["-n", &other, "members", "--json"]).await).unwrap();
+    let members = seen.as_array().or(seen["members"].as_array()).unwrap();
+    let oldest: Vec<_> = members.iter().filter(|it| it["is_oldest"] == true).collect();
+    assert!(matches!(oldest[..], [it] if it["node"] == *first.unique_address().to_string()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -76,6 +76,28 @@ async fn of_a_partition_that_grows_only_the_side_that_stays_runs_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn it_waits_for_a_member_that_is_cut_off_and_declared_dead_by_hand() {
+    for (seed, later, by) in [(1, 100, 0), (2, 100, 3), (3, 3_000, 1), (4, 6_500, 2)] {
+        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+        let network = Network::builder(5).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
+        network.members().all_up(5).await;
+        let (nodes, books) = (network.nodes(), Arc::<Books>::default());
+        let start = |node: &Node| {
+            let books = Arc::clone(&books);
+            node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books)).start().unwrap()
+        };
+        let singletons: Vec<_> = nodes.iter().map(start).collect();
+        let first = runs_on(&singletons, 0..5).await;
+        let others: Vec<_> = (0..5).filter(|node| *node != first).collect();
+        network.isolate(first).unwrap();
+        sleep(Duration::from_millis(later)).await;
+        nodes[others[by]].cluster().down(&nodes[first].address()).await.unwrap();
+        runs_on(&singletons, others.iter().copied()).await;
+        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn who_reaches_it_goes_on_although_another_member_does_not() {
     let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
     let network = Network::builder(5).seed(1).seeds([0]).each(lan).start().await.unwrap();

@@ -195,6 +195,13 @@ impl Answers {
         answers.filter(move |(at, ..)| now < *at + self.patience)
     }
 
+    /// Takes what was heard later in place of what is known here.
+    pub(super) fn take_over(&mut self, later: &mut Self) {
+        self.answers = std::mem::take(&mut later.answers);
+        self.cards = std::mem::take(&mut later.cards);
+        self.nameless = std::mem::take(&mut later.nameless);
+    }
+
     /// Forgets who has answered, but not what clusters have said of themselves.
     pub(super) fn forget_answers(&mut self) {
         self.answers.clear();

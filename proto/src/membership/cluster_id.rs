@@ -22,6 +22,8 @@ impl ClusterId {
     /// What a node on its way back names as its former cluster to who was no member of that. Nodes
     /// of earlier versions take it for just another cluster.
     pub(super) const WITHOUT_YOU: Self = Self(u64::MAX);
+    /// The same from a node that only remembers its cluster from before it was started.
+    pub(super) const REMEMBERED_WITHOUT_YOU: Self = Self(u64::MAX - 1);
 
     /// Wraps a number that the forming node has drawn.
     #[must_use]

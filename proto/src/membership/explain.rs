@@ -477,7 +477,7 @@ impl fmt::Display for Forecast {
 }
 
 /// Writes a few of many, so that a text about a thousand members stays readable.
-fn list<T: fmt::Display>(items: &[T]) -> String {
+pub(super) fn list<T: fmt::Display>(items: &[T]) -> String {
     let shown: Vec<_> = items.iter().take(MOST_LISTED).map(T::to_string).collect();
     match items.len().saturating_sub(MOST_LISTED) {
         0 => shown.join(", "),
@@ -485,7 +485,7 @@ fn list<T: fmt::Display>(items: &[T]) -> String {
     }
 }
 
-fn seconds(time: Duration) -> String {
+pub(super) fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
 

@@ -26,8 +26,9 @@
 //!
 //! An order to join others only adds to whom it asks ([`SeedList`]): it opens no way in past
 //! members that this node does not reach. One that begins with the node itself ends the wait: then
-//! it forms a cluster unless a member would let it in within seed_timeout, and only the seeds that
-//! the order names can hold it up for longer.
+//! it forms a cluster within seed_timeout, unless a member would let it in or one that the order
+//! names refuses it. Either way the order is spent: it was given for that moment, and must not make
+//! a second cluster when the network is cut later.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
@@ -84,6 +85,8 @@ pub(super) struct Joiner {
     /// Whether this node was told to form a cluster: those that wait for their former members count
     /// as in none.
     goes_ahead: bool,
+    /// Whether such an order is spent, and the membership machine has yet to hear of that.
+    has_spent_order: bool,
     /// Whether one of them keeps this node waiting.
     is_held_up: bool,
     /// When a member last answered.
@@ -125,6 +128,7 @@ impl Joiner {
             answers,
             contacts: VecDeque::new(),
             goes_ahead: false,
+            has_spent_order: false,
             is_held_up: false,
             heard: None,
             invited: None,
@@ -158,17 +162,36 @@ impl Joiner {
     /// Whoever tells a node to form a cluster has decided that there is nobody to wait for.
     pub(super) fn handle_order(&mut self, now: Instant, seeds: Vec<Address>) {
         self.add_seeds(seeds);
-        self.goes_ahead = self.list.is_told_to_form(&self.own);
-        if self.goes_ahead {
+        if self.list.is_told_to_form(&self.own) {
+            self.goes_ahead = true;
             (self.heard, self.invited) = (None, None);
             self.left_behind = self.returning.take().or(self.left_behind.take());
             (self.is_held_up, self.is_unlike) = (false, false);
+        } else {
+            self.spend_order();
         }
         // Who is about to let this node in may have done so already.
         if let Stage::Asking { .. } = self.stage {
             self.attempts = 0;
             self.ask(now);
         }
+    }
+
+    /// Ends an order to form a cluster, if there is one: this node waits for whom it did before.
+    pub(super) fn spend_order(&mut self) {
+        if !std::mem::take(&mut self.goes_ahead) {
+            return;
+        }
+        self.has_spent_order = true;
+        self.returning = self.left_behind.take();
+        if let Some(returning) = &mut self.returning {
+            returning.answers.take_over(&mut self.answers);
+        }
+    }
+
+    /// Returns, once, that an order to form a cluster is spent.
+    pub(super) fn poll_spent_order(&mut self) -> bool {
+        std::mem::take(&mut self.has_spent_order)
     }
 
     /// Begins the search anew, if there is one: until now nobody could answer.
@@ -192,7 +215,7 @@ impl Joiner {
     }
 
     fn read_list(&mut self) {
-        self.seeds = self.list.all(&self.own);
+        self.seeds = self.list.all();
         self.names.clear();
         self.is_listed = self.seeds.contains(&self.own);
     }
@@ -282,10 +305,8 @@ impl Joiner {
     /// Takes the word of a member that it would let this node in.
     pub(super) fn handle_ack(&mut self, now: Instant, from: &UniqueAddress, cluster: ClusterId) {
         if let Stage::Asking { .. } = self.stage {
-            if self.may_hold_up(from.address()) {
-                self.heard = Some(now);
-            }
-            (self.invited, self.is_unlike) = (Some(now), false);
+            self.spend_order();
+            (self.heard, self.invited, self.is_unlike) = (Some(now), Some(now), false);
             if self.answers_mut().misses_card(cluster) {
                 self.steps.push_back(JoinStep::Ask(from.address().clone()));
             } else {
@@ -301,6 +322,7 @@ impl Joiner {
         if !self.asks(by.address()) || !self.may_hold_up(by.address()) {
             return;
         }
+        self.spend_order();
         self.heard = Some(now);
         self.is_unlike |= matches!(why, JoinRefusal::Settings { .. });
         self.take_answer(now, by, Answer::Refusing);
@@ -482,9 +504,10 @@ impl Joiner {
         self.returning.is_some() || self.is_held_up && matches!(self.stage, Stage::Asking { .. })
     }
 
-    /// Returns whether these seeds are those that this node was named last.
+    /// Returns whether these seeds are those that this node was named last, by an order that holds.
     pub(super) fn is_latest(&self, seeds: &[Address]) -> bool {
-        self.list.latest() == seeds
+        let is_spent = self.list.is_told_to_form(&self.own) && !self.goes_ahead;
+        self.list.latest() == seeds && !is_spent
     }
 
     /// Returns whether this node forms no cluster as long as somebody there may be in one.
@@ -548,7 +571,7 @@ impl Joiner {
     }
 
     fn is_first(&self) -> bool {
-        self.returning.is_none() && self.seeds.first() == Some(&self.own)
+        self.goes_ahead || self.returning.is_none() && self.seeds.first() == Some(&self.own)
     }
 
     /// Returns when silence is proof enough that there is no cluster.

@@ -128,7 +128,8 @@ pub enum MembershipPdu {
     Returning {
         /// Which node.
         from: UniqueAddress,
-        /// The cluster that it was in; all bits are set if the receiver was no member of that.
+        /// The cluster that it was in; all bits are set if the receiver was no member of that, and
+        /// all but the lowest if the sender knows so only from before it was started.
         cluster: ClusterId,
     },
     /// The offer of a cluster to give itself up for the receiver's.

@@ -7,7 +7,9 @@
 //! none, and only if they would have won the decision who stays. Who has not answered may be in
 //! one, so all have some time for it. Nor does one that is in none always prove that there is none:
 //! if it reaches a member, it passes on what that cluster says of itself. And one that was downed
-//! after this node had gone is no company: it has a later decision to go by.
+//! after this node had gone is no company: it has a later decision to go by. Nor is one that was
+//! started again and remembers the cluster without this node, unless this one was started again as
+//! well: nodes that were stopped one after the other need those that were stopped later.
 //!
 //! Of those that return together the first by address forms the cluster, or the next one if that
 //! cannot: it may know the cluster as one that does not go on with those that are there.
@@ -31,6 +33,8 @@ pub(super) struct Returning {
     since: Instant,
     /// Time that a node has to answer, and for which its answer holds.
     patience: Duration,
+    /// Whether it knows all that only from before it was started.
+    pub(super) is_remembered: bool,
     pub(super) answers: Answers,
 }
 
@@ -45,7 +49,7 @@ impl Returning {
         patience: Duration,
     ) -> Self {
         let answers = Answers::new(own.clone(), patience);
-        Self { own, cluster, former, since, patience, answers }
+        Self { own, cluster, former, since, patience, is_remembered: false, answers }
     }
 
     /// Returns the cluster that the node was in.
@@ -69,13 +73,18 @@ impl Returning {
         if now < self.since + self.patience && !self.former.iter().all(has_answered) {
             return None;
         }
+        let is_own =
+            |it: &ClusterId| [self.cluster, ClusterId::REMEMBERED_WITHOUT_YOU].contains(it);
         let (mut company, mut before) = (BTreeSet::from([self.own.clone()]), 0);
         for (_, address, answer) in self.answers.fresh(now) {
             match answer {
                 // There is a cluster.
                 Answer::Member(..) | Answer::Refusing => return None,
                 Answer::Returning(ClusterId::WITHOUT_YOU) => continue,
-                Answer::Returning(cluster) if *cluster == self.cluster && *address < self.own => {
+                Answer::Returning(ClusterId::REMEMBERED_WITHOUT_YOU) if !self.is_remembered => {
+                    continue;
+                }
+                Answer::Returning(cluster) if is_own(cluster) && *address < self.own => {
                     before += 1;
                 }
                 Answer::Free | Answer::Returning(_) => {}

@@ -16,15 +16,11 @@ pub struct SeedList {
 
 impl SeedList {
     /// Returns all of them, each once, and no more than a node may have. The first one may form a
-    /// cluster; an order changes who that is only if it begins with this node.
+    /// cluster. No order changes who that is: one to form a cluster holds for once, and seeds stay.
     #[must_use]
-    pub fn all(&self, own: &Address) -> Vec<Address> {
+    pub fn all(&self) -> Vec<Address> {
         let begun = self.begun.iter().take(MAX_SEEDS.saturating_sub(self.told.len()));
-        if self.is_told_to_form(own) {
-            each_once(self.told.iter().chain(begun))
-        } else {
-            each_once(begun.chain(&self.told))
-        }
+        each_once(begun.chain(&self.told))
     }
 
     /// Returns the seeds that were named last.
@@ -53,25 +49,25 @@ mod tests {
     use super::*;
     use crate::membership::tests::unique;
 
-    fn all(own: u16, begun: &[u16], told: &[u16]) -> Vec<u16> {
+    fn all(begun: &[u16], told: &[u16]) -> Vec<u16> {
         let [begun, told] =
             [begun, told].map(|of| of.iter().map(|n| unique(*n).address().clone()).collect());
-        let all = SeedList { begun, told }.all(unique(own).address());
+        let all = SeedList { begun, told }.all();
         all.iter().map(Address::port).collect()
     }
 
     #[test]
-    fn only_an_order_to_form_a_cluster_changes_who_is_first() {
-        assert_eq!(all(1, &[1, 2, 1], &[]), [1, 2]);
-        assert_eq!(all(1, &[1, 2], &[9, 2]), [1, 2, 9]);
-        assert_eq!(all(3, &[1, 2], &[3, 2]), [3, 2, 1]);
-        assert_eq!(all(3, &[], &[9]), [9]);
+    fn no_order_changes_who_is_first() {
+        assert_eq!(all(&[1, 2, 1], &[]), [1, 2]);
+        assert_eq!(all(&[1, 2], &[9, 2]), [1, 2, 9]);
+        assert_eq!(all(&[1, 2], &[3, 2]), [1, 2, 3]);
+        assert_eq!(all(&[], &[9]), [9]);
     }
 
     #[test]
     fn what_was_told_has_room_beside_as_many_seeds_as_a_node_may_have() {
         let most: Vec<u16> = (1..=64).collect();
-        let all = all(1, &most, &[99]);
+        let all = all(&most, &[99]);
         assert_eq!((all.len(), all[0], all[63]), (64, 1, 99));
     }
 }

@@ -193,7 +193,7 @@ pub(crate) enum Command {
         /// Which one
         member: String,
     },
-    /// Declare a member dead that will not come back
+    /// Declare a member dead that will not come back; if it still runs, there may be two clusters
     Down {
         /// Which one
         member: String,

@@ -107,8 +107,12 @@ async fn leave(connection: &Connection, member: &str, as_json: bool) -> Result<(
 async fn down(admin: &Admin, member: &str, as_json: bool) -> Result<(), Trouble> {
     let report = admin.node().await?;
     let address = find(member, &report.members).ok_or_else(|| no_member(member))?;
-    admin.down(&address).await?;
-    if as_json { json(&true) } else { line(&format!("{address} is declared dead")) }
+    let warnings = admin.down_with_warnings(&address).await?;
+    if as_json {
+        return json(&true);
+    }
+    line(&format!("{address} is declared dead"))?;
+    warnings.iter().try_for_each(|warning| line(&format!("- {warning}")))
 }
 
 /// Refuses to tell a node to leave that is out, or about to be, and would not take orders of its

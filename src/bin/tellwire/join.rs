@@ -28,14 +28,18 @@ pub(crate) async fn join(
         now => ("it is not in yet", now.map(|now| now.problems).unwrap_or_default()),
     };
     if obstacles.is_empty() {
-        let is_alone = |now: NodeReport| now.cluster != before.cluster && now.members.len() == 1;
-        if admin.node().await.is_ok_and(is_alone) {
+        if admin.node().await.is_ok_and(|now| now.cluster != before.cluster && is_founder(&now)) {
             return line("it has formed a cluster of its own; `tellwire members` shows who joins");
         }
         return line("it joins; `tellwire members` shows how far it is");
     }
     line(&format!("{state}, and goes on trying:"))?;
     obstacles.iter().try_for_each(|why| line(&format!("- {why}")))
+}
+
+/// Returns whether a node was in its cluster before all others, which may have joined at once.
+fn is_founder(node: &NodeReport) -> bool {
+    node.members.len() == 1 || node.members.iter().any(|it| it.is_oldest && it.node == node.node)
 }
 
 /// Waits until a node is in another cluster than before, or has other members there; returns how it
@@ -104,3 +108,17 @@ fn obstacle(named: &str, seed: Option<NodeReport>, member: &NodeReport) -> Optio
 const JOINING: Duration = Duration::from_secs(3);
 /// The time between two looks at whether it is in.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_has_formed_its_cluster_also_if_others_have_joined_since() {
+        let report = |node: &str| {
+            let members = r#"[{"node": "a"}, {"node": "b", "is_oldest": true}]"#;
+            serde_json::from_str(&format!(r#"{{"node": "{node}", "members": {members}}}"#)).unwrap()
+        };
+        assert!(is_founder(&report("b")) && !is_founder(&report("a")));
+    }
+}

@@ -26,7 +26,7 @@ use crate::node::cluster::one_cluster::OneCluster;
 use crate::node::cluster::redial::Redial;
 use crate::node::cluster::removed::PendingQuarantines;
 use crate::node::cluster::search::{
-    SearchWatch, concerns, explain_silence, hopeless, unheard, unproven, unsaid,
+    SearchWatch, by_weight, concerns, explain_silence, hopeless, unheard, unproven, unsaid,
 };
 use crate::node::cluster::view::{EventSummary, OwnMembership};
 use crate::node::cluster::{ClusterCommand, HandleEnds};
@@ -260,7 +260,10 @@ impl Gossiper {
                 drop(done.send(outcome));
             }
             ClusterCommand::Down { node, done } => {
-                let outcome = self.machine.handle_down(now(), &node);
+                let outcome = self.machine.handle_down_with_warnings(now(), &node);
+                if let Some(warnings) = outcome.as_ref().ok().filter(|it| !it.is_empty()) {
+                    tracing::warn!("declared dead by hand: {}", warnings.join("; "));
+                }
                 self.carry_out();
                 drop(done.send(outcome));
             }
@@ -325,7 +328,11 @@ impl Gossiper {
         explanation.remarks.extend(self.one_cluster.remark(&self.machine));
         explanation.remarks.extend(advice(&self.core, explanation.joining.as_ref()));
         explanation.remarks.extend(concerns(&self.core, &explanation));
-        explanation.unproven = unsaid(&explanation, unproven(&self.core, &self.machine.state()));
+        let state = self.machine.state();
+        let members = state.members().iter().map(|member| member.node().address());
+        let known: Vec<_> = members.chain(self.machine.known_elsewhere()).collect();
+        explanation.unproven =
+            by_weight(unsaid(&explanation, unproven(&self.core, &state)), &known);
         explanation
     }
 
@@ -505,6 +512,7 @@ impl Gossiper {
             state: self.machine.state(),
             begins_anew: self.renewal().is_some(),
             gives_way_at: self.machine.gives_way_at(),
+            unwarned_until: self.machine.unwarned_until(),
             is_given_up: self.is_given_up,
         };
         let summary = EventSummary::new(events, self.machine.own());

@@ -120,7 +120,7 @@ pub(crate) enum ClusterCommand {
     },
     Down {
         node: Address,
-        done: oneshot::Sender<Result<(), RequestError>>,
+        done: oneshot::Sender<Result<Vec<String>, RequestError>>,
     },
     Explain {
         done: oneshot::Sender<Explanation>,
@@ -341,9 +341,10 @@ impl Cluster {
     /// A node that is joining already, or is a member, asks these seeds besides those that it began
     /// with, in place of those of an earlier call. If it is the first of them itself and still
     /// joining, it waits for no other first seed and no former members: it forms a cluster unless a
-    /// member would let it in within `join.seed_timeout`. However it was told, it joins only where
-    /// it reaches all members that the cluster names; [`explain`](Self::explain) says whom it
-    /// misses.
+    /// member would let it in within `join.seed_timeout`, or one of these seeds refuses it. Then it
+    /// waits as before, and forms none later because of this call. However it was told, it joins
+    /// only where it reaches all members that the cluster names; [`explain`](Self::explain) says
+    /// whom it misses.
     ///
     /// Returns when the node has begun to ask; [`when_up`](Self::when_up) waits for the rest.
     /// Cancel safe: dropped half way, the node joins or does not.
@@ -383,12 +384,26 @@ impl Cluster {
     /// Declares the members at an address dead: they are removed, and what runs there stops. There
     /// is no way back for those incarnations, so be sure that they are gone.
     ///
+    /// One that still runs and is cut off hears nothing of it. Singletons wait until it would have
+    /// given up by itself, but its entities may run twice. And it counts no more on this side of a
+    /// partition, so that both sides may go on. The log says so at WARN, and
+    /// [`down_with_warnings`](Self::down_with_warnings) to the caller.
+    ///
     /// Returns when it is decided here; gossip tells the others. Cancel safe: dropped half way, it
     /// is done or not.
     ///
     /// # Errors
     /// [`ChangeRefused`]; nothing was changed.
     pub async fn down(&self, node: &Address) -> Result<(), ChangeRefused> {
+        self.down_with_warnings(node).await.map(drop)
+    }
+
+    /// Does the same as [`down`](Self::down), and says what comes of it if the member still runs, a
+    /// line for each thing; none if it is known to have ended. Cancel safe in the same way.
+    ///
+    /// # Errors
+    /// [`ChangeRefused`]; nothing was changed.
+    pub async fn down_with_warnings(&self, node: &Address) -> Result<Vec<String>, ChangeRefused> {
         let node = node.clone();
         Ok(self.ask(|done| ClusterCommand::Down { node, done }).await??)
     }

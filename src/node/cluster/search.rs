@@ -1,5 +1,6 @@
 //! What keeps a node from finding its cluster: for `explain()`, for the log, and for whoever waits.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -9,6 +10,7 @@ use crate::membership::explain::{Explanation, JoinProgress, SilentSeed};
 use crate::membership::member::MemberStatus;
 use crate::membership::state::ClusterState;
 use crate::node::core::Core;
+use crate::node::observers::caller;
 use crate::node::peer::Peer;
 use crate::node::peer::input::DialError;
 
@@ -146,6 +148,26 @@ pub(crate) fn unproven(core: &Core, state: &ClusterState) -> Vec<NodeEvent> {
     alarms.filter(|(at, event)| !is_over(*at, event)).map(|(_, event)| event).collect()
 }
 
+/// Puts those refusals first that matter, since only the first ones are shown: of nodes that are
+/// known or were dialled, then of their hosts, then of strangers; and one of each before a second.
+pub(crate) fn by_weight(mut refusals: Vec<NodeEvent>, known: &[&Address]) -> Vec<NodeEvent> {
+    let rank = |event: &NodeEvent| match (event, caller(event)) {
+        (_, None) => 0,
+        (NodeEvent::HandshakeRefused { peer: Some(peer), .. }, _) if known.contains(&peer) => 0,
+        (_, Some(from)) if known.iter().any(|it| it.host() == from.trim_matches(['[', ']'])) => 1,
+        _ => 2,
+    };
+    refusals.sort_by_cached_key(ToString::to_string);
+    let (mut counts, mut ranked) = (BTreeMap::new(), BTreeMap::new());
+    for (place, event) in refusals.iter().enumerate() {
+        let turn = caller(event).map_or(0, |from| {
+            *counts.entry(from).and_modify(|count| *count += 1).or_insert(0_usize)
+        });
+        ranked.insert((rank(event), turn, place), event);
+    }
+    ranked.into_values().cloned().collect()
+}
+
 /// Returns the failed handshakes whose cause no other line of an explanation has for the same node:
 /// a node that is asked in vain also dials, and is refused before it says who it is as well as
 /// after. What is wrong with the certificate of this node is known without them.
@@ -240,6 +262,23 @@ mod tests {
         let why = "10.0.0.7: the certificate of the peer has expired";
         assert!(may_be_at("10.0.0.7", why) && may_be_at("till-1.shop", why));
         assert!(!may_be_at("10.0.0.70", why) && may_be_at("::1", "[::1]: it speaks plain text"));
+    }
+
+    #[test]
+    fn refusals_of_known_nodes_come_first_and_no_stranger_has_two_before_another_has_one() {
+        let address = |host: &str| format!("tls://Shop@{host}:2551").parse::<Address>().unwrap();
+        let refused =
+            |peer, uid, why: &str| NodeEvent::HandshakeRefused { peer, uid, why: why.to_owned() };
+        let (member, uid) = (address("10.0.0.8"), Some(crate::address::Uid::new(1)));
+        let weighed = vec![
+            refused(Some(member.clone()), uid, "another secret"),
+            refused(Some(address("10.0.0.9")), None, "it has expired"),
+            refused(None, None, "10.0.0.8: it has expired"),
+            refused(None, None, "10.0.0.1: it has expired in April"),
+            refused(None, None, "10.0.0.2: it shows none"),
+            refused(None, None, "10.0.0.1: it has expired in May"),
+        ];
+        assert_eq!(by_weight(weighed.iter().rev().cloned().collect(), &[&member]), weighed);
     }
 
     #[test]

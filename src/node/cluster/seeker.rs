@@ -235,7 +235,7 @@ impl Seeker {
                 break;
             }
         }
-        self.spellings.write(list.all(self.core.address()));
+        self.spellings.write(list.all());
     }
 
     async fn join(&mut self) {

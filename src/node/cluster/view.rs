@@ -30,7 +30,9 @@ pub(crate) struct ClusterView {
     /// Whether others may still take this node for a member, though its membership has ended.
     pub(crate) is_missed: bool,
     /// When this node last learned that a member was declared dead.
-    pub(crate) lost_at: Option<Instant>,
+    lost_at: Option<Instant>,
+    /// When downing would have decided about those that this node has declared dead by hand.
+    unwarned_until: Option<Instant>,
     /// From when on this node has to expect that the others have declared it dead.
     pub(crate) gives_way_at: Option<Instant>,
 }
@@ -41,6 +43,7 @@ pub(super) struct OwnMembership {
     pub(super) state: ClusterState,
     pub(super) begins_anew: bool,
     pub(super) gives_way_at: Option<Instant>,
+    pub(super) unwarned_until: Option<Instant>,
     /// Whether the cluster has removed this node before it heard of that.
     pub(super) is_given_up: bool,
 }
@@ -69,13 +72,15 @@ impl ClusterView {
             begins_anew: false,
             is_missed: false,
             lost_at: None,
+            unwarned_until: None,
             gives_way_at: None,
         }
     }
 
     /// Shows how the membership stands after some events; returns whether that is worth a look.
     pub(super) fn update(&mut self, own: OwnMembership, events: EventSummary) -> bool {
-        let OwnMembership { phase, state, begins_anew, gives_way_at, is_given_up } = own;
+        let OwnMembership { phase, state, begins_anew, gives_way_at, unwarned_until, is_given_up } =
+            own;
         let is_new = events.count > 0
             || (phase, begins_anew) != (self.phase, self.begins_anew)
             || state != self.state;
@@ -95,10 +100,18 @@ impl ClusterView {
         self.endings += u64::from(events.ended.is_some());
         self.ended = events.ended.or(self.ended);
         self.lost_at = events.has_lost_members.then(now).or(self.lost_at);
+        self.unwarned_until = unwarned_until;
         self.last += events.count;
         (self.phase, self.state) = (phase, state);
         (self.begins_anew, self.gives_way_at) = (begins_anew, gives_way_at);
         is_new
+    }
+
+    /// Returns from when on a member that was declared dead has its time to notice that. An order
+    /// by hand does not make it sooner. Only the node that has got the order knows of it, which is
+    /// enough for a singleton: that needs the word of every member.
+    pub(crate) fn lost_at(&self) -> Option<Instant> {
+        self.lost_at.max(self.unwarned_until)
     }
 
     /// Returns whether this node is a member, and may run what runs once in the whole cluster: it

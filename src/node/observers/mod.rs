@@ -49,13 +49,17 @@ struct Logged {
     last: Instant,
     /// The event, if somebody has to see to it.
     alarm: Option<NodeEvent>,
+    /// Who was refused, if it has called this node: that may be anybody.
+    caller: Option<String>,
 }
 
 /// Time within which the same failure is not logged again, and within which a node that was refused
 /// has tried again, if it still does: twice the longest pause between two dials over a long way.
 const REPEATED_WITHIN: Duration = Duration::from_secs(60);
-/// Failures that are remembered for that.
+/// Failures that are remembered for that: so many of callers, and as many others.
 const MOST_LOGGED: usize = 256;
+/// Those of one caller among them.
+const MOST_OF_ONE: usize = 8;
 
 impl Observers {
     pub(crate) fn new(local: Address, settings: &ObserveSettings) -> Self {
@@ -168,11 +172,16 @@ impl Observers {
         if let Some(known) = logged.get_mut(cause(&text)) {
             let is_recent = now < known.at + REPEATED_WITHIN;
             let at = if is_recent { known.at } else { now };
-            *known = Logged { at, last: now, alarm };
+            (known.at, known.last, known.alarm) = (at, now, alarm);
             return is_recent;
         }
-        if logged.len() < MOST_LOGGED {
-            logged.insert(cause(&text).to_owned(), Logged { at: now, last: now, alarm });
+        // Strangers take no room from the nodes that this one dials, nor one from all others.
+        let caller = caller(event);
+        let alike = || logged.values().filter(|it| it.caller.is_some() == caller.is_some());
+        let own = alike().filter(|it| caller.is_some() && it.caller.as_deref() == caller);
+        if alike().count() < MOST_LOGGED && own.count() < MOST_OF_ONE {
+            let caller = caller.map(str::to_owned);
+            logged.insert(cause(&text).to_owned(), Logged { at: now, last: now, alarm, caller });
         }
         false
     }
@@ -215,9 +224,34 @@ impl Observers {
     }
 }
 
+/// Returns who was refused: the address that it has named, or else its IP address.
+/// None if this node has dialled it, and not heard who it is.
+pub(crate) fn caller(event: &NodeEvent) -> Option<&str> {
+    match event {
+        NodeEvent::HandshakeRefused { peer: Some(peer), uid: Some(_), .. } => Some(peer.as_str()),
+        NodeEvent::HandshakeRefused { peer: None, why, .. } => why.split(": ").next(),
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn strangers_leave_the_refusals_of_others_their_room() {
+        let observers =
+            Observers::new("mem://Test@here:1".parse().unwrap(), &ObserveSettings::default());
+        let refused = |peer, why: String| NodeEvent::HandshakeRefused { peer, uid: None, why };
+        let is_kept = |event: NodeEvent| {
+            observers.alarm(event.clone());
+            observers.alarms().iter().any(|(_, kept)| *kept == event)
+        };
+        (0..1_000).for_each(|n| observers.alarm(refused(None, format!("10.0.0.4: reason {n}"))));
+        assert!(is_kept(refused(None, "10.0.0.2: it has expired".to_owned())));
+        (0..1_000).for_each(|n| observers.alarm(refused(None, format!("host-{n}: no"))));
+        assert!(is_kept(refused("mem://Test@seed:1".parse().ok(), "it has expired".to_owned())));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn news_leave_warnings_their_room() {

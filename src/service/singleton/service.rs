@@ -186,7 +186,7 @@ impl Singletons {
         }
         let standing = by_name.entry(claim.name.clone()).or_default();
         let Some(claims) = &standing.claims else {
-            let lost_at = self.cluster.view().borrow().lost_at;
+            let lost_at = self.cluster.view().borrow().lost_at();
             let is_early = is_early(now(), lost_at, self.cluster.detection_time());
             return asker.answer(&standing.numbers.rule(&claim, is_early));
         };
@@ -508,7 +508,7 @@ impl Task {
     fn facts(&self) -> ClusterFacts {
         let (cluster, selector) = (&self.singletons.cluster, &self.plan.selector);
         let state = cluster.state();
-        let lost_at = cluster.view().borrow().lost_at;
+        let lost_at = cluster.view().borrow().lost_at();
         let own = state.self_member().filter(|_| self.takes_part());
         let others = state.members().iter().filter(|it| {
             // Another data centre has its own, if one is named.

@@ -22,14 +22,25 @@ impl Membership {
     /// # Errors
     /// [`RequestError`] says why not.
     pub fn handle_down(&mut self, now: Instant, node: &Address) -> Result<(), RequestError> {
+        self.handle_down_with_warnings(now, node).map(drop)
+    }
+
+    /// Does the same as [`handle_down`](Self::handle_down), and says what comes of it if the member
+    /// still runs, a line for each thing.
+    ///
+    /// # Errors
+    /// [`RequestError`] says why not.
+    pub fn handle_down_with_warnings(
+        &mut self,
+        now: Instant,
+        node: &Address,
+    ) -> Result<Vec<String>, RequestError> {
         let mut nodes = self.members_at(node)?;
         nodes.retain(|node| !self.exiting_confirmed.contains(node));
         if nodes.is_empty() {
             return Err(RequestError::HasLeft { address: node.clone() });
         }
-        self.down(&nodes);
-        self.settle(now);
-        Ok(())
+        Ok(self.overrule(now, &nodes))
     }
 
     /// Notes that a peer will never talk to this node again; if it is a member, this node goes. If

@@ -108,6 +108,7 @@ impl Membership {
         self.plan_renewal(now, cause);
         self.rounds = Rounds::default();
         self.joiner.handle_end();
+        self.joiner.spend_order();
         self.heartbeats.handle_members(now, &BTreeSet::new(), &BTreeSet::new());
         self.is_changed = true;
     }

@@ -19,6 +19,10 @@ use crate::membership::vector_clock::NodeKey;
 impl Membership {
     /// Carries out what the search for a member asks for.
     pub(super) fn take_join_steps(&mut self, now: Instant) {
+        if self.joiner.poll_spent_order() {
+            // Nor does a lease that comes later make a cluster of it.
+            self.forming = None;
+        }
         while let Some(step) = self.joiner.poll_step() {
             match step {
                 JoinStep::Ask(seed) => self.send_init_join(seed, None),
@@ -85,7 +89,7 @@ impl Membership {
         match self.former_cluster(now) {
             Some(cluster) if theirs.is_none() && settings.is_marked() => {
                 let own = self.own.clone();
-                let cluster = if self.was_with(from) { cluster } else { ClusterId::WITHOUT_YOU };
+                let cluster = self.as_named_to(from, cluster);
                 self.send(from, MembershipPdu::Returning { from: own, cluster });
             }
             // A first seed of the first version must not take this for a sign that there is no
@@ -346,6 +350,7 @@ impl Membership {
     /// Begins to take part.
     fn begin(&mut self, now: Instant, cluster: ClusterId) {
         self.joiner.handle_end();
+        self.joiner.spend_order();
         self.cluster = Some(cluster);
         self.phase = Phase::Member;
         self.joined_at = Some(now);

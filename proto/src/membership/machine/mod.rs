@@ -18,11 +18,11 @@
 //!
 //! One concern, one file: `joining` lets this node and others in, `gossiping` spreads the state,
 //! `watching` turns silence into statements, `leading` does the leader's work, `downing` declares
-//! members dead, `ending` ends this node's membership, `renewing` begins another one, `reuniting`
-//! makes one cluster of two, `islands` knows the others, `events` works out what subscribers hear,
-//! `outsiders` knows who should be a member and is none, `acquaintances` who only talks to this
-//! node; `reporting` explains; `trust` decides who is believed; `interface` has the types that go
-//! in and out.
+//! members dead, `overruling` knows what comes of doing so by hand, `ending` ends this node's
+//! membership, `renewing` begins another one, `reuniting` makes one cluster of two, `islands` knows
+//! the others, `events` works out what subscribers hear, `outsiders` knows who should be a member
+//! and is none, `acquaintances` who only talks to this node; `reporting` explains; `trust` decides
+//! who is believed; `interface` has the types that go in and out.
 //!
 //! # Rules
 //!
@@ -47,6 +47,7 @@ mod joining;
 mod leading;
 mod ordering;
 mod outsiders;
+mod overruling;
 mod renewing;
 mod reporting;
 mod reuniting;
@@ -131,6 +132,9 @@ pub struct Membership {
     /// The members that are Down, each with those that were out of reach when this node heard of
     /// it.
     late_losses: LiteMap<UniqueAddress, Arc<BTreeSet<UniqueAddress>>>,
+    /// Who was declared dead here by hand and may not know, each with the time at which the
+    /// strategy would have decided.
+    unwarned: LiteMap<UniqueAddress, Instant>,
     /// Whether the state has changed and `settle` has yet to work out what follows.
     is_changed: bool,
     exiting_confirmed: BTreeSet<UniqueAddress>,
@@ -219,6 +223,7 @@ impl Membership {
             agreed: Arc::default(),
             ended: BTreeSet::new(),
             late_losses: LiteMap::new(),
+            unwarned: LiteMap::new(),
             is_changed: false,
             exiting_confirmed: BTreeSet::new(),
             joiner: Joiner::new(own.address().clone(), settings.join.clone()),
@@ -281,6 +286,7 @@ impl Membership {
     /// Notes that another incarnation has shaken hands from the address of this one, which is dead
     /// for certain. The new one is asked at once whether it is in a cluster.
     pub fn handle_replaced(&mut self, now: Instant, node: &UniqueAddress) {
+        self.unwarned.remove(node);
         if self.is_member() && self.gossip.contains(node) {
             self.down_terminated(node);
             self.ask_stranger(node.address().clone());
@@ -466,6 +472,7 @@ impl Membership {
             self.remove_clients();
             self.note_removals(now);
             self.note_agreement();
+            self.note_warned();
             self.report_changes(now);
             self.follow_own_status(now);
             self.take_findings(now);

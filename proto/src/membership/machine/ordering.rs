@@ -26,7 +26,7 @@ impl Membership {
     ///
     /// A node that is joining already takes other seeds than before as an order: it asks them too,
     /// in place of those of an earlier order. If it is the first of them itself, it waits for
-    /// nobody any more.
+    /// nobody any more, unless a member answers that would let it in: then the order is spent.
     ///
     /// # Errors
     /// [`JoinError`] says why not.

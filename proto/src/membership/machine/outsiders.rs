@@ -82,6 +82,11 @@ impl Membership {
         self.joiner.other_seeds().filter(|seed| !is_known(seed)).cloned().collect()
     }
 
+    /// Returns whom this node looks for besides its members: its seeds, and members that were lost.
+    pub fn known_elsewhere(&self) -> impl Iterator<Item = &Address> {
+        self.joiner.other_seeds().chain(&self.lost)
+    }
+
     /// Returns where members were removed lately: who has left in order may be started again apart
     /// from its cluster, as with itself as its only seed. Later it is gone for good, and nobody
     /// should go on dialling it.

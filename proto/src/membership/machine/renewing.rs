@@ -35,18 +35,24 @@ impl Membership {
         }
     }
 
+    /// Returns what this node tells another one of its former cluster.
+    pub(super) fn as_named_to(&self, node: &UniqueAddress, cluster: ClusterId) -> ClusterId {
+        match (self.was_with(node), self.is_former_remembered) {
+            (true, _) => cluster,
+            (false, true) => ClusterId::REMEMBERED_WITHOUT_YOU,
+            (false, false) => ClusterId::WITHOUT_YOU,
+        }
+    }
+
     /// Returns whether a node at that address may have been in this node's former cluster at its
     /// end. Who was not knows an older one, and must not count this node: of that it might have
     /// more than half, while those go on who have won the later decision.
-    pub(super) fn was_with(&self, node: &UniqueAddress) -> bool {
+    fn was_with(&self, node: &UniqueAddress) -> bool {
         if matches!(self.phase, Phase::Stopped(_)) {
             return self.gossip.members_at(node.address()).next().is_some();
         }
-        // Who was started again has lost no decision, and may be needed by those that were stopped
-        // before it. Of very many, not all are known.
-        self.is_former_remembered
-            || self.lost.len() >= MOST_LOST
-            || self.lost.iter().any(|it| it == node.address())
+        // Of very many, not all are known.
+        self.lost.len() >= MOST_LOST || self.lost.iter().any(|it| it == node.address())
     }
 
     /// Returns the card of a cluster that goes on without this node, and of which it reaches a
@@ -91,6 +97,7 @@ impl Membership {
         }
         let (cluster, former) = self.former_membership(now);
         let late_losses = self.late_losses();
+        self.note_met_seeds();
         let setup = Setup {
             own: own.clone(),
             profile: self.profile.as_ref().clone(),
@@ -105,6 +112,8 @@ impl Membership {
         self.events = std::mem::take(&mut ended.events);
         self.refusals = std::mem::take(&mut ended.refusals);
         self.futile_returns = ended.futile_returns;
+        // Else a seed that has left would pass for one that may be in another cluster.
+        self.met_seeds = std::mem::take(&mut ended.met_seeds);
         self.events.push_back(ClusterEvent::Renewed { previous, own });
         self.joiner.keep_seeds(ended.joiner);
         self.return_from(now, cluster, former, ended.destination);
@@ -200,6 +209,7 @@ impl Membership {
             let patience = self.settings.join.ask_interval.saturating_mul(rounds);
             let own = self.own.address().clone();
             let mut returning = Returning::new(own, cluster, addresses, now, patience);
+            returning.is_remembered = self.is_former_remembered;
             destination.into_iter().for_each(|card| returning.answers.handle_card(now, card));
             returning
         });

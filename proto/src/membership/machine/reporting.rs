@@ -117,7 +117,7 @@ impl Membership {
         entering.map(waiting).collect()
     }
 
-    fn forecast(&self, now: Instant) -> Option<Forecast> {
+    pub(super) fn forecast(&self, now: Instant) -> Option<Forecast> {
         let forecast = match self.is_view_stale {
             true => self.downing.forecast_with(now, &self.downing_view(now)),
             false => self.downing.forecast(),

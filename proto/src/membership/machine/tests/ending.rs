@@ -253,3 +253,29 @@ fn the_last_of_all_that_leave_waits_for_none_that_said_goodbye() {
     assert_eq!(world.phase(3), Phase::Stopped(StopCause::Left));
     assert!(!world.told(3, 1).contains(&"downed".to_owned()));
 }
+
+#[test]
+fn who_declares_a_member_dead_is_told_if_that_tips_the_sides() {
+    for (by, dead, tips) in [(1, 3, true), (3, 1, false)] {
+        let mut world = World::formed(&[1, 2, 3, 4, 5]);
+        world.cut_off(&[1, 2], &[3, 4, 5]);
+        world.run(8);
+        let said = world.with(by, |node, now| node.handle_down_with_warnings(now, &address(dead)));
+        let said = said.unwrap().join("\n");
+        assert!(said.contains("still runs and is cut off") && said.contains("two clusters"));
+        assert_eq!(said.contains("would have given up, and now goes on"), tips, "{said}");
+    }
+}
+
+#[test]
+fn nobody_waits_for_a_member_that_has_heard_that_it_is_dead() {
+    for is_cut_off in [false, true] {
+        let mut world = World::formed(&[1, 2, 3]);
+        if is_cut_off {
+            world.cut_off(&[1, 2], &[3]);
+        }
+        world.with(1, |node, now| node.handle_down(now, &address(3))).unwrap();
+        world.run(3);
+        assert_eq!(world.nodes[&1].unwarned_until().is_some(), is_cut_off);
+    }
+}

@@ -124,7 +124,7 @@ fn who_is_back_at_another_port_after_a_power_cut_is_not_missing() {
 }
 
 /// Begins the memberships anew that have ended, as their nodes do, while time passes.
-fn run_renewing(world: &mut World, nodes: &[u16], seconds: u64) {
+pub(super) fn run_renewing(world: &mut World, nodes: &[u16], seconds: u64) {
     for _ in 0..seconds {
         world.run(1);
         for n in nodes {
@@ -255,4 +255,18 @@ fn clusters_that_are_about_to_become_one_for_long_are_no_secret() {
     assert_eq!(explained.problems(), [""; 0]);
     explained.islands = vec![island(100 * SECOND)];
     assert!(explained.problems()[0].contains("belongs to another cluster"), "{explained}");
+}
+
+#[test]
+fn a_seed_that_has_left_is_not_missed_by_a_node_that_has_begun_anew_since() {
+    let mut world = World::formed(&[1, 2, 3, 4]);
+    world.with(1, |node, now| node.handle_leave(now, &address(1))).unwrap();
+    world.run(4);
+    world.end_duties();
+    world.run(10);
+    world.crash(1);
+    world.with(2, |node, now| node.handle_down(now, &address(4))).unwrap();
+    run_renewing(&mut world, &[4], 60);
+    world.assert_agreed(&[2, 3, 4]);
+    assert_eq!(world.nodes[&4].seeds_elsewhere(), []);
 }

@@ -1,5 +1,6 @@
 //! Lets nodes in: in any order, late, restarted, refused.
 
+use super::explaining::run_renewing;
 use super::{
     ClusterEvent, ClusterId, DetectorSettings, JoinError, JoinRefusal, KeepMajority, KeepOldest,
     MemberStatus, MembershipPdu, Minimum, Phase, Profile, SECOND, StopCause, Uid, UniqueAddress,
@@ -525,4 +526,75 @@ fn who_remembers_an_older_cluster_forms_none_with_those_that_have_lost_in_a_late
         world.run(60);
         world.assert_agreed(&[1, 2, 3, 4, 5]);
     }
+}
+
+#[test]
+fn an_order_to_form_a_cluster_is_spent_once_a_member_would_let_the_node_in() {
+    for was_member in [true, false] {
+        let mut world = World::formed(if was_member { &[1, 2, 3, 4] } else { &[1, 2, 3] });
+        world.cut_off(&[4], &[1, 2, 3]);
+        if !was_member {
+            world.start(4, &[1, 2]);
+        }
+        run_renewing(&mut world, &[4], 60);
+        world.heal();
+        world.cut_off(&[4], &[1]);
+        world.join(4, &[4]).unwrap();
+        world.run(20);
+        world.cut_off(&[4], &[1, 2, 3]);
+        world.run(600);
+        assert_eq!(world.phase(4), Phase::Joining, "it was a member: {was_member}");
+        world.join(4, &[4]).expect("the same order is another one");
+        world.run(10);
+        world.assert_agreed(&[4]);
+    }
+}
+
+#[test]
+fn an_order_to_form_a_cluster_ends_with_the_next_order_and_with_the_incarnation() {
+    for is_shut_out in [false, true] {
+        let mut world = World::formed(&[1, 2, 3, 4, 5]);
+        world.cut_off(&[1], &[2, 3, 4, 5]);
+        run_renewing(&mut world, &[1], 60);
+        world.join(1, &[1]).unwrap();
+        match is_shut_out {
+            true => world.with(1, |node, now| node.handle_shut_out(now, &address(2))),
+            false => world.join(1, &[3]).unwrap(),
+        }
+        run_renewing(&mut world, &[1], 600);
+        assert_eq!(world.phase(1), Phase::Joining, "it was shut out: {is_shut_out}");
+    }
+}
+
+#[test]
+fn who_was_declared_dead_does_not_count_one_that_remembers_the_cluster_without_it() {
+    let mut world = World::formed(&[1, 2, 3, 4, 5]);
+    let cluster = world.nodes[&1].cluster().unwrap();
+    world.cut_off(&[1, 2, 3], &[4, 5]);
+    run_renewing(&mut world, &[4, 5], 60);
+    world.crash(3);
+    world.heal();
+    world.cut_off(&[1, 2], &[3, 4, 5]);
+    world.launch(3, settings(), Profile::default(), Box::new(KeepMajority::default()));
+    let (seed, former) = (seeds(&[1, 2]), seeds(&[1, 2, 3]));
+    world.with(3, |node, now| node.handle_remembered(now, seed, cluster, former)).unwrap();
+    world.run(120);
+    world.assert_agreed(&[1, 2]);
+    assert_eq!([3, 4, 5].map(|n| world.phase(n)), [Phase::Joining; 3]);
+    world.heal();
+    world.run(60);
+    world.assert_agreed(&[1, 2, 3, 4, 5]);
+}
+
+#[test]
+fn who_was_stopped_counts_those_that_were_stopped_after_it() {
+    let mut world = World::new();
+    for n in [3, 4, 5] {
+        world.launch(n, settings(), Profile::default(), Box::new(KeepMajority::default()));
+        let (seed, former) = (seeds(&[1, 2]), (1..=n).map(address).collect());
+        let cluster = ClusterId::new(7);
+        world.with(n, |node, now| node.handle_remembered(now, seed, cluster, former)).unwrap();
+    }
+    world.run(60);
+    world.assert_agreed(&[3, 4, 5]);
 }

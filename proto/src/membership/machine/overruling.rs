@@ -1,0 +1,79 @@
+//! Declaring a member dead by hand, before the strategy has decided, and what comes of that.
+//!
+//! A member that is cut off hears nothing of it, and gives itself up only when its own side
+//! decides. Until then nobody should begin what it may still run.
+
+use std::time::Instant;
+
+use super::Membership;
+use crate::address::UniqueAddress;
+use crate::membership::explain::{list, seconds};
+use crate::membership::member::MemberStatus;
+
+impl Membership {
+    /// Returns when the strategy would have decided about members that were declared dead here by
+    /// hand, and may not know it.
+    #[must_use]
+    pub fn unwarned_until(&self) -> Option<Instant> {
+        self.unwarned.values().copied().max()
+    }
+
+    /// Declares members dead by hand, and says what comes of it if they still run.
+    pub(super) fn overrule(&mut self, now: Instant, nodes: &[UniqueAddress]) -> Vec<String> {
+        let Some(node) = nodes.iter().find(|node| self.may_run_unwarned(node)) else {
+            self.down(nodes);
+            self.settle(now);
+            return Vec::new();
+        };
+        let (decided_at, was_outvoted) = (self.decided_at(now, node), self.is_outvoted(now));
+        self.unwarned.retain(|_, at| now < *at);
+        self.unwarned.insert(node.clone(), decided_at);
+        self.down(nodes);
+        self.settle(now);
+        let (node, wait) = (node.address(), seconds(decided_at - now + self.detection_time()));
+        let runs_on = format!(
+            "if {node} still runs and is cut off, it goes on until its own side gives up: \
+             singletons wait up to {wait} for that, and its entities may run twice"
+        );
+        let missing = self.view().unreachable();
+        let missing: Vec<_> = missing.into_iter().map(UniqueAddress::address).collect();
+        let tips = match was_outvoted && !self.is_outvoted(now) {
+            true => format!(
+                "this side would have given up, and now goes on: there are two clusters if those \
+                 that it does not reach still run{}",
+                if missing.is_empty() { String::new() } else { format!(" ({})", list(&missing)) }
+            ),
+            false => format!(
+                "{node} counts no more here, and still does where it is cut off with others: if \
+                 that side goes on as well, there are two clusters, each with its singletons"
+            ),
+        };
+        vec![runs_on, tips]
+    }
+
+    /// Notes who has seen that it was declared dead.
+    pub(super) fn note_warned(&mut self) {
+        let gossip = &self.gossip;
+        self.unwarned.retain(|node, _| !gossip.has_seen(node));
+    }
+
+    fn may_run_unwarned(&self, node: &UniqueAddress) -> bool {
+        let is_down = self.gossip.member(node).is_some_and(|it| it.status() == MemberStatus::Down);
+        *node != self.own && !is_down && !self.ended.contains(node)
+    }
+
+    /// Returns when the strategy would decide about a member, if that is cut off by now.
+    fn decided_at(&self, now: Instant, node: &UniqueAddress) -> Instant {
+        let wait = self.settings.downing.stable_after.for_members(self.view().neighbours().count());
+        if self.gossip.reachability().is_reachable(node) {
+            return now + self.detection_time() + wait;
+        }
+        // About another data centre it never does.
+        self.forecast(now).map_or(now, |forecast| now + forecast.due_in)
+    }
+
+    /// Returns whether this node goes if nothing changes.
+    fn is_outvoted(&self, now: Instant) -> bool {
+        self.forecast(now).is_some_and(|forecast| forecast.nodes.contains(&self.own))
+    }
+}
