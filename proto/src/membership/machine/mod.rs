@@ -69,7 +69,7 @@ use self::reuniting::Pledges;
 use super::card::Card;
 use super::cluster_id::ClusterId;
 use super::convergence::Perspective;
-use super::downing::{Downing, View};
+use super::downing::{Downing, View, ViewMember};
 use super::event::{ClusterEvent, JoinRefusal};
 use super::gossip::{Gossip, OwnMark, RemovalTime};
 use super::heartbeat::{Heartbeats, Signal};
@@ -171,6 +171,8 @@ pub struct Membership {
     is_former_remembered: bool,
     /// Who was lost from it when others were out of reach.
     former_losses: Vec<renewing::LateLoss>,
+    /// Who was leaving it, and is not known to have finished.
+    former_leavers: Vec<ViewMember>,
     /// Since when enough of them are there to form a cluster without the others.
     can_form_since: Option<Instant>,
     /// What this node has gone by when it formed a cluster in place of a former one.
@@ -246,6 +248,7 @@ impl Membership {
             former: None,
             is_former_remembered: false,
             former_losses: Vec::new(),
+            former_leavers: Vec::new(),
             can_form_since: None,
             claim: None,
             forming: None,

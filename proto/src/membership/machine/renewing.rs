@@ -97,6 +97,7 @@ impl Membership {
         }
         let (cluster, former) = self.former_membership(now);
         let late_losses = self.late_losses();
+        let leavers = self.unfinished_leavers();
         self.note_met_seeds();
         let setup = Setup {
             own: own.clone(),
@@ -116,6 +117,7 @@ impl Membership {
         self.met_seeds = std::mem::take(&mut ended.met_seeds);
         self.events.push_back(ClusterEvent::Renewed { previous, own });
         self.joiner.keep_seeds(ended.joiner);
+        self.former_leavers = leavers;
         self.return_from(now, cluster, former, ended.destination);
         self.former_losses = late_losses;
     }
@@ -180,6 +182,17 @@ impl Membership {
         lost.collect()
     }
 
+    /// Returns who is Exiting and may not have got that far itself, as after a shutdown whose time
+    /// was up. Started again, it counts itself, and so may others.
+    fn unfinished_leavers(&mut self) -> Vec<ViewMember> {
+        if self.cluster.is_none() {
+            return std::mem::take(&mut self.former_leavers);
+        }
+        let is_done = |node| self.ended.contains(node) || self.exiting_confirmed.contains(node);
+        let exiting = self.view().neighbours().filter(|it| it.status() == MemberStatus::Exiting);
+        exiting.filter(|it| it.up_number().is_some() && !is_done(it.node())).map(as_up).collect()
+    }
+
     /// Returns the view of a cluster in which nobody is missing. Whichever rule its members had for
     /// equal sides, two of them must not go on.
     fn whole(&self, members: Vec<ViewMember>) -> View {
@@ -198,8 +211,10 @@ impl Membership {
         self.phase = Phase::Joining;
         let members = former.iter().flat_map(View::members);
         let staying = members.filter(|member| member.status != ViewStatus::Exiting);
-        let addresses: BTreeSet<_> =
-            staying.map(|member| member.address.address().clone()).collect();
+        let addresses: BTreeSet<_> = staying
+            .chain(&self.former_leavers)
+            .map(|member| member.address.address().clone())
+            .collect();
         self.lost = addresses.iter().take(MOST_LOST).cloned().collect();
         (self.former, self.can_form_since) = (former, None);
         let returning = cluster.map(|cluster| {
@@ -286,8 +301,14 @@ impl Membership {
     /// rule for partitions.
     fn would_stay(&self, company: &BTreeSet<Address>) -> bool {
         let Some(former) = &self.former else { return true };
-        let is_here = |member: &&ViewMember| company.contains(member.address.address());
         let former = self.with_unheard_losses(former, company);
+        // Those that are missing may count the leavers, or not.
+        self.would_stay_in(&former, company)
+            && self.would_stay_in(&former.with_votes_of(self.former_leavers.clone()), company)
+    }
+
+    fn would_stay_in(&self, former: &View, company: &BTreeSet<Address>) -> bool {
+        let is_here = |member: &&ViewMember| company.contains(member.address.address());
         let counted = || former.members().iter().filter(|member| member.status.is_counted());
         let (here, all) = (counted().filter(is_here).count(), counted().count());
         if here == 0 || here == all {

@@ -598,3 +598,36 @@ fn who_was_stopped_counts_those_that_were_stopped_after_it() {
     world.run(60);
     world.assert_agreed(&[3, 4, 5]);
 }
+
+#[test]
+fn members_that_could_not_finish_leaving_count_for_who_forms_a_cluster_again() {
+    for (deadline, pause) in [(2, 0), (2, 1), (7, 0), (7, 2)] {
+        let mut world = World::formed(&[1, 2, 3, 4, 5]);
+        let cluster = world.nodes[&1].cluster().unwrap();
+        world.crash(5);
+        for n in 1..=3 {
+            world.with(n, |node, now| node.handle_leave(now, &address(n))).unwrap();
+        }
+        world.run(deadline);
+        for gone in [2, 3] {
+            let node = world.nodes[&gone].own().clone();
+            world.crash(gone);
+            world.with(1, |last, now| last.handle_goodbye(now, &node));
+            world.run(pause);
+        }
+        world.crash(1);
+        run_renewing(&mut world, &[4], 60);
+        world.cut_off(&[1, 4], &[2, 3, 5]);
+        for n in [1, 2, 3, 5] {
+            world.launch(n, settings(), Profile::default(), Box::new(KeepMajority::default()));
+            let (seed, former) = (seeds(&[1, 2]), seeds(&[1, 2, 3, 4, 5]));
+            world.with(n, |node, now| node.handle_remembered(now, seed, cluster, former)).unwrap();
+        }
+        world.run(120);
+        world.assert_agreed(&[2, 3, 5]);
+        assert_eq!([1, 4].map(|n| world.phase(n)), [Phase::Joining; 2], "{deadline} s, {pause} s");
+        world.heal();
+        world.run(60);
+        world.assert_agreed(&[1, 2, 3, 4, 5]);
+    }
+}
