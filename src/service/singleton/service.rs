@@ -461,7 +461,7 @@ impl Task {
         let path = actor.path().local();
         let senders: Vec<_> = self.core.peers.remote().into_iter().filter(|it| is_up(it)).collect();
         let round_trips = senders.iter().filter_map(|it| it.view().round_trip);
-        let quiet = QUIET + 4 * round_trips.max().unwrap_or_default();
+        let quiet = QUIET + 4 * round_trips.max().unwrap_or_default().min(LONGEST_ROUND_TRIP);
         let senders = senders.into_iter().chain([Arc::clone(self.core.peers.own())]);
         let ask = |from: Arc<Peer>| Some((Rest::of(&self.core, &from.address, path)?, from));
         let mut rests: Vec<_> = senders.filter_map(ask).collect();
@@ -648,3 +648,5 @@ const AT_ITS_START: Duration = Duration::from_secs(1);
 const WARN_AFTER: Duration = Duration::from_secs(10);
 /// Members that are listed in a remark.
 const MOST_LISTED: usize = 8;
+/// A longer round trip was measured across an outage, and says nothing of the next one.
+const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(750);
