@@ -6,6 +6,7 @@
 //! node 2: asks each second ──────────┴─ up to 16 s ─▶ has the lease ─▶ goes on behind what is confirmed
 //! ```
 
+use std::fmt::Display;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +44,8 @@ impl Turn {
     pub(super) async fn feed(&self, source: &mut Source, feed: &mut impl Feed) {
         loop {
             source.stand_by(None);
-            let held = self.holder.wait(|why| source.stand_by(why.map(|it| it.to_string()))).await;
+            let words = |why: &dyn Display| format!("its lease cannot be asked for: {why}");
+            let held = self.holder.wait(|why| source.stand_by(why.map(|it| words(&it)))).await;
             match self.begin().await {
                 Ok(number) => source.begin_behind(number),
                 Err(error) => {

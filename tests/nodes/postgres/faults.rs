@@ -314,3 +314,16 @@ async fn a_write_ends_after_half_a_minute_without_an_answer() {
     locked.end().await;
     assert!(within("it", journal.append(&4)).await.is_ok());
 }
+
+#[tokio::test]
+async fn queries_that_are_given_up_do_not_stay_on_the_server() {
+    let Some(server) = server() else { return };
+    let url = server.database().unwrap();
+    let leases = Store::connect(&url).await.unwrap().leases();
+    let locked = Held::begin(&url, "BEGIN; LOCK TABLE tellwire.leases").await;
+    assert!(leases.give_back("lease", "holder").await.is_err());
+    let waiting = "SELECT count(*) FROM pg_stat_activity \
+        WHERE datname = current_database() AND wait_event_type = 'Lock'";
+    until("the query to end", || server.run(&url, waiting).unwrap() == "0").await;
+    locked.end().await;
+}

@@ -38,10 +38,18 @@ struct Passed {
     /// Bytes that the server has said.
     said: AtomicUsize,
     is_closed: AtomicBool,
-    /// Whether the server's words take a second for 100 kB.
+    /// Whether 100 kB take a second, both ways.
     is_slow: AtomicBool,
     /// A call that is late, and its connection.
     late: Mutex<Option<(Vec<u8>, UnixStream)>>,
+}
+
+impl Passed {
+    async fn take_time(&self, bytes: usize) {
+        if self.is_slow.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_micros(10 * bytes as u64)).await;
+        }
+    }
 }
 
 impl Relay {
@@ -119,6 +127,7 @@ async fn pass(
                     *passed.late.lock().unwrap() = Some((asked.to_vec(), server));
                     return;
                 }
+                passed.take_time(count).await;
                 if server.write_all(asked).await.is_err() {
                     return;
                 }
@@ -134,9 +143,7 @@ async fn pass(
                     Some(_) => return,
                     None => {}
                 }
-                if passed.is_slow.load(Ordering::Relaxed) {
-                    tokio::time::sleep(Duration::from_micros(10 * count as u64)).await;
-                }
+                passed.take_time(count).await;
                 passed.said.fetch_add(count, Ordering::Relaxed);
                 if client.write_all(&said[..count]).await.is_err() {
                     return;

@@ -103,3 +103,16 @@ async fn a_follower_gets_past_a_record_that_takes_longer_to_read_than_an_answer_
     let follower = texts.follow(&node.resolve(actor.path()).unwrap()).start().unwrap();
     within("the record", follower.when_confirmed(1)).await;
 }
+
+#[tokio::test]
+async fn a_record_is_written_that_takes_longer_to_send_than_an_answer_may() {
+    let Some(server) = server() else { return };
+    let relay = Relay::start(server.socket(), &server.database().unwrap()).await;
+    let (node, store) = (node().await, Store::connect(relay.url()).await.unwrap());
+    let texts = node.journal::<String>("texts", &store).unwrap();
+    texts.append(&String::new()).await.unwrap();
+    relay.slow_down();
+    let calls = relay.calls();
+    assert_eq!(texts.append(&"x".repeat(1_100_000)).await, Ok(2));
+    assert_eq!(relay.calls(), calls + 1);
+}

@@ -38,7 +38,7 @@ pub(super) struct Batch {
     sync: Option<Step>,
     /// Whether the outcome is that of a merge.
     is_merge: bool,
-    bytes: usize,
+    pub(super) bytes: usize,
     /// What a condition depends on, or may: one write alone may change it.
     keys: HashSet<Arc<str>>,
 }

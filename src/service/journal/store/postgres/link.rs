@@ -134,7 +134,25 @@ impl Link {
         self.rows_within(target, TO_ANSWER, (sql, args)).await
     }
 
+    /// Does the same in its own time. The server does not notice that the link ends while a query
+    /// waits for a lock, so that is cancelled: else such queries take all its connections.
     pub(super) async fn rows_within(
+        &self,
+        target: &Target,
+        time: Duration,
+        call: (&str, &[Arg]),
+    ) -> Result<Vec<Row>, Failure> {
+        let rows = self.commit_within(target, time, call).await;
+        if rows.as_ref().is_err_and(|why| *why == Failure::silence(time)) {
+            let token = self.client.cancel_token();
+            drop(timeout(TO_CANCEL, token.cancel_query(target.tls.clone())).await);
+        }
+        rows
+    }
+
+    /// Does the same, but cancels nothing: a commit that waits for a standby would count as done
+    /// without it. Such a call has to bound its own waits for locks.
+    pub(super) async fn commit_within(
         &self,
         target: &Target,
         time: Duration,
@@ -230,6 +248,9 @@ impl Arg {
         Self(Box::new(messages), Type::BYTEA_ARRAY)
     }
 }
+
+/// The time to tell a server that a query is given up.
+const TO_CANCEL: Duration = Duration::from_secs(1);
 
 /// The server has no unsigned numbers.
 pub(super) fn signed(number: u64) -> i64 {

@@ -180,6 +180,8 @@ impl Shared {
         loop {
             let rows = self.rows_once(time, (sql, &args)).await;
             if time < longest && rows.as_ref().is_err_and(|why| *why == Failure::silence(time)) {
+                let store = &self.target.name;
+                tracing::warn!(store, "records were not read within {time:?}: they get more time");
                 time = (4 * time).min(longest);
                 continue;
             }

@@ -20,6 +20,7 @@ use tokio::time::{sleep, sleep_until, timeout_at};
 
 use super::batch::{Batch, Waiting};
 use super::link::{Arg, Failure, Link};
+use super::target::TO_ANSWER;
 use super::{LONGEST_PAUSE, PATIENCE, SHORTEST_PAUSE, Shared};
 use crate::service::journal::StoreError;
 use crate::service::journal::store::MOST_WAITING;
@@ -187,11 +188,12 @@ impl Writer {
         let link = self.ready(batch).await?;
         let shared = Arc::clone(&self.shared);
         let (journals, formats) = batch.names();
-        let formats = formats.to_vec();
+        let (formats, bytes) = (formats.to_vec(), batch.bytes);
+        let time = TO_ANSWER + Duration::from_secs((bytes / SLOWEST_LINE) as u64);
         let call = async move {
             let target = &shared.target;
             let ask = async || -> Result<Option<Vec<i64>>, Failure> {
-                let rows = link.rows(target, sql, args).await?;
+                let rows = link.commit_within(target, time, (sql, args)).await?;
                 Ok(rows.first().and_then(|row| row.try_get(0).ok().flatten()))
             };
             let mut outcomes = ask().await?;
@@ -272,6 +274,8 @@ fn in_doubt(mut error: StoreError) -> StoreError {
 /// Notes a call as done unless it is, which waits for one that is under way.
 const CALL_OFF: &str = "INSERT INTO tellwire.batches (store, number, outcome, time) \
     VALUES ($1, $2, '{}', now()) ON CONFLICT DO NOTHING";
+/// Bytes a second at which a large call still arrives in its time: 1 Mbit/s.
+const SLOWEST_LINE: usize = 125_000;
 /// The longest time that a call waits for those whom the one before has answered.
 const TO_COME_AGAIN: Duration = Duration::from_millis(1);
 /// The time between two looks who has waited for so long.
