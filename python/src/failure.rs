@@ -81,7 +81,7 @@ impl From<AskError> for Failure {
                 format!("{why}: the log says why, as that the node goes by another address")
             }
             AskError::Failed(Reason::Undecodable) => {
-                format!("{why}: the log of the actor's node names the field that differs")
+                format!("{why}: the log of the actor's node says where it differs")
             }
             _ => why.to_string(),
         };

@@ -231,19 +231,25 @@ class Actor:
             mail = inbox.wait(self._most, handled)
             if mail is None:
                 return
-            if self.plan.gather and len(mail) < self._most:
-                gathering = _Round(mail)
-                self._rounds.add(gathering)
-                time.sleep(self.plan.gather)
-                mail = [*gathering.waiting, *inbox.take(self._most - len(mail), 0)]
-                self._rounds.discard(gathering)
-            handled = len(mail)
-            for call in self._calls(mail):
-                try:
-                    call.settle(call.function(*call.arguments))
-                except BaseException as why:
-                    call.fail(why)
+            handled = self._handle(inbox, mail)
+            # An ask whose reply was taken and dropped ends only when nothing holds it.
+            del mail
         inbox.take(0, handled)
+
+    def _handle(self, inbox: _native.Inbox, mail: list[tuple[int, bytes, _native.Letter]]) -> int:
+        """Handle these messages and those that gather behind them; return how many they were."""
+        if self.plan.gather and len(mail) < self._most:
+            gathering = _Round(mail)
+            self._rounds.add(gathering)
+            time.sleep(self.plan.gather)
+            mail = [*gathering.waiting, *inbox.take(self._most - len(mail), 0)]
+            self._rounds.discard(gathering)
+        for call in self._calls(mail):
+            try:
+                call.settle(call.function(*call.arguments))
+            except BaseException as why:
+                call.fail(why)
+        return len(mail)
 
     def _calls(self, mail: list[tuple[int, bytes, _native.Letter]]) -> Iterator[_Call]:
         """Read the messages, and yield each call that is to be made."""
@@ -314,6 +320,8 @@ class _Call:
             return
         if result is None:
             self.letter.reply_plain(None)
+        elif isinstance(result, Exception):
+            self.fail(result)
         else:
             _reply(self.letter, result)
 
@@ -343,8 +351,12 @@ class _BatchCall(_Call):
         for letter, one in zip(self._letters, results, strict=True):
             if isinstance(one, Exception):
                 letter.fail(_words(one))
-            else:
+                continue
+            try:
                 _reply(letter, one)
+            except Exception as why:
+                _logger.error("an actor cannot send one reply of a batch", exc_info=why)
+                letter.fail(_words(why))
 
     def fail(self, why: BaseException) -> None:
         """Tell all askers."""
@@ -380,6 +392,8 @@ def _functions(handler: Any) -> list[Callable[..., Any]]:
     """Return a function, or the methods of an object that handle messages."""
     if inspect.isroutine(handler) or inspect.isfunction(handler):
         return [handler]
+    if isinstance(handler, type):
+        raise MessageError(f"{handler.__name__} is a class: give an object, `{handler.__name__}()`")
     names = (name for name in dir(type(handler)) if not name.startswith("__"))
     methods = [getattr(handler, name) for name in names if _is_marked(getattr(type(handler), name))]
     if methods:
@@ -414,11 +428,16 @@ def _accepted(
     elif typing.get_origin(wanted) is list:
         raise MessageError(f"{name} gets one message at a time, unless the actor has a `batch`")
     wants_context = len(parameters) > 1 and hints.get(parameters[1]) is Context
+    for other in list(inspect.signature(function).parameters.values())[1 + wants_context :]:
+        if other.default is other.empty and other.kind not in _ANY_NUMBER:
+            text = f"{name} gets nothing for `{other.name}`: only a `tellwire.Context` may follow"
+            raise MessageError(text)
     if wants_context and is_batch:
         raise MessageError(f"{name} gets a list, and no `Context`")
     return kinds_of(wanted), wants_context
 
 
+_ANY_NUMBER = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 _MOST_BYTES = 8 * 1024 * 1024
 _TURN = 0.005
 """Seconds after which others on the event loop have their turn."""

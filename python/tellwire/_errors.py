@@ -89,6 +89,8 @@ def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[st
     """Make the exception of an error in Rust."""
     if name == "StartError":
         text = _FOR_TLS.sub("say `tls=Tls(certificate, key, authorities)`", text)
+        text = text.replace("call `allow_plaintext`", "say `allow_plaintext=True`")
+        text = text.replace("call `advertise`", "say with `advertise` where to be reached")
     error = _CLASSES[name](text)
     if isinstance(error, AskError) and reason:
         error.reason, error.may_have_run = reason, may_have_run

@@ -77,6 +77,8 @@ def kind_of(value: object) -> Kind:
     """Return how a message is sent."""
     kind = _by_type.get(type(value))
     if kind is None:
+        if isinstance(value, type):
+            raise MessageError(f"{_title(value)} is a class: send an object, `{_title(value)}(…)`")
         raise MessageError(_undeclared(type(value)))
     return kind
 
@@ -126,10 +128,8 @@ def read_reply(answer: Any, wanted: Any) -> Any:
 
 
 def _wanted_kinds(wanted: Any) -> list[Kind]:
-    try:
-        return kinds_of(wanted)
-    except MessageError:
-        return []
+    # Beside them may stand `None`, numbers and text.
+    return [_by_type[it] for it in (wanted, *_members(wanted)) if it in _by_type]
 
 
 def _is_plain(value: object, wanted: Any) -> bool:

@@ -301,3 +301,53 @@ def test_a_reply_that_is_never_sent_is_work_left(caplog: pytest.LogCaptureFixtur
         reply.send()
 
     run(test)
+
+
+def test_a_reply_that_a_thread_takes_and_drops_ends_its_ask() -> None:
+    async def test(a: tellwire.Node, b: tellwire.Node) -> None:
+        @a.actor("/user/drops")
+        def drops(text: Text, cx: tellwire.Context) -> None:
+            cx.take_reply()
+
+        with pytest.raises(tellwire.AskError) as why:
+            await way(a, b, "/user/drops").ask(Text("x"), timeout=20)
+        assert why.value.reason == "no_reply"
+
+    run(test)
+
+
+def test_a_reply_that_cannot_be_sent_fails_its_ask_alone() -> None:
+    async def test(a: tellwire.Node, b: tellwire.Node) -> None:
+        @a.actor("/user/batch", batch=3, gather=0.2)
+        async def batch(texts: list[Text]) -> list[Vector]:
+            values: dict[str, Any] = {"good": 1.0, "bad": object()}
+            return [Vector([values[it.body]]) for it in texts]
+
+        ref = way(a, b, "/user/batch")
+        asks = [ref.ask(Text(it), Vector | None) for it in ("good", "bad", "good")]
+        first, bad, last = await asyncio.gather(*asks, return_exceptions=True)
+        assert first == last == Vector([1.0]) and isinstance(bad, tellwire.ActorFailed)
+
+    run(test)
+
+
+def test_an_exception_that_is_returned_counts_as_raised() -> None:
+    async def test(a: tellwire.Node, b: tellwire.Node) -> None:
+        @a.actor("/user/no")
+        async def no(text: Text) -> Exception:
+            return ValueError("not so")
+
+        with pytest.raises(tellwire.ActorFailed, match="ValueError: not so"):
+            await way(a, b, "/user/no").ask(Text("x"))
+
+    run(test)
+
+
+def test_what_can_be_no_handler_is_refused_at_once() -> None:
+    def handler(text: Text, cx: Any) -> None:
+        pass
+
+    node = tellwire.Node("Search")
+    for wrong, words in [(handler, "gets nothing for `cx`"), (Text, "is a class")]:
+        with pytest.raises(tellwire.MessageError, match=words):
+            node.spawn("/user/wrong", wrong)

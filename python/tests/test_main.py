@@ -70,7 +70,7 @@ def test_a_wrong_start_says_what_to_change(tmp_path: Path) -> None:
 
     assert "say with `listen`" in refused(seeds=["tcp://10.0.0.1:2551"])
     assert "`outbox.max_bytes` is one" in refused(settings={"outbox.max_byte": 1})
-    assert "call `allow_plaintext`" in refused(listen="tcp://0.0.0.0:0", advertise="tcp://a:1")
+    assert "say `allow_plaintext=True`" in refused(listen="tcp://0.0.0.0:0", advertise="tcp://a:1")
     assert "`local`, `lan` or `wan`" in refused(preset="moon")
     assert "nowhere.pem" in refused(tls=tellwire.Tls("nowhere.pem", "b", "c"))
     with pytest.raises(tellwire.Error, match="a client is no member"):
