@@ -122,7 +122,7 @@ async fn learn_what_is_left(net: &Net, deadline: Duration) -> bool {
     if !report.in_time {
         return false;
     }
-    assert_eq!((report.unhandled, report.unflushed), (51, 0));
+    assert_eq!((report.unhandled, report.unflushed), (52, 0), "the ask that it had begun, too");
     let failed = |reason| Err(AskError::Failed(reason));
     assert_eq!(within("its end", begun).await.unwrap(), failed(Reason::NoReply));
     assert_eq!(within("its end", waiting).await.unwrap(), failed(Reason::ActorStopped));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::span::HandlingSpan;
 use crate::codec::RemoteMessage;
-use crate::event::Reason;
+use crate::event::{DeadLetter, Reason};
 use crate::node::core::Core;
 use crate::node::error::{AskError, ResolveError, TellError};
 use crate::node::mailbox::Envelope;
@@ -234,6 +234,20 @@ impl Context {
             // An ask that nobody replied to ends here, with NoReply.
             reply => drop(reply),
         }
+    }
+
+    /// Ends an ask whose handler was broken off, as a dead letter. Its asker learns that there is
+    /// no reply, and not that the actor had stopped: the ask may have been done.
+    #[cold]
+    pub(crate) fn break_off(&mut self) {
+        let Some(asker) = self.reply.take_if(|reply| !reply.is_of_record()) else { return };
+        self.core.observers.dead_letter(Reason::ActorStopped, 1, || {
+            let mut letter = DeadLetter::new(Reason::ActorStopped);
+            letter.target = Some(self.path.clone());
+            letter.detail = Some("an ask that the actor had begun to handle".to_owned());
+            letter
+        });
+        asker.fail(Reason::NoReply);
     }
 
     /// Shows the message as a failure in its trace, if it has one.

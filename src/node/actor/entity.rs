@@ -143,6 +143,17 @@ impl Context {
         &mut self.held
     }
 
+    /// Ends the message at hand of an entity that ends before its handler does.
+    #[cold]
+    pub(crate) fn end_early(&mut self, has_begun: bool) {
+        if !has_begun {
+            return self.give_up_on(Reason::ActorStopped, "the entity has ended before it");
+        }
+        self.reply = self.reply.take().or_else(|| Some(self.held.reply.take()?.0));
+        self.break_off();
+        self.give_up_on(Reason::ActorStopped, "the entity had begun to handle it");
+    }
+
     /// Ends the message at hand, which was not handled: its sender is told why.
     #[cold]
     pub(crate) fn give_up_on(&mut self, reason: Reason, why: &str) {

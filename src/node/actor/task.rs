@@ -120,6 +120,9 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         if self.stop.has_panicked.load(Ordering::Acquire) {
             self.note_panic();
         }
+        if self.is_handling {
+            self.context.break_off();
+        }
         if self.is_handling || self.context.is_unhandled {
             self.context.end(false);
             self.interrupted(Reason::ActorStopped, "the actor had begun to handle it");
@@ -132,8 +135,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
     }
 
-    /// Reports the tell that the actor was handling. An asker learns of the end by its reply, which
-    /// is dropped.
+    /// Reports the tell that the actor was handling.
     fn interrupted(&self, reason: Reason, detail: &str) {
         let source = self.context.source.as_ref().or_else(|| self.inbox.source_of_last());
         if let Some(source) = source {

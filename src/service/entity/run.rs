@@ -262,6 +262,11 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
                 Ok(mut begun) => {
                     cx.held().is_wanted = self.keep.is_some();
                     let handling = cx.handle(&mut begun, delivery.message, delivery.envelope);
+                    let mut has_begun = false;
+                    let handling = async {
+                        has_begun = true;
+                        handling.await
+                    };
                     actor = match ended.run_until_cancelled(handling).await {
                         Some(how) if how != Handled::GoesOn && self.recipe.end.is_some() => {
                             self.end_actor(&ended, begun).await;
@@ -269,8 +274,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
                         }
                         Some(how) => self.close(&mut cx, at, (begun, how), &mut kept).await,
                         None => {
-                            let why = "the entity had begun to handle it";
-                            cx.give_up_on(Reason::ActorStopped, why);
+                            cx.end_early(has_begun);
                             None
                         }
                     };

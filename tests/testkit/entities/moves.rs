@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tellwire::node::Context;
+use tellwire::event::Reason;
+use tellwire::node::{AskError, Context};
 use tokio::time::{Instant, sleep};
 
 use super::{SLOW, WAIT, add, add_to, counts, dead_letters, forget_all, host, settle, start};
@@ -107,6 +108,33 @@ async fn a_handler_that_never_returns_holds_up_no_shutdown_and_no_other_shard() 
     let sums = add_to(&nodes[0], 300, 0).await;
     let lost = sums.iter().filter(|sum| **sum != 1).count();
     assert!(sums[stuck] == 0 && lost < 20, "{lost} of its shard alone");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ask_that_is_broken_off_is_left_undone_and_not_asked_again() {
+    for is_of_entity in [true, false] {
+        let (network, hosts) = start(3).await;
+        settle(&hosts, &[21, 21, 22]).await;
+        let nodes = network.nodes();
+        let never = async |_: u64, _: &mut Context| std::future::pending::<()>().await;
+        let actor = nodes[2].spawn("/user/never", never).unwrap();
+        let entities = (0..300).map(|key| nodes[0].entity("k", &key.to_string()));
+        let entity = entities.into_iter().find(|it| it.home() == Some(nodes[2].address())).unwrap();
+        let asked = async {
+            match is_of_entity {
+                true => entity.ask::<u64, u64>(&(30_000 * SLOW), 20 * WAIT).await,
+                false => Ok(nodes[0].resolve(actor.path()).unwrap().ask(&0_u64, 20 * WAIT).await?),
+            }
+        };
+        let ended = async {
+            sleep(Duration::from_millis(100)).await;
+            let report = nodes[2].shutdown(2 * WAIT).await;
+            forget_all();
+            report
+        };
+        let (asked, report) = tokio::join!(asked, ended);
+        assert_eq!((asked, report.unhandled), (Err(AskError::Failed(Reason::NoReply).into()), 1));
+    }
 }
 
 #[tokio::test(start_paused = true)]
