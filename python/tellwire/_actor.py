@@ -7,6 +7,7 @@ import inspect
 import logging
 import threading
 import time
+import types
 import typing
 import weakref
 from collections.abc import Callable, Iterator
@@ -44,7 +45,7 @@ class Reply:
 
     def fail(self, why: object) -> None:
         """Tell the asker why there is no reply."""
-        self._letter.fail(str(why))
+        self._letter.fail(_text(why))
 
 
 class Context:
@@ -269,7 +270,7 @@ class Actor:
                 try:
                     message = decode(payload)
                 except Exception as why:
-                    letter.undecodable(str(why))
+                    letter.undecodable(_text(why))
                     continue
                 it.at_hand.append(letter)
                 if is_single:
@@ -320,8 +321,6 @@ class _Call:
             return
         if result is None:
             self.letter.reply_plain(None)
-        elif isinstance(result, Exception):
-            self.fail(result)
         else:
             _reply(self.letter, result)
 
@@ -343,13 +342,15 @@ class _BatchCall(_Call):
 
     def settle(self, result: Any) -> None:
         """Reply to each with its part of the list."""
+        if isinstance(result, (BaseException, types.CoroutineType)):
+            result = [result] * len(self._letters)
         results = [None] * len(self._letters) if result is None else list(result)
         if len(results) != len(self._letters):
             text = f"{len(self._letters)} messages have {len(results)} results: return as many"
             self.fail(ValueError(text))
             return
         for letter, one in zip(self._letters, results, strict=True):
-            if isinstance(one, Exception):
+            if isinstance(one, BaseException):
                 letter.fail(_words(one))
                 continue
             try:
@@ -369,23 +370,45 @@ def _reply(letter: _native.Letter, value: object) -> None:
     if value is None:
         letter.reply_plain(None)
         return
-    if not letter.is_ask:
-        return
     kind = kind_of_value(value)
     if kind is None:
-        if not letter.reply_plain(value):
-            text = f"{type(value).__name__} is no reply: return a class that is a `@message`"
-            _logger.error("an actor cannot reply: %s", text)
-            letter.fail(f"MessageError: {text}")
+        _reply_other(letter, value)
+        return
+    if not letter.is_ask:
         return
     for at, form in enumerate(kind.formats, 1):
         if letter.reply(form.wire_name, form.encode(value), at == len(kind.formats)):
             return
 
 
+def _reply_other(letter: _native.Letter, value: object) -> None:
+    """Reply with what is no message, unless it shows that the work has failed or has not begun."""
+    if isinstance(value, BaseException):
+        _logger.error("an actor has failed", exc_info=value)
+        letter.fail(_words(value))
+        return
+    if isinstance(value, _NOT_RUN):
+        text = f"it has returned a {type(value).__name__}, which nobody runs: it needs `async def` "
+        text += "and `await`, also in a decorator, and no `yield`"
+    elif letter.reply_plain(value):
+        return
+    else:
+        text = f"{type(value).__name__} is no reply: return a class that is a `@message`"
+    _logger.error("an actor cannot reply: %s", text)
+    letter.fail(f"MessageError: {text}")
+
+
 def _words(why: BaseException) -> str:
-    text = str(why)
+    text = _text(why)
     return f"{type(why).__name__}: {text}" if text else type(why).__name__
+
+
+def _text(it: object) -> str:
+    """Return words that can be sent, whatever the object makes of that."""
+    try:
+        return str(it).encode(errors="backslashreplace").decode()
+    except Exception:
+        return "its words cannot be had"
 
 
 def _functions(handler: Any) -> list[Callable[..., Any]]:
@@ -438,6 +461,7 @@ def _accepted(
 
 
 _ANY_NUMBER = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
+_NOT_RUN = (types.CoroutineType, types.GeneratorType, types.AsyncGeneratorType)
 _MOST_BYTES = 8 * 1024 * 1024
 _TURN = 0.005
 """Seconds after which others on the event loop have their turn."""

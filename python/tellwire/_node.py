@@ -169,6 +169,8 @@ class Node:
         if _has_loop():
             text = "an event loop runs here already: call `await node.start()` instead"
             raise RuntimeError(text)
+        if not 0 <= deadline <= _LONGEST:
+            raise ValueError(f"the deadline is {deadline}, and may be 0 to {_LONGEST} seconds")
         with Watchdog(deadline, lambda: self._leave_unless_leaving(deadline)) as self._watchdog:
             asyncio.run(self._run(deadline))
         if self._has_left_work:
@@ -427,6 +429,7 @@ def forked() -> None:
     _started.clear()
 
 
+_LONGEST = 365 * 86_400
 _FOR_ACTORS = 0.7
 """The part of a deadline in which actors work: after 3/4 the node goes on without them."""
 _started: weakref.WeakSet[Node] = weakref.WeakSet()

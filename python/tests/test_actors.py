@@ -351,3 +351,31 @@ def test_what_can_be_no_handler_is_refused_at_once() -> None:
     for wrong, words in [(handler, "gets nothing for `cx`"), (Text, "is a class")]:
         with pytest.raises(tellwire.MessageError, match=words):
             node.spawn("/user/wrong", wrong)
+
+
+def test_an_actor_goes_on_after_an_exception_whose_words_cannot_be_sent(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    # Nor could pytest send them in its report.
+    caplog.set_level("CRITICAL", "tellwire")
+
+    class Mute(Exception):
+        def __str__(self) -> str:
+            raise RuntimeError
+
+    async def test(a: tellwire.Node, b: tellwire.Node) -> None:
+        @a.actor("/user/odd")
+        def odd(text: Text) -> None:
+            raise Mute if text.body == "mute" else ValueError("M\udcfcller")
+
+        for body, words in [("name", "udcfcller"), ("mute", "Mute: "), ("name", "udcfcller")]:
+            with pytest.raises(tellwire.ActorFailed, match=words):
+                await way(a, b, "/user/odd").ask(Text(body))
+
+    run(test)
+
+
+def test_a_deadline_that_cannot_be_is_refused_before_the_node_runs() -> None:
+    for deadline in (-1.0, float("inf"), float("nan")):
+        with pytest.raises(ValueError, match="the deadline is"):
+            tellwire.Node("Search").run(deadline)
