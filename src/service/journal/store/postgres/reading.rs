@@ -11,7 +11,6 @@ use tokio_postgres::Row;
 use super::Shared;
 use super::batch::text;
 use super::link::{Arg, number};
-use super::target::TO_ANSWER;
 use crate::lease::Lease;
 use crate::service::journal::pdu::{Bytes, Record};
 use crate::service::journal::position::Position;
@@ -190,7 +189,7 @@ impl Backend for Arc<Shared> {
         let rows = self.wait(async move {
             let rows = tokio::time::timeout(AT_A_GLANCE, async {
                 let _turn = shared.turns.acquire().await;
-                shared.rows_once(TO_ANSWER, (COUNT_ASIDE, &args)).await.ok()
+                shared.rows_once(super::TO_ANSWER, (COUNT_ASIDE, &args)).await.ok()
             });
             rows.await.ok().flatten().ok_or_else(|| shared.target.away("it does not answer"))
         })?;
