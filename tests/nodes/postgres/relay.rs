@@ -38,7 +38,7 @@ struct Passed {
     /// Bytes that the server has said.
     said: AtomicUsize,
     is_closed: AtomicBool,
-    /// Whether 100 kB take a second, both ways.
+    /// Whether 200 kB take a second, both ways.
     is_slow: AtomicBool,
     /// A call that is late, and its connection.
     late: Mutex<Option<(Vec<u8>, UnixStream)>>,
@@ -47,7 +47,7 @@ struct Passed {
 impl Passed {
     async fn take_time(&self, bytes: usize) {
         if self.is_slow.load(Ordering::Relaxed) {
-            tokio::time::sleep(Duration::from_micros(10 * bytes as u64)).await;
+            tokio::time::sleep(Duration::from_micros(5 * bytes as u64)).await;
         }
     }
 }

@@ -97,7 +97,7 @@ async fn a_follower_gets_past_a_record_that_takes_longer_to_read_than_an_answer_
     let relay = Relay::start(server.socket(), &server.database().unwrap()).await;
     let (node, store) = (node().await, Store::connect(relay.url()).await.unwrap());
     let texts = node.journal::<String>("texts", &store).unwrap();
-    texts.append(&"x".repeat(1_100_000)).await.unwrap();
+    texts.append(&"x".repeat(2_200_000)).await.unwrap();
     relay.slow_down();
     let actor = node.spawn("/user/reader", async |_: String, _: &mut Context| {}).unwrap();
     let follower = texts.follow(&node.resolve(actor.path()).unwrap()).start().unwrap();
@@ -105,7 +105,7 @@ async fn a_follower_gets_past_a_record_that_takes_longer_to_read_than_an_answer_
 }
 
 #[tokio::test]
-async fn a_record_is_written_that_takes_longer_to_send_than_an_answer_may() {
+async fn a_record_is_written_that_takes_longer_to_send_than_small_ones_may_wait() {
     let Some(server) = server() else { return };
     let relay = Relay::start(server.socket(), &server.database().unwrap()).await;
     let (node, store) = (node().await, Store::connect(relay.url()).await.unwrap());
@@ -113,6 +113,6 @@ async fn a_record_is_written_that_takes_longer_to_send_than_an_answer_may() {
     texts.append(&String::new()).await.unwrap();
     relay.slow_down();
     let calls = relay.calls();
-    assert_eq!(texts.append(&"x".repeat(1_100_000)).await, Ok(2));
+    assert_eq!(texts.append(&"x".repeat(6_400_000)).await, Ok(2));
     assert_eq!(relay.calls(), calls + 1);
 }

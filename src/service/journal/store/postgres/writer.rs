@@ -188,8 +188,7 @@ impl Writer {
         let link = self.ready(batch).await?;
         let shared = Arc::clone(&self.shared);
         let (journals, formats) = batch.names();
-        let (formats, bytes) = (formats.to_vec(), batch.bytes);
-        let time = TO_ANSWER + Duration::from_secs((bytes / SLOWEST_LINE) as u64);
+        let (formats, time) = (formats.to_vec(), TO_ANSWER + to_send(batch));
         let call = async move {
             let target = &shared.target;
             let ask = async || -> Result<Option<Vec<i64>>, Failure> {
@@ -249,7 +248,10 @@ impl Writer {
         let why = self.shared.health.trouble();
         let error = why
             .unwrap_or_else(|| self.shared.target.away(format!("no answer within {PATIENCE:?}")));
-        batch.give_up(before, &in_doubt(error.clone()));
+        // It is sent twice if the server does not know all its names yet.
+        if let Some(before) = before.checked_sub(2 * to_send(batch)) {
+            batch.give_up(before, &in_doubt(error.clone()));
+        }
         while self.waiting.front().is_some_and(|(_, since)| *since <= before) {
             let Some((Write { steps, done }, _)) = self.waiting.pop_front() else { return };
             match done {
@@ -261,6 +263,11 @@ impl Writer {
             }
         }
     }
+}
+
+/// Returns the time that a batch may take on its way.
+fn to_send(batch: &Batch) -> Duration {
+    Duration::from_secs((batch.bytes / SLOWEST_LINE) as u64)
 }
 
 /// Adds to an error what its caller has to know of a call that may have reached the server.
