@@ -17,7 +17,7 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::{AskError, Envelope, RemoteRef, TellError};
 use crate::path::ActorPath;
-use crate::service::group::balance::{is_of_the_gone, may_have_begun};
+use crate::service::group::balance::{LostAsk, is_of_the_gone, may_have_begun};
 use crate::service::group::message::{Message, Question};
 use crate::service::group::waiting::Held;
 use crate::service::group::{AnyError, AskAnyError};
@@ -201,9 +201,10 @@ impl EntityRef {
         M: Question<R>,
     {
         let (until, mut refused, mut pause) = (now() + wait, None, LOOK_AGAIN);
+        let mut lost = LostAsk::default();
         loop {
             let Some(way) = self.way_to_ask(until).await? else {
-                return Err(refused.map_or_else(|| self.no_home(), AskAnyError::Ask));
+                return Err(lost.or(refused.map_or_else(|| self.no_home(), AskAnyError::Ask)));
             };
             let (begun, left) = (now(), until.saturating_duration_since(now()));
             let answer = tokio::select! { biased;
@@ -218,9 +219,10 @@ impl EntityRef {
                 Ok(reply) => return Ok(reply),
                 // The host that a client was told runs none.
                 Err(AskError::Failed(Reason::UnknownPath)) if self.via.is_some() => {
-                    return Err(AskAnyError::NoHost { kind: self.name.to_string() });
+                    return Err(lost.or(AskAnyError::NoHost { kind: self.name.to_string() }));
                 }
                 Err(why) if is_of_the_gone(&why) && (self.repeats || !may_have_begun(&why)) => {
+                    lost.note(&why);
                     refused = Some(why);
                     drop(timeout(pause.min(left), self.changed()).await);
                     // A client hears of no change, and each try is a dead letter at its host.
@@ -229,7 +231,7 @@ impl EntityRef {
                     }
                 }
                 Err(AskError::Timeout(_)) => return Err(AskError::Timeout(wait).into()),
-                Err(why) => return Err(why.into()),
+                Err(why) => return Err(lost.or(why.into())),
             }
         }
     }
@@ -276,7 +278,7 @@ impl EntityRef {
         }
         let kind = self.known_kind()?;
         let mut changes = kind.changes.subscribe();
-        while now() < until {
+        while now() < until && !self.core.tasks.closing.is_cancelled() {
             changes.borrow_and_update();
             // What was told before comes first.
             if !kind.waiting.has(&self.key) {

@@ -102,20 +102,38 @@ pub(super) async fn ask<M, R>(group: &Group, message: &M, wait: Duration) -> Res
 where
     M: Question<R>,
 {
-    let until = now() + wait;
+    let (until, mut lost) = (now() + wait, LostAsk::default());
     let mut candidates = Candidates::new(group, until);
     loop {
-        let member = candidates.next().await?;
+        let member = candidates.next().await.map_err(|why| lost.or(why))?;
         let left = until.saturating_duration_since(now());
         match ask_one(group, &member, message, left).await {
             Ok(reply) => return Ok(reply),
             Err(why) if !left.is_zero() && may_ask_another(&why, group.repeats) => {
+                lost.note(&why);
                 candidates.pass_over(member, why);
             }
             // Part of the time went to those before.
             Err(AskError::Timeout(_)) => return Err(AskError::Timeout(wait).into()),
-            Err(why) => return Err(why.into()),
+            Err(why) => return Err(lost.or(why.into())),
         }
+    }
+}
+
+/// Why a try of an ask has failed that may have been done all the same, if one has.
+#[derive(Default)]
+pub(in crate::service) struct LostAsk(Option<AskError>);
+
+impl LostAsk {
+    pub(in crate::service) fn note(&mut self, why: &AskError) {
+        if why.may_have_run() {
+            self.0 = Some(why.clone());
+        }
+    }
+
+    /// Returns why the last try has failed, unless that would say that none was done.
+    pub(in crate::service) fn or(&mut self, last: AskAnyError) -> AskAnyError {
+        self.0.take().filter(|_| !last.may_have_run()).map_or(last, AskAnyError::Ask)
     }
 }
 

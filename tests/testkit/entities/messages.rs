@@ -375,3 +375,25 @@ async fn an_ask_of_a_client_lasts_as_long_as_its_asker_says() {
     let wait = Duration::from_micros(1_000_900);
     assert_eq!(entity.ask::<u64, u64>(&slow, wait).await, Err(AskError::Timeout(wait).into()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_ask_that_may_be_repeated_ends_with_its_node_and_says_that_it_may_have_run() {
+    for is_of_host in [true, false] {
+        let (network, mut hosts) = start(2).await;
+        settle(&hosts, &[32, 32]).await;
+        let nodes = network.nodes();
+        if !is_of_host {
+            hosts.remove(0).stop(WAIT).await;
+        }
+        let entity = nodes[0].entity("k", &key_at(&nodes[1], "k")).repeat_lost_asks();
+        let (slow, begun) = (30_000 * SLOW, Instant::now());
+        let ended = async {
+            sleep(Duration::from_millis(100)).await;
+            nodes[0].shutdown(WAIT).await
+        };
+        let (asked, _) = tokio::join!(entity.ask::<u64, u64>(&slow, 10 * WAIT), ended);
+        assert!(asked.as_ref().is_err_and(AskAnyError::may_have_run), "{asked:?}");
+        assert!(begun.elapsed() < 2 * WAIT, "{:?}", begun.elapsed());
+        super::forget_all();
+    }
+}
