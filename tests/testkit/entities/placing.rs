@@ -152,3 +152,15 @@ async fn who_ends_with_states_that_no_other_host_can_take_reports_that() {
     assert_eq!(nodes[1].entity("r", "b").ask::<u64, u64>(&1, 10 * WAIT).await, Ok(1));
     assert!(nodes[1].shutdown(6 * WAIT).await.is_whole(), "the last one ends with its cluster");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_host_that_joins_gets_its_share_of_few_entities_too() {
+    let (network, mut hosts) = start(2).await;
+    hosts.pop().unwrap().stop(WAIT).await;
+    settle(&hosts, &[64]).await;
+    let nodes = network.nodes();
+    add_to(&nodes[0], 24, 1).await;
+    hosts.push(host(&nodes[1]));
+    settle(&hosts, &[32, 32]).await;
+    assert!((6..=18).contains(&hosts[1].here()), "{}", hosts[1].here());
+}

@@ -129,29 +129,31 @@ impl Coordinator {
         let mut movable = BTreeMap::new();
         while let Some((from, to)) = uneven(loads, &done) {
             let left = movable.entry(from.clone()).or_insert_with(|| self.movable(&from));
-            match left.pop() {
-                Some((active, shard)) if active == 0 || allowed > 0 => {
-                    allowed -= usize::from(active > 0);
-                    moves.entry(from.clone()).or_default().push((shard, to.clone()));
-                    *loads.entry(from).or_default() -= 1;
-                    *loads.entry(to).or_default() += 1;
-                }
-                Some(_) | None => drop(done.insert(from)),
+            let Some((active, shard)) = left.pop() else {
+                done.insert(from);
+                continue;
+            };
+            // One that has to wait for a later round counts too, or an empty one took its place.
+            if active == 0 || allowed > 0 {
+                allowed -= usize::from(active > 0);
+                moves.entry(from.clone()).or_default().push((shard, to.clone()));
             }
+            *loads.entry(from).or_default() -= 1;
+            *loads.entry(to).or_default() += 1;
         }
         moves
     }
 
-    /// Returns how many entities are active in each shard of a host that can move, the fewest last.
+    /// Returns how many entities are active in each shard of a host that can move. They go by their
+    /// numbers, whatever they have: if the emptiest went first, a new host would get no entities
+    /// where these are few.
     fn movable(&self, host: &UniqueAddress) -> Vec<(u32, u16)> {
         let Some(answer) = self.seats.get(host).and_then(|seat| seat.answer.as_ref()) else {
             return Vec::new();
         };
         let active = |shard: &u16| answer.active.get(shard).copied().unwrap_or_default();
         let shards = answer.shards.keys().filter(|shard| !answer.staying.contains(shard));
-        let mut shards: Vec<_> = shards.map(|shard| (active(shard), *shard)).collect();
-        shards.sort_unstable_by(|one, other| other.cmp(one));
-        shards
+        shards.rev().map(|shard| (active(shard), *shard)).collect()
     }
 
     /// Orders a host to give shards to others.
