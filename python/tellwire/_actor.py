@@ -461,7 +461,7 @@ def _accepted(
 
 
 _ANY_NUMBER = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
-_NOT_RUN = (types.CoroutineType, types.GeneratorType, types.AsyncGeneratorType)
+_NOT_RUN: tuple[type, ...] = (types.CoroutineType, types.GeneratorType, types.AsyncGeneratorType)
 _MOST_BYTES = 8 * 1024 * 1024
 _TURN = 0.005
 """Seconds after which others on the event loop have their turn."""
