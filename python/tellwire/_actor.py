@@ -451,7 +451,9 @@ def _accepted(
     elif typing.get_origin(wanted) is list:
         raise MessageError(f"{name} gets one message at a time, unless the actor has a `batch`")
     wants_context = len(parameters) > 1 and hints.get(parameters[1]) is Context
-    for other in list(inspect.signature(function).parameters.values())[1 + wants_context :]:
+    # Of what is called: a decorator may bring the others.
+    called = inspect.signature(function, follow_wrapped=False)
+    for other in list(called.parameters.values())[1 + wants_context :]:
         if other.default is other.empty and other.kind not in _ANY_NUMBER:
             text = f"{name} gets nothing for `{other.name}`: only a `tellwire.Context` may follow"
             raise MessageError(text)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import sys
 import threading
 from typing import Any
@@ -379,3 +380,18 @@ def test_a_deadline_that_cannot_be_is_refused_before_the_node_runs() -> None:
     for deadline in (-1.0, float("inf"), float("nan")):
         with pytest.raises(ValueError, match="the deadline is"):
             tellwire.Node("Search").run(deadline)
+
+
+def test_a_decorator_may_give_a_handler_more_than_the_message() -> None:
+    def greet(text: Text, greeting: str) -> str:
+        return f"{greeting} {text.body}"
+
+    @functools.wraps(greet)
+    def wrapped(text: Text) -> str:
+        return greet(text, "hello")
+
+    async def test(a: tellwire.Node, b: tellwire.Node) -> None:
+        a.spawn("/user/greet", wrapped)
+        assert await way(a, b, "/user/greet").ask(Text("ada")) == "hello ada"
+
+    run(test)
