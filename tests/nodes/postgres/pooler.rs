@@ -1,7 +1,7 @@
 //! A PgBouncer between nodes and their database, which gives each transaction another connection.
 
 use std::fs;
-use std::net::TcpListener;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -9,55 +9,65 @@ use tellwire::node::Context;
 use tellwire::service::journal::{Committed, JournalError, Store};
 use tokio::sync::mpsc;
 
-use super::{node, writers};
+use super::{node, rounds, writers};
 use crate::common::within;
 use crate::stores::server;
 
-/// A pooler that ends with the test.
-struct Pooler(Child);
+/// A pooler that ends with the test, and shows its log if that fails.
+struct Pooler(Child, PathBuf);
 
 impl Drop for Pooler {
     fn drop(&mut self) {
         self.0.kill().ok();
         self.0.wait().ok();
+        if std::thread::panicking() {
+            eprintln!("{}", fs::read_to_string(&self.1).unwrap_or_default());
+        }
     }
 }
 
 /// Starts one in front of a database, and returns its URL; none if this machine has no such
-/// program.
-async fn start(url: &str, folder: &tempfile::TempDir) -> Option<(Pooler, String)> {
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+/// program. It listens in a folder of its own: a port that was free may be taken by then.
+async fn start(url: &str, folder: &Path) -> Option<(Pooler, String)> {
     let socket = server()?.socket();
     let config = format!(
-        "[databases]\n* = host={} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n\
-         unix_socket_dir =\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 3\n",
-        socket.parent().unwrap().display()
+        "[databases]\n* = host={} user=postgres\n[pgbouncer]\nlisten_port = 5432\n\
+         unix_socket_dir = {}\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 3\n",
+        socket.parent().unwrap().display(),
+        folder.display()
     );
-    let file = folder.path().join("pgbouncer.ini");
+    let (file, log) = (folder.join("pgbouncer.ini"), folder.join("log"));
     fs::write(&file, config).unwrap();
-    // It refuses to run as root, and reads its file as the other user.
-    fs::set_permissions(folder, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    // It refuses to run as root, and has the folder as the other user.
+    fs::set_permissions(folder, std::os::unix::fs::PermissionsExt::from_mode(0o1777)).unwrap();
     let is_root = std::os::unix::fs::MetadataExt::uid(&fs::metadata(&file).unwrap()) == 0;
     let program = ["/usr/sbin/pgbouncer", "/usr/bin/pgbouncer"];
     let program = program.into_iter().find(|program| fs::exists(program).unwrap_or(false))?;
     let mut pooler = Command::new(program);
     pooler.args(is_root.then_some(["-u", "postgres"]).into_iter().flatten()).arg(file);
-    let pooler = Pooler(pooler.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    pooler.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap());
+    let pooler = Pooler(pooler.spawn().unwrap(), log);
     let listens = async {
-        while tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_err() {
+        while tokio::net::UnixStream::connect(folder.join(".s.PGSQL.5432")).await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     within("the pooler", listens).await;
-    let database = url.rsplit('/').next().unwrap();
-    Some((pooler, format!("postgres://postgres@127.0.0.1:{port}/{database}")))
+    let (host, database) = (folder.to_str()?.replace('/', "%2F"), url.rsplit('/').next()?);
+    Some((pooler, format!("postgres://postgres@{host}/{database}")))
 }
 
 #[tokio::test]
 async fn a_pooler_may_stand_in_between() {
+    for _ in 0..rounds(1) {
+        use_through_a_pooler().await;
+    }
+}
+
+async fn use_through_a_pooler() {
     let Some(server) = server() else { return };
     let (url, folder) = (server.database().unwrap(), tempfile::tempdir().unwrap());
-    let Some((_pooler, url)) = start(&url, &folder).await else { return };
+    let Some((_pooler, url)) = start(&url, folder.path()).await else { return };
     writers(&url, 25).await;
 
     let (node, store) = (node().await, Store::connect(&url).await.unwrap());
