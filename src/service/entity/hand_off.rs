@@ -14,7 +14,6 @@ use crate::codec::Bytes;
 use crate::entity::HostStep;
 use crate::entity::pdu::{Body, Cargo, EntityAnswer, EntityPdu, Shards};
 use crate::node::core::Core;
-use crate::node::peer::Peer;
 use crate::node::{RemoteRef, TellError};
 use crate::service::watch::Rest;
 
@@ -78,13 +77,11 @@ impl Kind {
         if !self.shards().is_empty() {
             return;
         }
-        let is_up = |peer: &Peer| peer.view().up_since.is_some() && !peer.address.is_nowhere();
-        let ask = |from: Arc<Peer>| Some((Rest::of(core, &from.address, &self.path)?, from));
-        let senders = core.peers.remote().into_iter().filter(|it| is_up(it));
-        let mut rests: Vec<_> = senders.filter_map(ask).collect();
-        while !rests.is_empty() {
+        let mut senders = core.peers.remote();
+        senders.retain(|peer| !peer.address.is_nowhere());
+        let mut rest = Rest::of(core, senders, &self.path);
+        while !rest.has_come() {
             sleep(LOOK_FOR_REST).await;
-            rests.retain_mut(|(rest, from)| is_up(from) && !rest.has_come());
         }
     }
 

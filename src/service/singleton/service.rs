@@ -26,7 +26,6 @@ use crate::node::core::Core;
 use crate::node::door;
 use crate::node::errands::Errands;
 use crate::node::mailbox::route::Acceptor;
-use crate::node::peer::Peer;
 use crate::node::{AskError, LocalActor, Node, Peers, RemoteRef, ReplyTo, TellError, WeakNode};
 use crate::path::ActorPath;
 use crate::service::group::service::{Groups, OF_SERVICES};
@@ -459,17 +458,15 @@ impl Task {
     /// when it has no more. Then only those can come who have waited for room themselves.
     async fn finish(&mut self, actor: &LocalActor) {
         let path = actor.path().local();
-        let senders: Vec<_> = self.core.peers.remote().into_iter().filter(|it| is_up(it)).collect();
-        let round_trips = senders.iter().filter_map(|it| it.view().round_trip);
-        let quiet = QUIET + 4 * round_trips.max().unwrap_or_default().min(LONGEST_ROUND_TRIP);
-        let senders = senders.into_iter().chain([Arc::clone(self.core.peers.own())]);
-        let ask = |from: Arc<Peer>| Some((Rest::of(&self.core, &from.address, path)?, from));
-        let mut rests: Vec<_> = senders.filter_map(ask).collect();
+        let mut senders = self.core.peers.remote();
+        senders.push(Arc::clone(self.core.peers.own()));
+        let mut rest = Rest::of(&self.core, senders, path);
+        let quiet = QUIET + 4 * rest.round_trip().min(LONGEST_ROUND_TRIP);
         let (mut last, mut since) = (None, now());
         while timeout(LOOK_FOR_END, actor.stopped()).await.is_err() {
-            rests.retain_mut(|(rest, from)| is_up(from) && !rest.has_come());
+            let has_come = rest.has_come();
             let turns = self.core.directory.turns_if_idle(path);
-            if !rests.is_empty() || turns.is_none() || turns != last {
+            if !has_come || turns.is_none() || turns != last {
                 (last, since) = (turns, now());
             }
             let is_done = now().saturating_duration_since(since) >= quiet;
@@ -608,11 +605,6 @@ impl Task {
             None => "it runs nowhere at the moment".to_owned(),
         }
     }
-}
-
-/// Returns whether a peer can send something; this node always can.
-fn is_up(peer: &Peer) -> bool {
-    peer.inputs.is_none() || peer.view().up_since.is_some()
 }
 
 fn age(member: &Member) -> Option<Age> {
