@@ -219,6 +219,28 @@ async fn asks_go_on_to_another_member_only_where_they_may() {
 }
 
 #[tokio::test]
+async fn a_repeated_ask_that_the_next_member_refuses_says_that_it_may_have_run() {
+    let nodes = cluster(2).await;
+    let (asked, mut is_asked) = mpsc::unbounded_channel::<()>();
+    let never_replies = async |asked: &mut mpsc::UnboundedSender<()>, _: u32, cx: &mut Context| {
+        let _reply = cx.take_reply();
+        asked.send(()).unwrap();
+        std::future::pending::<()>().await;
+    };
+    nodes[1].spawn_with("/user/a", asked, never_replies).unwrap();
+    nodes[1].group("g").join("/user/a").unwrap();
+    let group = nodes[0].group("g").repeat_lost_asks();
+    within("the member", group.when_members(1)).await.unwrap();
+    let asking = tokio::spawn(async move { group.ask_any::<_, String>(&1_u32, LONG).await });
+    within("the ask", is_asked.recv()).await;
+    nodes[0].spawn("/user/texts", async |_: Text, _: &mut Context| {}).unwrap();
+    nodes[0].group("g").join("/user/texts").unwrap();
+    nodes[1].shutdown(Duration::ZERO).await;
+    let lost = within("its end", asking).await.unwrap().unwrap_err();
+    assert!(lost.may_have_run(), "{lost}");
+}
+
+#[tokio::test]
 async fn roles_and_data_centres_narrow_a_group() {
     let first = Net::Tcp.builder().roles(["web", "gpu"]).start().await.unwrap();
     first.cluster().join([first.address()]).await.unwrap();

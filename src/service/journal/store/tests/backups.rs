@@ -1,6 +1,5 @@
 //! Copies of a store that is in use.
 
-#[cfg(feature = "entities")]
 use std::sync::Arc;
 use std::{fs, thread};
 
@@ -128,5 +127,26 @@ fn backups_of_earlier_versions_say_how_far_followers_were() {
         let exact: Vec<_> = store.tables().exact().into_iter().collect();
         assert_eq!(exact, [(format!("{:016x}\0visits\0{here}", 0), 9)]);
         assert_eq!(store.tables().skipped("journal", here), Ok((3, 5)));
+    }
+}
+
+/// With `WRITE_GOLDEN`, the test writes the backup.
+#[test]
+fn backups_of_earlier_versions_say_which_records_followers_went_past() {
+    let (folder, golden) = (tempfile::tempdir().unwrap(), "tests/golden/store-2-gaps.lz4");
+    let (path, gaps) = (folder.path().join("backup"), vec![(2, 2), (4, 7)]);
+    let key: Arc<str> = format!("{:032x}\0visits\0/user/billing", 7).into();
+    if std::env::var_os("WRITE_GOLDEN").is_some() {
+        let (desk, key, gaps) = (Desk::new(0), Arc::clone(&key), gaps.clone());
+        let handled = Step::Handled { key, time: 8, number: 9, gaps, is_first: true, behind: 0 };
+        desk.write(vec![handled]).unwrap();
+        back_up(&desk, &path).unwrap();
+        fs::write(golden, lz4_flex::compress_prepend_size(&fs::read(&path).unwrap())).unwrap();
+    }
+    let bytes = lz4_flex::decompress_size_prepended(&fs::read(golden).unwrap()).unwrap();
+    fs::write(&path, bytes).unwrap();
+    for _ in 0..2 {
+        let position = Store::open(&path).unwrap().tables().handled().remove(&key).unwrap();
+        assert_eq!((position.last, &position.gaps), ((8, 9), &gaps));
     }
 }
