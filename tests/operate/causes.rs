@@ -11,6 +11,7 @@ use tellwire::membership::{ClusterSettings, Member, MemberStatus};
 use tellwire::node::{AskError, Context, NodeBuilder, Peers};
 use tellwire::service::journal::Store;
 use tellwire::settings::{Preset, WhenDowned};
+use tellwire::testkit::FaultProxy;
 use tellwire::testkit::raw::RawPeer;
 use tellwire::transport::{Identity, TcpTransport, Tls};
 use tellwire::wire::FrameKind;
@@ -685,6 +686,75 @@ async fn who_claims_the_address_of_a_live_node_hears_that_it_is_taken() {
     host_of(&late).ping().await.unwrap_err();
     let why = late.associations().into_iter().find_map(|it| it.last_failure).unwrap();
     assert!(why.contains("another node has this address"), "{why}");
+}
+
+/// Returns a node that takes questions, and has one seed or none.
+fn with_seed(seed: impl ToString) -> NodeBuilder {
+    let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
+    builder.admin(Peers::Trusted).seeds([seed.to_string()])
+}
+
+fn lead(door: &FaultProxy, to: &Node) {
+    door.handle().set_target(([127, 0, 0, 1], to.listens_on().port()).into());
+}
+
+/// Waits until a node says that one thing is wrong, in these words among others.
+async fn says(node: &Node, words: &str) {
+    says_that(node, |said| matches!(said, [line] if line.contains(words))).await;
+}
+
+async fn says_that(node: &Node, holds: impl Fn(&[String]) -> bool) {
+    let admin = Admin::new(node, &node.address()).unwrap();
+    let said = async {
+        while !holds(&admin.problems().await.unwrap()) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let said = tokio::time::timeout(LONG, said).await;
+    assert!(said.is_ok(), "{:#?}", admin.problems().await);
+}
+
+#[tokio::test]
+async fn who_advertises_the_address_of_the_first_seed_forms_no_cluster_and_both_say_why() {
+    let seed = node().await;
+    seed.cluster().join([seed.address()]).await.unwrap();
+    let at = seed.address().endpoint();
+    let copy = with_seed(&at).advertise(&at).start().await.unwrap();
+    says(&copy, &format!("advertises {at}, where another node with the same address")).await;
+    says(&seed, &format!("it advertises {at}, where another node answers (127.0.0.1)")).await;
+    assert!(copy.cluster().members().is_empty());
+
+    // That nobody answers there proves nothing.
+    seed.shutdown(LONG).await;
+    within("a cluster", copy.cluster().when_up()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_member_that_is_alone_finds_out_that_another_node_has_come_to_its_address() {
+    let (first, other) = (with_seed(""), node().await);
+    let door = FaultProxy::bind().await.unwrap();
+    let at = format!("tcp://{}", door.address());
+    let first = first.advertise(&at).start().await.unwrap();
+    first.cluster().join([&at]).await.unwrap();
+    within("a cluster", first.cluster().when_up()).await.unwrap();
+    lead(&door, &other);
+    let words = format!("advertises {at}, where {} answers", other.address());
+    says_that(&first, |said| said.iter().any(|line| line.contains(&words))).await;
+    lead(&door, &first);
+    says_that(&first, |said| !said.iter().any(|line| line.contains("advertises"))).await;
+    assert_eq!(first.stats().handshakes_refused, 0, "its own look is no refusal");
+}
+
+#[tokio::test]
+async fn a_member_whose_address_leads_nowhere_is_named_until_it_answers_there() {
+    let seed = with_seed("").start().await.unwrap();
+    let door = FaultProxy::bind().await.unwrap();
+    let member = with_seed(seed.address()).advertise(format!("tcp://{}", door.address()));
+    let member = member.start().await.unwrap();
+    member.cluster().when_up().await.unwrap();
+    says(&seed, &format!("{} runs, and does not answer at that address", member.address())).await;
+    lead(&door, &member);
+    says_that(&seed, <[_]>::is_empty).await;
 }
 
 #[tokio::test]

@@ -39,6 +39,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) strategy: Option<Box<dyn DowningStrategy>>,
     /// Whether a lease decides which of two halves goes on.
     pub(crate) has_lease: bool,
+    /// Whether the address of the node was given to it, and so may be that of another one.
+    pub(crate) advertises: bool,
     /// Takes the place of the membership.
     pub(crate) sink: Option<Arc<dyn GossipSink>>,
 }
@@ -91,6 +93,9 @@ impl ClusterPlan {
             seed,
             started: (begun.instant, RemovalTime::since_1970(begun.since_1970)),
         })?;
+        if self.advertises {
+            machine.ask_first();
+        }
         let remembered = known.remembered.filter(|_| !self.is_standalone);
         match remembered.map(|it| (use_of(&it, own.address(), &seeds), it)) {
             Some((Use::Return, Remembered { cluster, members })) => {

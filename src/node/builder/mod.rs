@@ -455,6 +455,7 @@ impl NodeBuilder {
             holder.give_back().await;
         }
         self.cluster.has_lease = lease.is_some();
+        self.cluster.advertises = self.place.advertise.is_some();
         let node = self.bind(services).await?;
         lease.into_iter().for_each(|lease| node.core().slots.put(Arc::new(OfNode(lease))));
         for start in actors {

@@ -23,6 +23,7 @@ use crate::node::cluster::halves::HalvesAsker;
 use crate::node::cluster::leaving::Duties;
 use crate::node::cluster::newcomers::{Newcomers, advice};
 use crate::node::cluster::one_cluster::OneCluster;
+use crate::node::cluster::one_way::OneWay;
 use crate::node::cluster::redial::Redial;
 use crate::node::cluster::removed::PendingQuarantines;
 use crate::node::cluster::search::{
@@ -53,6 +54,7 @@ pub(crate) struct Gossiper {
     redial: Redial,
     search: SearchWatch,
     newcomers: Newcomers,
+    one_way: OneWay,
     duties: Duties,
     halves: HalvesAsker,
     one_cluster: OneCluster,
@@ -85,7 +87,7 @@ impl Gossiper {
         let GossiperParts { machine, ends, founding } = parts;
         let associations = core.observers.events();
         let quarantines = PendingQuarantines::new(core.settings.cluster.quarantine_left_after);
-        let (halves, one_cluster) = (HalvesAsker::new(&core), OneCluster::new(&core));
+        let (halves, one_cluster) = (HalvesAsker::new(&core), OneCluster::new(&core, &machine));
         Self {
             core,
             machine,
@@ -98,6 +100,7 @@ impl Gossiper {
             redial: Redial::default(),
             search: SearchWatch::default(),
             newcomers: Newcomers::default(),
+            one_way: OneWay::default(),
             duties: Duties::None,
             halves,
             one_cluster,
@@ -116,6 +119,7 @@ impl Gossiper {
             self.carry_out();
             self.halves.look(&core, &mut self.machine);
             self.one_cluster.look(&core, &self.machine);
+            self.one_way.look(&core, &self.machine);
             let timer = self.timer();
             // Biased: the node's end goes first; that an incarnation is gone comes before the
             // gossip of the next one; commands are few. Time comes last, since what waits may
@@ -134,6 +138,7 @@ impl Gossiper {
                 may_form = self.one_cluster.answered() => may_form.into_iter().for_each(|id| {
                     self.machine.handle_may_form(now(), id);
                 }),
+                () = self.one_way.dialled(&core) => {}
                 () = inbox.arrived() => self.read(),
                 () = sleep_until(timer) => {}
             }
@@ -151,6 +156,7 @@ impl Gossiper {
             self.renewal(),
             self.halves.poll_timeout(&self.machine),
             self.one_cluster.poll_timeout(&self.machine),
+            self.one_way.poll_timeout(),
         ];
         timers.into_iter().flatten().min()
     }
@@ -326,6 +332,7 @@ impl Gossiper {
             unheard(&self.core, explanation.members, self.machine.seeds_elsewhere());
         explanation.remarks.extend(self.halves.remark());
         explanation.remarks.extend(self.one_cluster.remark(&self.machine));
+        explanation.remarks.extend(self.one_way.remarks(&self.core));
         explanation.remarks.extend(advice(&self.core, explanation.joining.as_ref()));
         explanation.remarks.extend(concerns(&self.core, &explanation));
         let state = self.machine.state();
@@ -379,7 +386,11 @@ impl Gossiper {
     /// of it.
     fn hear(&mut self, from: &UniqueAddress, pdu: MembershipPdu) {
         let was_over = self.is_over();
+        let is_join = matches!(pdu, MembershipPdu::Join { .. });
         self.machine.handle_pdu(now(), from, pdu);
+        if is_join && self.machine.gossip().contains(from) {
+            self.one_way.let_in(&self.core, from);
+        }
         let stays = |node: &Member| !node.status().is_ending();
         self.is_given_up |=
             !was_over && self.is_over() && self.machine.gossip().member(from).is_some_and(stays);

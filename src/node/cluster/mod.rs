@@ -31,6 +31,7 @@ pub(crate) mod leaving;
 pub(crate) mod members_file;
 pub(crate) mod newcomers;
 pub(crate) mod one_cluster;
+pub(crate) mod one_way;
 pub(crate) mod redial;
 pub(crate) mod removed;
 pub(crate) mod search;

@@ -3,12 +3,16 @@
 //!
 //! So two first seeds that are cut off from each other do not form two. A cluster that runs does
 //! not need the engine.
+//!
+//! A node that was given the address of the first seed, as by a copied file, takes itself for that.
+//! So one that was told what to advertise forms no cluster while another node answers there.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
+use crate::event::OneLine;
 use crate::lease::{Lease, LeaseError, OfNode, Taken};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::machine::{Membership, Phase};
@@ -16,77 +20,122 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::errands::Errands;
 
-/// What a node has of the lease of its cluster.
+/// What a node asks before it forms a cluster, and while it is in one.
 #[derive(Default)]
 pub(crate) struct OneCluster {
     lease: Option<Arc<dyn Lease>>,
     name: String,
-    asked: Errands<(ClusterId, Result<Taken, LeaseError>)>,
-    /// Not asked before.
-    next: Option<Instant>,
-    /// What keeps this node from forming a cluster.
+    /// Whether the node was told what to advertise.
+    advertises: bool,
+    asked: Errands<Answer>,
+    /// When it has asked last.
+    last: Option<Instant>,
+    /// Says who else answers at the address of this node.
+    other: Option<String>,
+    /// Why it has no lease.
     obstacle: Option<String>,
 }
 
+struct Answer {
+    id: ClusterId,
+    other: Option<String>,
+    /// None if there is no lease, or it was not asked for.
+    taken: Option<Result<Taken, LeaseError>>,
+}
+
 impl OneCluster {
-    pub(crate) fn new(core: &Core) -> Self {
+    pub(crate) fn new(core: &Core, machine: &Membership) -> Self {
         let lease = core.slots.get::<OfNode>().map(|of_node| Arc::clone(&of_node.0));
         let name = format!("cluster/{}", core.address().system());
-        Self { lease, name, ..Self::default() }
+        Self { lease, name, advertises: machine.asks_first(), ..Self::default() }
     }
 
     /// Returns when there is something to ask.
     pub(crate) fn poll_timeout(&self, machine: &Membership) -> Option<Instant> {
-        let is_free = self.lease.is_some() && self.asked.len() == 0;
-        let has_to_ask = machine.poll_forming().is_some() || machine.phase() == Phase::Member;
-        (is_free && has_to_ask).then(|| self.next.unwrap_or_else(now))
+        let pause = match machine.phase() {
+            _ if self.asked.len() > 0 => return None,
+            Phase::Member if self.lease.is_some() || self.doubts(machine) => RENEW_EVERY,
+            _ => machine.poll_forming().map(|_| ASK_EVERY)?,
+        };
+        Some(self.last.map_or_else(now, |last| last + pause))
+    }
+
+    /// Returns whether the address of this node may be another one's. Of a member that is not
+    /// alone, the others would know.
+    fn doubts(&self, machine: &Membership) -> bool {
+        let is_alone = machine.phase() == Phase::Member && machine.gossip().member_count() == 1;
+        machine.asks_first() || self.advertises && is_alone
     }
 
     /// Asks, if it is time: for the cluster that this node would form, or that it leads.
-    pub(crate) fn look(&mut self, core: &Core, machine: &Membership) {
+    pub(crate) fn look(&mut self, core: &Arc<Core>, machine: &Membership) {
         if self.poll_timeout(machine).is_none_or(|at| at > now()) {
             return;
         }
+        self.last = Some(now());
         let is_leader = || machine.state().leader() == Some(machine.own());
-        let id = match machine.phase() {
-            Phase::Member => machine.cluster().filter(|_| is_leader()),
-            _ => machine.poll_forming(),
+        let is_member = machine.phase() == Phase::Member;
+        let id = match is_member {
+            true => machine.cluster().filter(|_| is_leader()),
+            false => machine.poll_forming(),
         };
-        let pause = if machine.phase() == Phase::Member { RENEW_EVERY } else { ASK_EVERY };
-        self.next = Some(now() + pause);
-        if let Some((id, lease)) = id.zip(self.lease.clone()) {
-            let name = self.name.clone();
-            let ask = async move {
-                let taken = timeout(TO_ANSWER, lease.take(&name, &id.to_string(), FOR)).await;
-                let late = || Err(LeaseError::new(format!("no answer within {TO_ANSWER:?}")));
-                (id, taken.unwrap_or_else(|_| late()))
+        let Some(id) = id else { return };
+        let (lease, name) = (self.lease.clone(), self.name.clone());
+        let doubter = self.doubts(machine).then(|| Arc::clone(core));
+        let ask = async move {
+            let other = match doubter {
+                Some(core) => core.other_at_own_address().await.map(|it| words(&core, &it)),
+                None => None,
             };
-            self.asked.spawn_on(ask, &core.tasks.runtime);
-        }
+            let taken = match lease.filter(|_| is_member || other.is_none()) {
+                Some(lease) => Some(take(&*lease, &name, id).await),
+                None => None,
+            };
+            Answer { id, other, taken }
+        };
+        self.asked.spawn_on(ask, &core.tasks.runtime);
     }
 
     /// Waits for the next answer; returns the cluster that may be formed. Cancel safe.
     pub(crate) async fn answered(&mut self) -> Option<ClusterId> {
-        let answer = match self.asked.join_next().await {
+        let Answer { id, other, taken } = match self.asked.join_next().await {
             Some(answer) => answer.ok()?,
             None => std::future::pending().await,
         };
-        let (may_form, obstacle) = match answer {
-            (id, Ok(Taken::Yours { .. })) => (Some(id), None),
-            (_, Ok(Taken::Others { holder })) => {
-                (None, Some(format!("the lease is with the cluster {holder}, or was just now")))
+        if let Some(other) = other.as_ref().filter(|_| other != self.other) {
+            tracing::warn!("{}", OneLine(other));
+        }
+        self.other = other;
+        self.obstacle = match taken {
+            None | Some(Ok(Taken::Yours { .. })) => None,
+            Some(Ok(Taken::Others { holder })) => {
+                Some(format!("the lease is with the cluster {holder}, or was just now"))
             }
-            (_, Err(error)) => (None, Some(format!("the lease cannot be asked for: {error}"))),
+            Some(Err(error)) => Some(format!("the lease cannot be asked for: {error}")),
         };
-        self.obstacle = obstacle;
-        may_form
+        (self.other.is_none() && self.obstacle.is_none()).then_some(id)
     }
 
-    /// Says what keeps this node from forming a cluster.
+    /// Says what keeps this node from forming a cluster, or others from finding it.
     pub(crate) fn remark(&self, machine: &Membership) -> Option<String> {
-        let why = self.obstacle.as_ref().filter(|_| machine.poll_forming().is_some())?;
+        let other = self.other.as_ref().filter(|_| self.doubts(machine));
+        if machine.poll_forming().is_none() {
+            return other.cloned();
+        }
+        let why = other.or(self.obstacle.as_ref())?;
         Some(format!("this node forms no cluster: {why}"))
     }
+}
+
+async fn take(lease: &dyn Lease, name: &str, id: ClusterId) -> Result<Taken, LeaseError> {
+    let taken = timeout(TO_ANSWER, lease.take(name, &id.to_string(), FOR)).await;
+    taken.unwrap_or_else(|_| Err(LeaseError::new(format!("no answer within {TO_ANSWER:?}"))))
+}
+
+fn words(core: &Core, other: &str) -> String {
+    let (bound, own) = (core.bound.first(), core.address().endpoint());
+    let node = bound.map_or_else(String::new, |bound| format!(" that listens on {bound}"));
+    format!("the node{node} advertises {own}, where {other} answers")
 }
 
 /// After a crash of all members, no cluster is formed for so long.

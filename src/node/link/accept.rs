@@ -5,6 +5,7 @@
 //! that are not activated yet is bounded (`max_handshakes`); those that say nothing give way to
 //! others.
 
+use std::fmt::Display;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,6 +97,10 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
         }
         Ok((hello, Err(refusal))) => {
             note_own_dial(&core, &hello);
+            if refusal == Refusal::OwnAddress && hello.to == *core.address() {
+                note_look_at_address(&core, &hello, &remote);
+                return tell_refusal(&core, &mut writer, refusal).await;
+            }
             refuse(&core, &mut writer, Some(&hello), refusal).await;
         }
         Err(HelloError::Version) => {
@@ -135,14 +140,28 @@ async fn greet(
 fn note_unheard(core: &Core, remote: &str, error: &HelloError) {
     Counters::add(&core.observers.counters.handshakes_refused, 1);
     if error.is_about_the_peer() {
-        // Without the port, so that a dialler who tries again and again is logged once a minute.
-        let from = remote.rsplit_once(':').map_or(remote, |(host, _)| host);
-        let why = format!("{from}: {error}");
-        core.observers.alarm(NodeEvent::HandshakeRefused { peer: None, uid: None, why });
+        alarm(core, remote, error);
     } else if let Some(held_back) = core.log.admit() {
         let why = error.to_string();
         tracing::warn!(remote, why, held_back, "a link ended before the other side said who it is");
     }
+}
+
+/// Reports a node that looks who answers at its address, unless it is this one.
+fn note_look_at_address(core: &Core, hello: &Hello, remote: &str) {
+    if hello.from != core.local() {
+        Counters::add(&core.observers.counters.handshakes_refused, 1);
+        let own = core.address().endpoint();
+        alarm(core, remote, &format_args!("it advertises {own}, where another node answers"));
+    }
+}
+
+/// Reports a dialler of which only the place is known.
+fn alarm(core: &Core, remote: &str, why: &dyn Display) {
+    // Without the port, so that a dialler who tries again and again is logged once a minute.
+    let from = remote.rsplit_once(':').map_or(remote, |(host, _)| host);
+    let why = format!("{from}: {why}");
+    core.observers.alarm(NodeEvent::HandshakeRefused { peer: None, uid: None, why });
 }
 
 /// Checks what a dialler claims.
@@ -216,7 +235,7 @@ async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
 /// Notes that this node has dialled itself under another name. The uid tells that from another node
 /// with the same address.
 fn note_own_dial(core: &Core, hello: &Hello) {
-    if hello.from == core.identity.local {
+    if hello.from == core.local() {
         core.peers.view(&hello.to, |peer| peer.view().is_this_node = true);
     }
 }

@@ -4,6 +4,7 @@
 //! dialled; over TLS that takes a certificate for the address. A client can be dialled nowhere, so
 //! it keeps no uid from anybody.
 
+use std::mem::take;
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
@@ -95,8 +96,30 @@ impl Core {
             Privacy::Plaintext => !self.plaintext.allows(&**it, at.host()),
             Privacy::Local => false,
         });
+        !has_to_answer || self.was_dialled(node)
+    }
+
+    /// Returns whether a node has answered when this one dialled its address.
+    pub(crate) fn was_dialled(&self, node: &UniqueAddress) -> bool {
         let has_answered = |peer: &Peer| peer.view().answered.as_ref() == Some(node);
-        !has_to_answer || self.peers.view(node.address(), |peer| has_answered(peer)) == Some(true)
+        self.peers.view(node.address(), has_answered) == Some(true)
+    }
+
+    /// Says which other node answers at the address of this one, if any does. That nobody answers
+    /// proves nothing: many networks have no way from a node to what it advertises.
+    pub(crate) async fn other_at_own_address(&self) -> Option<String> {
+        let (limit, own) = (self.settings.association.handshake_timeout / 4, self.address());
+        let is_this_node = || self.peers.view(own, |it| take(&mut it.view().is_this_node));
+        // Of a dial that was given up.
+        is_this_node();
+        match tokio::time::timeout(limit, self.greet(own, limit)).await.ok()?.ok()?.err()? {
+            Refusal::OwnAddress if is_this_node() == Some(false) => {
+                Some("another node with the same address".to_owned())
+            }
+            Refusal::WrongTarget { address } => Some(address.to_string()),
+            Refusal::System { system } => Some(format!("a node of the system `{system}`")),
+            _ => None,
+        }
     }
 
     /// Returns whether it is this node that answers at its address; none if that is being found
@@ -109,21 +132,26 @@ impl Core {
     pub(crate) async fn call_back(&self, node: &UniqueAddress) -> Option<Result<(), String>> {
         let (limit, at) = (self.settings.association.handshake_timeout / 4, node.address());
         let begun = self.peers.call_back(at)?;
-        let answered = tokio::time::timeout(limit, self.who_answers(at, limit)).await;
+        let answered = tokio::time::timeout(limit, self.greet(at, limit)).await;
         drop(begun);
         Some(match answered {
-            Ok(Ok(answered)) if answered == *node => {
+            Ok(Ok(Ok(answered))) if answered == *node => {
                 self.peers.view(at, |peer| peer.view().answered = Some(answered));
                 Ok(())
             }
-            Ok(Ok(other)) => Err(format!("{other} answers there")),
+            Ok(Ok(Ok(other))) => Err(format!("{other} answers there")),
+            Ok(Ok(Err(why))) => Err(format!("it refuses: {why}")),
             Ok(Err(why)) => Err(why),
             Err(_) => Err(format!("no answer within {limit:?}")),
         })
     }
 
     /// Dials an address only to hear who is there.
-    async fn who_answers(&self, at: &Address, limit: Duration) -> Result<UniqueAddress, String> {
+    async fn greet(
+        &self,
+        at: &Address,
+        limit: Duration,
+    ) -> Result<Result<UniqueAddress, Refusal>, String> {
         let link = dial(self, at, limit).await.map_err(|error| with_causes(&error))?;
         let names = link.peer_names().cloned();
         let (mut reader, mut writer) = link.split();
@@ -138,15 +166,17 @@ impl Core {
         let mut decoder = FrameDecoder::new(HANDSHAKE_LIMIT);
         let answer = read_frame(&mut reader, &mut decoder, |frame| match frame {
             ClusterFrame::Control(ControlPdu::Welcome(welcome)) => Ok(Ok(welcome.from)),
-            ClusterFrame::Control(ControlPdu::Refuse(why)) => Ok(Err(format!("it refuses: {why}"))),
+            ClusterFrame::Control(ControlPdu::Refuse(why)) => Ok(Err(why)),
             ClusterFrame::Proof(ProofPdu::Challenge { from, .. }) => Ok(Ok(from)),
             _ => Err(FrameFault::OutOfTurn.into()),
         });
-        let node = answer.await.map_err(|error| error.to_string())??;
-        check_names(names.as_ref(), node.address()).map_err(|refusal| refusal.to_string())?;
+        let answer = answer.await.map_err(|error| error.to_string())?;
+        if let Ok(node) = &answer {
+            check_names(names.as_ref(), node.address()).map_err(|refusal| refusal.to_string())?;
+        }
         // It has answered, however the link ends.
         drop(writer.shutdown().await);
-        Ok(node)
+        Ok(answer)
     }
 }
 

@@ -312,7 +312,7 @@ impl Membership {
         // Two nodes with one generator's seed still draw different ids.
         let drawn = self.rng.u64(..) ^ NodeKey::of(&self.own).get();
         let id = ClusterId::formed_at(self.removal_time(now), drawn);
-        if !self.downing.has_lease() {
+        if !self.downing.has_lease() && !self.asks_first {
             return self.form_as(now, id);
         }
         // It goes on to look for one, as another node may get the lease. That is for the first id.
@@ -321,14 +321,25 @@ impl Membership {
         self.joiner.handle_wait(now);
     }
 
-    /// Returns the cluster that this node would form, for which it needs a lease.
+    /// Has this node form no cluster before it was a member, unless it is told that it may.
+    pub fn ask_first(&mut self) {
+        self.asks_first = true;
+    }
+
+    /// Returns whether it has to be told that, with a lease or without.
+    #[must_use]
+    pub fn asks_first(&self) -> bool {
+        self.asks_first
+    }
+
+    /// Returns the cluster that this node would form, if it needs a lease or asks first.
     #[must_use]
     pub fn poll_forming(&self) -> Option<ClusterId> {
         let forming = self.forming.as_ref().filter(|_| self.phase == Phase::Joining)?;
         Some(forming.0)
     }
 
-    /// Forms the cluster for which this node has got a lease, unless it is about to join one.
+    /// Forms the cluster that this node has asked for, unless it is about to join one.
     pub fn handle_may_form(&mut self, now: Instant, id: ClusterId) {
         let is_asked = self.poll_forming() == Some(id) && self.joiner.awaited().is_none();
         if let Some((id, claim)) = self.forming.take_if(|_| is_asked) {
@@ -351,6 +362,7 @@ impl Membership {
     fn begin(&mut self, now: Instant, cluster: ClusterId) {
         self.joiner.handle_end();
         self.joiner.spend_order();
+        self.asks_first = false;
         self.cluster = Some(cluster);
         self.phase = Phase::Member;
         self.joined_at = Some(now);

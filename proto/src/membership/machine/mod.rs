@@ -177,7 +177,9 @@ pub struct Membership {
     can_form_since: Option<Instant>,
     /// What this node has gone by when it formed a cluster in place of a former one.
     claim: Option<renewing::Claim>,
-    /// The cluster that it forms as soon as it has a lease.
+    /// Whether it forms its first cluster only when it is told that it may.
+    asks_first: bool,
+    /// The cluster that it forms as soon as it may.
     forming: Option<(ClusterId, Option<renewing::Claim>)>,
     /// Addresses of members that were lost: another cluster may be there.
     lost: VecDeque<Address>,
@@ -251,6 +253,7 @@ impl Membership {
             former_leavers: Vec::new(),
             can_form_since: None,
             claim: None,
+            asks_first: false,
             forming: None,
             lost: VecDeque::new(),
             met_seeds: BTreeSet::new(),

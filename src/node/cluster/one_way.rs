@@ -1,0 +1,108 @@
+//! Members that can dial this node, and that it cannot dial: [`OneWay`].
+//!
+//! Where links are not encrypted, a node is let in over the link that it has dialled. If its
+//! address leads nowhere, all is well until a node joins later, which cannot reach it and stays
+//! out. So the member that has let it in dials it, until it answers or is no member any more.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::address::UniqueAddress;
+use crate::membership::machine::Membership;
+use crate::node::clock::now;
+use crate::node::core::Core;
+use crate::node::errands::Errands;
+use crate::transport::Privacy;
+
+/// The members that this node has let in, and that have yet to answer at their addresses.
+#[derive(Debug, Default)]
+pub(crate) struct OneWay {
+    /// With the dials that have failed, and why the last one has.
+    doubted: BTreeMap<UniqueAddress, (u32, String)>,
+    dial: Errands<(UniqueAddress, Option<Result<(), String>>)>,
+    /// Not dialled again before.
+    next: Option<Instant>,
+}
+
+impl OneWay {
+    /// Notes a node that this one has let in.
+    pub(crate) fn let_in(&mut self, core: &Core, node: &UniqueAddress) {
+        let transport = core.transports.get(node.address().scheme());
+        let is_open = transport.is_some_and(|it| it.privacy() == Privacy::Plaintext);
+        if is_open && self.doubted.len() < MOST_DOUBTED {
+            self.doubted.entry(node.clone()).or_default();
+            self.next.get_or_insert_with(|| now() + DIAL_EVERY);
+        }
+    }
+
+    /// Returns when there is somebody to dial.
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.next
+    }
+
+    /// Dials them, if it is time, but for those that have answered meanwhile or are gone.
+    pub(crate) fn look(&mut self, core: &Arc<Core>, machine: &Membership) {
+        if self.next.is_none_or(|at| at > now()) {
+            return;
+        }
+        let stays = |node: &UniqueAddress| {
+            machine.gossip().member(node).is_some_and(|it| !it.status().is_ending())
+        };
+        self.doubted.retain(|node, _| stays(node) && !core.was_dialled(node));
+        self.next = (!self.doubted.is_empty()).then(|| now() + DIAL_EVERY);
+        // Who has failed least often goes first, so that all get their turn.
+        let mut nodes: Vec<_> = self.doubted.iter().collect();
+        nodes.sort_by_key(|(_, (failures, _))| *failures);
+        for (node, _) in nodes.into_iter().take(MOST_DIALS.saturating_sub(self.dial.len())) {
+            let (of, node) = (Arc::clone(core), node.clone());
+            let dialling = async move {
+                let answer = of.call_back(&node).await;
+                (node, answer)
+            };
+            self.dial.spawn_on(dialling, &core.tasks.runtime);
+        }
+    }
+
+    /// Waits for the end of the next dial. Cancel safe.
+    pub(crate) async fn dialled(&mut self, core: &Core) {
+        let Some(dialled) = self.dial.join_next().await else {
+            return std::future::pending().await;
+        };
+        let Ok((node, Some(Err(why)))) = dialled else { return };
+        // That it has crashed is for the failure detector to say.
+        if let Some((failures, last)) = self.doubted.get_mut(&node).filter(|_| runs(core, &node)) {
+            (*failures, *last) = (failures.saturating_add(1), why);
+            if *failures == FAILURES {
+                tracing::warn!("{}", words(&node, last));
+            }
+        }
+    }
+
+    /// Says which members do not answer at their addresses.
+    pub(crate) fn remarks(&self, core: &Core) -> impl Iterator<Item = String> {
+        let holds = |node: &UniqueAddress| runs(core, node) && !core.was_dialled(node);
+        let failing = self.doubted.iter().filter(|(_, (failures, _))| *failures >= FAILURES);
+        failing.filter(move |(node, _)| holds(node)).map(|(node, (_, why))| words(node, why))
+    }
+}
+
+fn runs(core: &Core, node: &UniqueAddress) -> bool {
+    core.live_incarnation(node.address()).as_ref() == Some(node)
+}
+
+fn words(node: &UniqueAddress, why: &str) -> String {
+    format!(
+        "the member {} runs, and does not answer at that address, so nodes that come later stay \
+         out: see what it advertises, and firewalls in between ({why})",
+        node.address()
+    )
+}
+
+/// The time to the first dial, by which most have been dialled anyway, and between two.
+const DIAL_EVERY: Duration = Duration::from_secs(3);
+/// Dials that fail before it is said: one may, on a machine that is busy.
+const FAILURES: u32 = 2;
+/// Dials at the same time, which leave room for other [doubts](crate::node::link).
+const MOST_DIALS: usize = 4;
+const MOST_DOUBTED: usize = 256;
