@@ -320,3 +320,17 @@ async fn a_member_hears_that_the_seed_refuses_its_certificate() {
         assert!(why.contains(cause), "{why}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_tells_a_refused_node_to_form_a_cluster_hears_that_it_does() {
+    let mut shop = Shop::start(1, |_, builder| builder).await;
+    shop.when_up(1).await;
+    let mut other = undecided();
+    other.join.seed_timeout = Duration::from_secs(600);
+    shop.add(|builder| builder.cluster_settings(other)).await;
+    shop.nodes[1].cluster().when_up().await.unwrap_err();
+    let said = prints(&["-n", &shop.address(1), "join", &shop.address(1)]).await;
+    assert!(said.contains("does not let it in") && said.contains("a cluster of its own"), "{said}");
+    let said = prints(&["-n", &shop.address(1), "join", &shop.address(0)]).await;
+    assert!(!said.contains("a cluster of its own"), "{said}");
+}

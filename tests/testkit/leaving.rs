@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use tellwire::membership::ClusterSettings;
+use tellwire::membership::downing::StableAfter;
 use tellwire::membership::event::StopCause;
 use tellwire::membership::machine::Phase;
 use tellwire::membership::member::MemberStatus;
@@ -149,4 +151,44 @@ async fn actors_finish_their_work_although_a_member_cannot_be_reached() {
         // It refuses nothing before the others know that it leaves.
         assert_eq!(telling.await.unwrap(), Some(MemberStatus::Leaving));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_was_removed_hears_that_from_a_member_that_has_come_since() {
+    let mut settings = ClusterSettings::local();
+    // As one that sleeps, it decides nothing.
+    settings.downing.stable_after = StableAfter::Fixed(Duration::from_secs(600));
+    let undecided = move |_, builder: NodeBuilder| builder.cluster_settings(settings.clone());
+    let network = Network::builder(3).seeds([0, 1]).each(undecided).start().await.unwrap();
+    network.members().all_up(3).await;
+    let (first, sleeper) = (network.node(0).unwrap(), network.node(2).unwrap());
+    let slept = sleeper.unique_address();
+    lose_the_last(&network).await;
+    first.cluster().down(&sleeper.address()).await.unwrap();
+    until(|| first.cluster().members().len() == 2).await;
+    network.node(1).unwrap().shutdown(Duration::from_secs(30)).await;
+    let newcomer = network.restart(1).await.unwrap();
+    let came = newcomer.cluster().when_up().await.unwrap();
+    first.shutdown(Duration::from_secs(30)).await;
+    network.recover();
+    until(|| sleeper.unique_address() != slept && newcomer.cluster().members().len() == 2).await;
+    assert_eq!(&newcomer.unique_address(), came.node());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_leaves_as_others_are_declared_dead_does_not_remember_these() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("members");
+    let of_node = file.clone();
+    let remembers = move |node, builder: NodeBuilder| match node {
+        1 => builder.preset(Preset::Local).members_file(&of_node),
+        _ => builder.preset(Preset::Local),
+    };
+    let network = Network::builder(3).seeds([0]).each(remembers).start().await.unwrap();
+    network.members().all_up(3).await;
+    let remembered = || std::fs::read_to_string(&file).unwrap_or_default().lines().count();
+    until(|| remembered() == 1 + 3).await;
+    lose_the_last(&network).await;
+    assert_eq!(network.node(1).unwrap().cluster().leave().await, Ok(StopCause::Left));
+    until(|| remembered() == 1 + 2).await;
 }

@@ -113,7 +113,7 @@ pub fn role_leader<'a>(view: &Perspective<'a>, role: &str) -> Option<&'a UniqueA
 /// 1. Remove: who is Down or Exiting and cannot be reached; who is Exiting and has confirmed that
 ///    its tasks are done; who is Down or Exiting in another data centre.
 /// 2. Move Joining and WeaklyUp members to Up if there are enough members, numbered in the order
-///    of addresses from one above the greatest number in the data centre.
+///    of addresses from one above the greatest number in the cluster.
 /// 3. Move Leaving members to Exiting.
 #[must_use]
 pub fn plan(view: &Perspective<'_>, minimum: &Minimum) -> Plan {
@@ -179,7 +179,8 @@ fn removals(view: &Perspective<'_>) -> Vec<(UniqueAddress, MemberStatus)> {
 }
 
 fn promotions(view: &Perspective<'_>) -> Vec<(UniqueAddress, UpNumber)> {
-    let youngest = view.neighbours().filter_map(Member::up_number).max();
+    // Of all data centres: else the first member of a new one would pass for the oldest.
+    let youngest = view.gossip.members().filter_map(Member::up_number).max();
     let mut next = youngest.map_or(UpNumber::FIRST, UpNumber::next);
     let entering = view.neighbours().filter(|member| member.status().is_entering());
     entering
@@ -306,12 +307,12 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_given_in_each_data_centre_by_itself() {
+    fn each_data_centre_gives_numbers_to_its_own_above_those_of_all() {
         let mut state = gossip_of(&[(1, Up), (2, Joining)]);
         join(&mut state, 3, moon(), Up);
         join(&mut state, 4, moon(), Joining);
         let plan = planned(&state, &[], &Minimum::default());
-        assert_eq!(plan.promote, [(unique(2), number(2))]);
+        assert_eq!(plan.promote, [(unique(2), number(3))]);
     }
 
     #[test]

@@ -155,7 +155,13 @@ fn show(first: &NodeReport, all: &[Said], expect: Option<usize>) -> Result<(), T
     let (own, up) = (first.address(), first.members_up());
     match first.members.len() {
         0 => line(&format!("{own} is in no cluster: {}", first.phase))?,
-        count => line(&format!("{up} of {count} members are up, as {own} sees it"))?,
+        count => {
+            let leaving = match first.members.iter().filter(|it| is_leaving(it)).count() {
+                0 => String::new(),
+                leaving => format!(", and {leaving} leaving"),
+            };
+            line(&format!("{up} of {count} members are up{leaving}, as {own} sees it"))?;
+        }
     }
     if all.iter().all(|said| said.problems.is_empty()) {
         line("nothing is wrong")?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tellwire::admin::{Admin, MemberReport, NodeReport};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::connection::Connection;
+use crate::connection::{Connection, is_meant};
 use crate::output::{json, line};
 use crate::trouble::Trouble;
 
@@ -34,8 +34,13 @@ pub(crate) async fn join(
         return line("it joins; `tellwire members` shows how far it is");
     }
     line(&format!("{state}, and goes on trying:"))?;
-    obstacles.iter().try_for_each(|why| line(&format!("- {why}")))
+    obstacles.iter().try_for_each(|why| line(&format!("- {why}")))?;
+    let is_to_form = seeds.first().is_some_and(|seed| is_meant(seed, before.address()));
+    if is_to_form && before.cluster.is_none() { line(FORMS) } else { Ok(()) }
 }
+
+const FORMS: &str = "unless a member would let it in, it forms a cluster of its own within \
+    seconds, also beside one that refuses it; `tellwire join` with another node takes that back";
 
 /// Returns whether a node was in its cluster before all others, which may have joined at once.
 fn is_founder(node: &NodeReport) -> bool {

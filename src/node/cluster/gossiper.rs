@@ -456,7 +456,7 @@ impl Gossiper {
     }
 
     /// Tells the machine of every peer that was heard since the last time, but for those that are
-    /// kept out.
+    /// kept out; and notes those that were removed.
     fn note_traffic(&mut self) {
         let before = std::mem::take(&mut self.heard);
         for peer in self.core.peers.remote() {
@@ -465,6 +465,9 @@ impl Gossiper {
                 view.peer.clone().filter(|_| view.up_since.is_some() && !view.is_outsider())
             };
             let (Some(node), heard) = (node, peer.heard_at()) else { continue };
+            if self.machine.phase() == Phase::Member && self.machine.gossip().has_tombstone(&node) {
+                self.quarantines.handle_met(now(), &node);
+            }
             if before.get(&peer.address) != Some(&heard) {
                 self.machine.handle_traffic(heard, &node);
             }

@@ -20,8 +20,9 @@ use tokio::time::timeout;
 use crate::address::Address;
 use crate::files::{inherit, private, shown};
 use crate::membership::ClusterId;
+use crate::membership::event::StopCause;
 use crate::membership::machine::{MAX_SEEDS, Phase};
-use crate::membership::member::Member;
+use crate::membership::member::{Member, MemberStatus};
 use crate::node::cluster::ClusterView;
 use crate::node::cluster::seeds::{SeedError, SeedRules};
 use crate::node::cluster::seeds_file::SeedsFile;
@@ -138,14 +139,20 @@ pub(crate) async fn run(
     file: MembersFile,
     mut view: watch::Receiver<ClusterView>,
 ) {
-    let (mut written, mut has_failed) = (None, false);
+    let (mut written, mut has_failed, mut was_going) = (None, false, false);
     loop {
         // What could not be written is tried again, also if nobody comes or goes.
         let pause = if has_failed { AGAIN_AFTER } else { Duration::MAX };
         if let Ok(Err(_)) = timeout(pause, view.changed()).await {
             return;
         }
-        let present = remember(&view.borrow_and_update());
+        let present = {
+            let view = view.borrow_and_update();
+            // Those that go with it are still members then, and those that were declared dead are
+            // removed: its leader has done that in the same step.
+            let is_late = std::mem::replace(&mut was_going, is_going(&view)) && was_going;
+            remember(&view).filter(|_| !is_late)
+        };
         if present.is_none() || present == written {
             has_failed = false;
             continue;
@@ -169,14 +176,19 @@ pub(crate) async fn run(
     }
 }
 
-/// Returns who is worth remembering; none while this node is no full member.
+/// Returns whether all members know that this node leaves.
+fn is_going(view: &ClusterView) -> bool {
+    matches!(view.phase, Phase::Exiting | Phase::Stopped(StopCause::Left))
+}
+
+/// Returns who is worth remembering; none unless this node is a full member, or goes as one.
 ///
 /// A member counts until it is removed. Before that others may not know that it goes, and the
 /// majorities of their files and of a shorter one need have nobody in common.
 fn remember(view: &ClusterView) -> Option<Remembered> {
-    let cluster = view.state.cluster().filter(|_| view.phase == Phase::Member)?;
+    let cluster = view.state.cluster().filter(|_| view.phase == Phase::Member || is_going(view))?;
     let was_up = |member: &&Member| member.up_number().is_some();
-    view.state.self_member().filter(was_up).filter(|own| own.status().takes_part())?;
+    view.state.self_member().filter(was_up).filter(|own| own.status() != MemberStatus::Down)?;
     let mut up: Vec<_> = view.state.members().iter().filter(was_up).collect();
     up.sort_unstable_by(|one, other| one.age_order(other));
     let members = up.into_iter().map(|member| member.node().address().clone());
@@ -259,7 +271,6 @@ mod tests {
     #[cfg(feature = "testkit")]
     #[test]
     fn who_goes_is_remembered_until_it_is_removed() {
-        use crate::membership::member::MemberStatus;
         use crate::testkit::cluster::{SimCluster, SimSettings};
 
         let minute = Duration::from_secs(60);

@@ -2,7 +2,8 @@
 //!
 //! A member that was downed is quarantined at once, since others do its work from then on. One that
 //! has left may still answer, flush its tells and say goodbye, so it is quarantined after a grace
-//! period, and again one later while this node waits for its replies.
+//! period, and again one later while this node waits for its replies. So is one that was removed
+//! before this node came, when it turns up: it may have slept, and find nobody else who knows.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -35,6 +36,18 @@ impl PendingQuarantines {
     ) {
         let grace = if previous == MemberStatus::Down { Duration::ZERO } else { self.grace };
         self.due.push(Reverse((now + grace, node.clone(), now + grace * MOST_GRACES)));
+    }
+
+    /// Schedules that of a node which was removed and has a link, unless it is scheduled. It may
+    /// have left in order.
+    pub(crate) fn handle_met(&mut self, now: Instant, node: &UniqueAddress) {
+        if !self.has(node) {
+            self.handle_removed(now, node, MemberStatus::Exiting);
+        }
+    }
+
+    fn has(&self, node: &UniqueAddress) -> bool {
+        self.due.iter().any(|Reverse((_, due, _))| due == node)
     }
 
     /// Takes the next incarnation that is due; one that this node still waits for gets more time.

@@ -90,6 +90,11 @@ impl Membership {
         self.islands.get(&cluster).is_some_and(|known| known.card.is_some())
     }
 
+    /// Returns whether another cluster was heard of lately.
+    pub(super) fn hears_of(&self, now: Instant, cluster: ClusterId) -> bool {
+        self.islands.get(&cluster).is_some_and(|known| self.is_recent(now, known))
+    }
+
     /// Returns what other clusters have said of themselves.
     pub(super) fn other_cards(&self) -> impl Iterator<Item = &Card> {
         self.islands.values().filter_map(|known| known.card.as_ref())

@@ -126,7 +126,10 @@ impl Membership {
     /// In a cluster that has gone on, all know who was declared dead. Who has come from the same
     /// host, at a port that none of them had, is one of those that were there, started again.
     pub(super) fn missing(&self, now: Instant) -> Vec<Missing> {
-        let is_new = |former: &&Returning| Some(former.cluster()) != self.cluster;
+        // Those of one that goes on are not missing: it has a line of its own.
+        let is_new = |former: &&Returning| {
+            Some(former.cluster()) != self.cluster && !self.hears_of(now, former.cluster())
+        };
         let former = self.joiner.before().filter(is_new).filter(|_| self.is_member());
         let (Some(former), Some(joined)) = (former, self.joined_at) else { return Vec::new() };
         // Who takes longer to come back than a crash to be found is missed.
