@@ -323,7 +323,10 @@ async fn a_member_hears_that_the_seed_refuses_its_certificate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_tells_a_refused_node_to_form_a_cluster_hears_that_it_does() {
-    let mut shop = Shop::start(1, |_, builder| builder).await;
+    let mesh = Mesh::start(2).await.unwrap();
+    let seeds = vec![mesh.endpoint(0)];
+    let mut shop = Shop { mesh, seeds, nodes: Vec::new(), asked_by: |_| Peers::Trusted };
+    shop.add(|builder| builder).await;
     shop.when_up(1).await;
     let mut other = undecided();
     other.join.seed_timeout = Duration::from_secs(600);
@@ -333,4 +336,28 @@ async fn who_tells_a_refused_node_to_form_a_cluster_hears_that_it_does() {
     assert!(said.contains("does not let it in") && said.contains("a cluster of its own"), "{said}");
     let said = prints(&["-n", &shop.address(1), "join", &shop.address(0)]).await;
     assert!(!said.contains("a cluster of its own"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_that_take_questions_of_the_operator_alone_are_all_asked() {
+    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let file = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+    let start = async |identity, seeds: Vec<String>| {
+        let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(Tls::new(identity));
+        let node = node.preset(Preset::Local).admin(Peers::named(["operator"]));
+        node.seeds(seeds).start().await.unwrap()
+    };
+    std::fs::write(file("ca.pem"), authority.pem()).unwrap();
+    crate::causes::renew(folder.path(), &authority, 3);
+    let ending = Identity::from_pem_files(file("cert.pem"), file("key.pem"), file("ca.pem"));
+    let first = start(authority.identity(&["127.0.0.1"]), Vec::new()).await;
+    let second = start(ending.unwrap(), vec![first.address().to_string()]).await;
+    within("a member", second.cluster().when_up()).await.unwrap();
+    let issued = authority.issue(&["operator"]);
+    std::fs::write(file("own.pem"), issued.certificate).unwrap();
+    std::fs::write(file("own.key"), issued.key).unwrap();
+    let (at, ca, cert, key) =
+        (first.address().to_string(), file("ca.pem"), file("own.pem"), file("own.key"));
+    let said = tellwire(&["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"]).await;
+    assert!(text(&said.stdout).contains("expires soon"), "{}", text(&said.stdout));
 }

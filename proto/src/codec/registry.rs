@@ -223,7 +223,8 @@ pub enum RegistryError {
     },
     /// A text that is no wire name; the caller's fault.
     #[error(
-        "`{wire_name}` is no wire name: write format and manifest, as in `json:shop.v1.AddItem`"
+        "`{}` is no wire name: write format and manifest, as in `json:shop.v1.AddItem`",
+        wire_name.escape_debug()
     )]
     WireName {
         /// The beginning of the text.

@@ -1,11 +1,13 @@
 //! What is wrong, as several nodes see it: each cause once, said by the one that knows it best.
 
 use std::ops::Not;
+use std::time::Duration;
 
 use serde::Serialize;
 use tellwire::Address;
 use tellwire::admin::{Admin, AdminError, MemberReport, NodeReport, cause_of, covers};
 use tellwire::event::Reason;
+use tokio::time::timeout;
 
 use crate::connection::Connection;
 use crate::output::{json, line, lines};
@@ -36,9 +38,9 @@ pub(crate) async fn explain(
     // The others may know what this one does not.
     let others = if nodes.is_empty() { others(&first) } else { nodes.to_vec() };
     for node in others {
-        let admin = connection.to(&node, &first.members).await?;
+        let mut admin = connection.to(&node, &first.members).await?;
         let problems = match nodes.is_empty() {
-            true => admin.problems().await,
+            true => problems(connection, &node, &mut admin).await,
             false => admin.node().await.map(|it| [apart(&first, &it), it.problems].concat()),
         };
         match problems {
@@ -72,6 +74,26 @@ pub(crate) async fn explain(
         show(&latest, &all, expect)?;
     }
     if is_fine { Ok(()) } else { Err(Trouble::Found) }
+}
+
+/// Asks a member what is wrong. One that takes no questions of the node at hand may take those of
+/// who asks here, and is asked so from then on.
+async fn problems(
+    connection: &Connection,
+    node: &str,
+    admin: &mut Admin,
+) -> Result<Vec<String>, AdminError> {
+    let refused = match admin.problems().await {
+        Err(error) if is_not_allowed(&error) => error,
+        said => return said,
+    };
+    let directly = async {
+        let direct = connection.to(node, &[]).await.ok()?;
+        Some((direct.problems().await.ok()?, direct))
+    };
+    let Ok(Some((said, direct))) = timeout(DIRECTLY, directly).await else { return Err(refused) };
+    *admin = direct;
+    Ok(said)
 }
 
 /// Returns the other members that can be asked.
@@ -204,5 +226,7 @@ impl Said {
 
 /// Members that are asked for what they know.
 const MOST_ASKED: usize = 32;
+/// Time for the answer of a member that may not be reached from here at all.
+const DIRECTLY: Duration = Duration::from_secs(3);
 const MISSING: &str =
     "\na node that is missing here knows why; on that machine: tellwire --node HOST:PORT explain";

@@ -24,7 +24,12 @@ impl SeedsFile {
         for (number, line) in (1..).zip(text.lines()) {
             let line = line.split('#').next().unwrap_or_default();
             for item in items(line) {
-                let seed = self.rules.read([item]).map_err(|why| refused(in_line(number, &why)))?;
+                let seed = self.rules.read([&item]).map_err(|why| match may_be_secret(&item) {
+                    true => {
+                        refused(format!("line {number} is no address, such as `tcp://host:2551`"))
+                    }
+                    false => refused(in_line(number, &why)),
+                })?;
                 for seed in seed {
                     add(&mut seeds, seed).map_err(|why| refused(in_line(number, &why)))?;
                 }
@@ -49,6 +54,11 @@ impl SeedsFile {
         }
         Ok(decode(&bytes))
     }
+}
+
+/// Returns whether a text is better not shown: the file may be that of a secret, named by mistake.
+fn may_be_secret(item: &str) -> bool {
+    !item.contains(':')
 }
 
 fn in_line(number: usize, why: &SeedError) -> String {
@@ -113,6 +123,8 @@ mod tests {
         let why = read("odd", b"tcp://a:1\ntcp://b\n").unwrap_err();
         assert!(why.contains("tellwire-seeds") && why.contains("line 2: "), "{why}");
         assert!(why.contains("\"b\" has no `:port`"), "{why}");
+        let why = read("secret", b"213a224eed5cd0503c22b275d371e74b\n").unwrap_err();
+        assert!(why.contains("line 1 is no address") && !why.contains("213a"), "{why}");
         assert!(read("long", &[b'#'; 64 * 1024 + 1]).unwrap_err().contains("65536 bytes"));
         assert!(read("latin", b"tcp://a:1\ncaf\xe9:1").unwrap_err().contains("line 2: "));
         let rules = SeedRules { own: "tcp://Shop@own:1".parse().unwrap(), schemes: vec!["tcp"] };

@@ -11,6 +11,7 @@ use crate::node::observers::Counters;
 use crate::node::peer::input::DialError;
 use crate::node::peer::{Peer, REFUSES};
 use crate::transport::CUT_SHORT;
+use crate::transport::Privacy;
 
 /// Tells how the association with one peer fares.
 pub(super) struct Reporter<'a> {
@@ -34,6 +35,12 @@ impl Reporter<'_> {
         view.peer_names = link.and_then(|link| link.peer_names.clone());
         view.is_authenticated = link.is_some_and(LinkHandle::is_authenticated);
         view.is_local = link.is_some_and(|link| link.is_local);
+        let has = |scheme: &str, privacy| {
+            self.core.transports.get(scheme).is_some_and(|it| it.privacy() == privacy)
+        };
+        view.is_only_dialled = link.is_some_and(|link| link.is_dialled)
+            && has(node.address().scheme(), Privacy::Plaintext)
+            && self.core.bound.iter().all(|at| has(at.scheme(), Privacy::Encrypted));
         view.peer = Some(node.clone());
         if link.is_some_and(|link| link.is_dialled) {
             view.note_answer(node);

@@ -36,7 +36,9 @@ pub enum Peers {
     /// a proxy on this machine every node is one, so there take
     /// [`Authenticated`](Self::Authenticated).
     Local,
-    /// Nodes that are one of the three: members, authenticated, or on this machine.
+    /// Nodes that are one of the three: members, authenticated, or on this machine. To a node that
+    /// listens on encrypted links alone, the last is not enough for one that it has dialled in the
+    /// clear: any user of the machine may have taken that port.
     Trusted,
     /// Nodes whose certificate has one of these names, as subject alternative name. A `*` at the
     /// end stands for any rest.
@@ -64,7 +66,9 @@ impl Peers {
                 Self::Members => is_member(),
                 Self::Authenticated => view.is_authenticated,
                 Self::Local => view.is_local,
-                Self::Trusted => view.is_authenticated || view.is_local || is_member(),
+                Self::Trusted => {
+                    view.is_authenticated || view.is_local && !view.is_only_dialled || is_member()
+                }
                 Self::Named(allowed) => view.peer_names.as_ref().is_some_and(|it| it.has(allowed)),
                 Self::Nobody => false,
             }

@@ -106,6 +106,9 @@ pub(crate) struct AssociationView {
     pub(crate) is_authenticated: bool,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
+    /// Whether it could not have got in by itself: this node, which listens on encrypted links
+    /// alone, has dialled it in the clear.
+    pub(crate) is_only_dialled: bool,
     /// When the last link began, whether it is still up or not.
     pub(crate) linked_at: Option<Instant>,
     /// When the last link broke.
@@ -482,6 +485,7 @@ impl Default for AssociationView {
             takes_for_client: false,
             is_authenticated: false,
             is_local: false,
+            is_only_dialled: false,
             linked_at: None,
             down_since: None,
             activations: 0,

@@ -182,7 +182,10 @@ impl Identity {
         self.0.state.lock().note(own);
         let keys = self.keys();
         let refused = self.0.state.lock().refused.clone().map(|why| {
-            format!("the changed certificate is of no use, and the former one stays: {why}")
+            format!(
+                "the changed certificate is of no use, and the former one stays, as do the former \
+                 authorities: {why}"
+            )
         });
         let weak = keys.weak_authorities().iter().map(|authority| {
             format!(

@@ -4,15 +4,15 @@
 
 use std::sync::{Arc, Mutex};
 
-use tellwire::event::NodeEvent;
-use tellwire::node::{Context, NodeBuilder, StartError};
+use tellwire::event::{NodeEvent, Reason};
+use tellwire::node::{AskError, Context, NodeBuilder, Peers, StartError};
 use tellwire::testkit::raw::RawPeer;
 use tellwire::transport::{Link, Listener, Privacy, Tls, Transport, TransportError};
 use tellwire::{Address, Endpoint, Node, UniqueAddress};
 
 use super::{ask, builder, double};
 use crate::common::pki::Authority;
-use crate::common::{Double, Doubled, LONG, Note, SYSTEM, Text, event, until, within};
+use crate::common::{Double, Doubled, LONG, Net, Note, SYSTEM, Text, event, until, within};
 
 #[derive(Debug, Clone, Default)]
 struct Notebook(Arc<Mutex<Vec<String>>>);
@@ -211,4 +211,23 @@ async fn who_has_allowed_it_or_cannot_encrypt_talks_in_the_clear() {
         until("the dial", || notebook.has("tcp://till.shop:2551")).await;
     }
     assert_eq!(ask(&ada, &double(&ada)).await, Ok(Doubled(8)));
+}
+
+#[tokio::test]
+async fn who_is_dialled_in_the_clear_on_this_machine_is_not_trusted_for_that() {
+    let ada = builder(Authority::new("the shop").identity(&["127.0.0.1"])).start().await.unwrap();
+    let reply = async |number: u32, cx: &mut Context| cx.reply(&number);
+    for (path, peers) in [("/user/trusted", Peers::Trusted), ("/user/local", Peers::Local)] {
+        ada.actor::<u32, _>(path, reply).accept::<u32>().only_from(peers).spawn().unwrap();
+    }
+    let own = Tls::new(Authority::new("anybody").identity(&["127.0.0.1"]));
+    let anybody = Net::Tcp.builder().transport(own).start().await.unwrap();
+    let helper = anybody.spawn("/user/helper", reply).unwrap();
+    let ask = async |from: &Node, path: String| {
+        from.resolve(path).unwrap().ask::<u32, u32>(&7, LONG).await
+    };
+    assert_eq!(ask(&ada, helper.path().to_string()).await, Ok(7));
+    assert_eq!(ask(&anybody, format!("{}/user/local", ada.address())).await, Ok(7));
+    let refused = ask(&anybody, format!("{}/user/trusted", ada.address())).await;
+    assert_eq!(refused, Err(AskError::Failed(Reason::NotAccepted)));
 }

@@ -62,7 +62,7 @@ pub struct Synced {
 #[non_exhaustive]
 pub enum SyncError {
     /// The node there has not [opened](Journal::open_to) the journal to this one.
-    #[error("{peer} has not opened its journal `{journal}` to this node (`open_to`)")]
+    #[error("{peer} has not opened its journal `{}` to this node (`open_to`)", OneLine(journal))]
     Closed {
         /// The node.
         peer: Address,
