@@ -99,7 +99,7 @@ async fn explain_says_that_a_ractor_singleton_ends_at_its_start() {
         adapter::ractor(&actor).accept(|add: Received<Add>| add).register(node, run.path)
     });
     singleton.start().unwrap();
-    explains(&node, &["`till`", "does not start here", "right after its start"]).await;
+    explains(&node, &["`till`", "right after its start", "one of its first messages"]).await;
 }
 
 #[cfg(feature = "entities")]

@@ -489,9 +489,11 @@ impl Task {
             tracing::info!(singleton = self.plan.name, "it has ended by itself");
             let is_news = self.failure.is_none() && !self.core.directory.is_closing();
             let is_early = is_news && now() < self.begun + AT_ITS_START;
-            let early = is_early.then(|| "it has ended by itself right after its start".to_owned());
-            if let Some(why) = self.singletons.take_failure(&self.plan.name).or(early) {
+            if let Some(why) = self.singletons.take_failure(&self.plan.name) {
                 self.note_failure(why);
+            } else if is_early {
+                tracing::warn!(singleton = self.plan.name, "{ENDS_EARLY}; tried again in a second");
+                self.failure = Some(ENDS_EARLY.to_owned());
             }
         }
         self.plan.runs.send_replace(None);
@@ -568,7 +570,8 @@ impl Task {
         } else if let Some(host) = self.groups.handing_over(&self.core, name) {
             Some(format!("it finishes on {host} what it was told, and later tells wait"))
         } else if let Some(failure) = &self.failure {
-            Some(format!("it does not start here: {failure}"))
+            let start = if failure == ENDS_EARLY { "" } else { "it does not start here: " };
+            Some(format!("{start}{failure}"))
         } else if facts.incarnation.is_none() {
             // It may be about to be declared dead by the other side of a partition.
             let is_member = self.singletons.cluster.phase() == Phase::Member;
@@ -636,6 +639,9 @@ const LOOK_FOR_END: Duration = Duration::from_millis(20);
 /// A run that ends by itself within this time counts as one that has not started: not all
 /// frameworks tell.
 const AT_ITS_START: Duration = Duration::from_secs(1);
+/// Says that a run was shorter than that. Not each framework tells which of the two it was.
+const ENDS_EARLY: &str = "it has ended right after its start: that has failed, or one of its \
+                          first messages has ended it";
 /// The time after which it is logged that a run does not end.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 /// Members that are listed in a remark.
