@@ -201,14 +201,15 @@ where
                 hearer.fail(Reason::ActorStopped);
                 return false;
             }
-            Poll::Ready(reply) => {
+            // On another thread the actor may have panicked with the message already.
+            Poll::Ready(reply) if !matches!(reply, Err(SendError::ActorStopped)) => {
                 pass_on::<A, M>(reply, hearer);
                 return true;
             }
-            Poll::Pending => {
+            first => {
                 let actor = to.actor.clone();
                 node.tasks.spawn(async move {
-                    let reply = reply.await;
+                    let reply = if let Poll::Ready(lost) = first { lost } else { reply.await };
                     let is_lost = matches!(reply, Err(SendError::ActorStopped));
                     // An asker is not to wait for that.
                     if is_lost && hearer.is_journal() && has_panicked(&actor).await {
