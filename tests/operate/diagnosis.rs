@@ -154,3 +154,26 @@ async fn a_journal_that_stands_still() {
     let words = ["`orders`", "sync with", &nobody.address.to_string(), "2 records wait"];
     explains(&["-n", &at, "explain"], &words).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_fails_with_all_records_while_another_handles_them() {
+    let shop = Shop::start(1, |_, builder| builder).await;
+    let (node, at) = (&shop.nodes[0], shop.address(0));
+    let fail =
+        async |order: u32, _: &mut Context| if order < 100 { Err("no paper") } else { Ok(()) };
+    node.spawn("/user/sick", fail).unwrap();
+    node.spawn("/user/well", async |_: u32, _: &mut Context| {}).unwrap();
+    let tills = node.group("tills");
+    tills.join("/user/sick").unwrap();
+    tills.join("/user/well").unwrap();
+    let orders = node.journal::<u32>("orders", &Store::in_memory()).unwrap();
+    let shared = orders.share(&tills).start().unwrap();
+    for order in 0..30 {
+        assert!(shared.when_confirmed(orders.append(&order).await.unwrap()).await);
+    }
+    let words = ["/user/sick", "fails with all records", "`orders`", "no paper"];
+    explains(&["-n", &at, "explain"], &words).await;
+    while text(&tellwire(&["-n", &at, "explain"]).await.stdout).contains("/user/sick") {
+        orders.append(&100).await.unwrap();
+    }
+}

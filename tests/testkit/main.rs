@@ -17,5 +17,7 @@ mod network;
 mod probes;
 mod proxy;
 mod round_trips;
+#[cfg(feature = "store")]
+mod shared;
 mod singletons;
 mod spread;

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::store::{Store, WeakStore};
 use crate::node::clock::now;
 use crate::node::core::Core;
+use crate::path::ActorPath;
 
 /// All that the journals of a node pass on.
 #[derive(Default)]
@@ -31,6 +32,18 @@ pub(crate) struct Outflow {
     /// How many records it has.
     passed: AtomicU64,
     obstacle: Mutex<Option<Obstacle>>,
+    /// A member of the group that fails with all records, while the others get on.
+    failing: Mutex<Option<Failing>>,
+}
+
+/// A member of a group that fails with all records.
+struct Failing {
+    member: ActorPath,
+    #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the operator"))]
+    why: String,
+    #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the operator"))]
+    latest: Instant,
+    logged: Instant,
 }
 
 /// How records are passed on.
@@ -115,6 +128,7 @@ impl Outflows {
             to: Arc::clone(to),
             passed: AtomicU64::new(0),
             obstacle: Mutex::default(),
+            failing: Mutex::default(),
         });
         self.all.lock().push(Arc::clone(&outflow));
         outflow
@@ -186,6 +200,32 @@ impl Outflow {
         })
     }
 
+    /// Says which member of a group has lately failed with all records.
+    #[cfg(feature = "admin")]
+    pub(crate) fn failing_member(&self) -> Option<String> {
+        let (failing, journal, to) = (self.failing.lock(), &self.journal, &self.to);
+        let Failing { member, why, .. } =
+            failing.as_ref().filter(|it| now() < it.latest + LATELY)?;
+        Some(format!(
+            "{member} of {to} fails with all records of the journal `{journal}`, and others \
+             handle them: {why}"
+        ))
+    }
+
+    /// Notes a member that fails with all records. Returns whether none was logged for a while.
+    pub(super) fn note_failing(&self, member: &ActorPath, why: &str) -> bool {
+        let (mut failing, now) = (self.failing.lock(), now());
+        let recent = failing.take().map(|it| it.logged).filter(|at| now < *at + LOG_EVERY);
+        let (member, why, logged) = (member.clone(), why.to_owned(), recent.unwrap_or(now));
+        *failing = Some(Failing { member, why, latest: now, logged });
+        recent.is_none()
+    }
+
+    /// Forgets that a member fails with all records.
+    pub(super) fn clear_failing(&self, member: &ActorPath) {
+        self.failing.lock().take_if(|it| it.member == *member);
+    }
+
     /// Returns what keeps a follower from the next record.
     pub(super) fn trouble(&self) -> Option<String> {
         self.obstacle.lock().as_ref().map(|it| format!("record {}: {}", it.number, it.why))
@@ -228,6 +268,9 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 /// How long it is said that a sync has failed, if nobody begins another one.
 #[cfg(feature = "admin")]
 const FORGOTTEN: Duration = Duration::from_secs(86_400);
+/// How long it is said that a member fails with all records, if it gets no more.
+#[cfg(feature = "admin")]
+const LATELY: Duration = Duration::from_secs(60);
 /// Followers that are named to who has asked for another one.
 #[cfg(feature = "admin")]
 const MOST_NAMED: usize = 100;

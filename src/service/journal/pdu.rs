@@ -94,6 +94,12 @@ impl Trouble {
             Reason::Panicked | Reason::NoReply | Reason::Undecodable | Reason::TooLarge
         )
     }
+
+    /// Returns whether the record may have ended the actor. Not each framework tells of a panic,
+    /// but an error that an actor returns has words.
+    pub(super) fn may_have_ended_it(&self) -> bool {
+        self.reason == Reason::Panicked || self.reason == Reason::NoReply && self.why.is_none()
+    }
 }
 
 impl From<Trouble> for Handled {

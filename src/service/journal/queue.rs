@@ -1,5 +1,6 @@
 //! The records of a group that no member has: who is free takes the next ones, and those that have
-//! failed rest meanwhile.
+//! failed rest meanwhile. While both wait, untried records and repeated ones have the time of the
+//! members in equal parts: a try may cost a thousand times what a good record does.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +16,10 @@ use super::source::MOST_BYTES;
 pub(super) struct Queue {
     records: BTreeMap<u64, Waiting>,
     bytes: usize,
+    /// The time that members have spent on untried records, since both kinds wait.
+    on_untried: Duration,
+    /// And on repeated ones.
+    on_repeated: Duration,
 }
 
 struct Waiting {
@@ -43,16 +48,47 @@ impl Queue {
         self.records.insert(waiting.record.number, waiting);
     }
 
-    /// Takes the next records that do not rest, up to so many; with `new`, such that nobody has
-    /// failed with, if there are any. One that somebody has failed with comes alone, so that
-    /// nothing waits behind it.
-    pub(super) fn take(&mut self, most: usize, new: bool) -> Vec<(Record, u32)> {
+    /// Notes the time that a member has spent on a batch.
+    pub(super) fn spent(&mut self, is_repeated: bool, time: Duration) {
+        let time = time.max(LEAST_SPENT);
+        match is_repeated {
+            true => self.on_repeated += time,
+            false => self.on_untried = (self.on_untried + time).min(self.on_repeated + MOST_OWED),
+        }
+    }
+
+    /// Returns whether a record is to be repeated next, and not an untried one taken. `has_other`
+    /// says that one waits for that elsewhere. A member that `fails_with_all` would only use up its
+    /// tries.
+    pub(super) fn repeats_next(&mut self, has_other: bool, fails_with_all: bool) -> bool {
+        let (has_untried, has_due) = (self.untried().is_some(), has_other || self.due().is_some());
+        let is_owed = self.on_repeated < self.on_untried;
+        if has_untried && has_due {
+            return is_owed && !fails_with_all;
+        }
+        let is_out_of_turn = if is_owed { has_untried } else { has_due };
+        if is_out_of_turn {
+            // Time is not saved up by a kind that has no use for it.
+            (self.on_untried, self.on_repeated) = (Duration::ZERO, Duration::ZERO);
+        }
+        has_due
+    }
+
+    fn untried(&self) -> Option<&Waiting> {
+        self.records.values().find(|it| it.tries == 0)
+    }
+
+    /// Returns the one that has waited longest for its next try.
+    fn due(&self) -> Option<&Waiting> {
         let now = Instant::now();
-        let is_due = |it: &&Waiting| it.rests_until.is_none_or(|at| at <= now);
-        let is_new = |it: &&Waiting| it.tries == 0;
-        let waiting = || self.records.values();
-        let preferred = if new { waiting().find(is_new) } else { None };
-        let first = preferred.or_else(|| waiting().find(is_due));
+        let is_due = |it: &&Waiting| it.tries > 0 && it.rests_until.is_none_or(|at| at <= now);
+        self.records.values().filter(is_due).min_by_key(|it| it.rests_until)
+    }
+
+    /// Takes the next untried records, up to so many, or one that is to be repeated. That comes
+    /// alone, so that nothing waits behind it.
+    pub(super) fn take(&mut self, most: usize, is_repeated: bool) -> Vec<(Record, u32)> {
+        let first = if is_repeated { self.due() } else { self.untried() };
         let Some(first) = first else { return Vec::new() };
         let (number, mut bytes) = (first.record.number, 0);
         let most = if first.tries > 0 { 1 } else { most.max(1) };
@@ -97,5 +133,9 @@ impl Queue {
 /// Records that wait for members before no more are read, and their bytes.
 pub(super) const MOST_WAITING: usize = 4_096;
 const MOST_WAITING_BYTES: usize = 4 << 20;
+/// What a batch counts as at least, so that the kinds take turns whatever the clock shows.
+const LEAST_SPENT: Duration = Duration::from_micros(100);
+/// How long repeated records may go first for the time that untried ones have had.
+const MOST_OWED: Duration = Duration::from_secs(10);
 /// Doublings after which a pause is as long as it may be.
 const MOST_DOUBLED: u32 = 16;

@@ -535,7 +535,11 @@ impl Subscription {
                 // comes again.
                 let is_slow =
                     state.asker.as_ref().is_some_and(|(_, since)| now() >= *since + TELL_AFTER);
-                (is_slow && !self.is_shared).then(|| state.answer(None)).flatten()
+                if is_slow && self.is_shared {
+                    // The journal gives these to whichever member is free.
+                    state.queue = Waiting::default();
+                }
+                is_slow.then(|| state.answer(None)).flatten()
             }
             Err(Unhandled { reason, why }) => {
                 state.queue = Waiting::default();

@@ -40,6 +40,8 @@ pub(super) struct Shared {
     members: HashMap<ActorPath, Member>,
     /// The place of the member that is offered records first.
     turn: usize,
+    /// The record that may have ended the last member that has had one, and how it has failed.
+    fatal: Option<(u64, String)>,
     answers: JoinSet<(ActorPath, Result<Handled, AskError>)>,
 }
 
@@ -53,8 +55,10 @@ struct Member {
     is_again: bool,
     /// Records in its next batch at most.
     size: usize,
-    /// Whether it has failed with the last record that it had.
-    has_failed: bool,
+    /// The untried records that it has failed with since it has handled one.
+    failures: u32,
+    /// Whether others have handled a record since it [fails with all](Self::fails_with_all).
+    is_overtaken: bool,
     rests_until: Option<Instant>,
     pause: Duration,
 }
@@ -117,6 +121,7 @@ impl Shared {
             again: None,
             members,
             turn: 0,
+            fatal: None,
             answers,
         }
     }
@@ -172,7 +177,10 @@ impl Shared {
         let there = self.group.members();
         self.members.retain(|path, member| !member.has.is_empty() || there.contains(path));
         if let Some(first) = self.queue.first().filter(|_| there.is_empty()) {
-            source.note(first, "nobody is in the group".to_owned());
+            match &self.fatal {
+                Some((number, why)) => source.note(*number, format!("{why}, and {NOBODY}")),
+                None => source.note(first, NOBODY.to_owned()),
+            }
         }
         let share = self.queue.len().div_ceil(there.len().max(1));
         // In turn: else one would get all that come one by one, and each try of them.
@@ -183,11 +191,12 @@ impl Shared {
             if !member.is_free() {
                 continue;
             }
-            // Who has failed takes others first: all may be right but for a few.
-            member.is_again = self.again.is_some();
-            member.has = match self.again.take() {
+            let repeats = self.queue.repeats_next(self.again.is_some(), member.fails_with_all());
+            let again = self.again.take_if(|_| repeats);
+            member.is_again = again.is_some();
+            member.has = match again {
                 Some(record) => vec![(record, 0)],
-                None => self.queue.take(member.size.min(share), member.has_failed),
+                None => self.queue.take(member.size.min(share), repeats),
             };
             if member.has.is_empty() {
                 return;
@@ -232,11 +241,8 @@ impl Shared {
 
     /// Takes what has become of a batch.
     async fn answered(&mut self, source: &mut Source, path: &ActorPath, handled: Handled) {
+        self.learn(source, path, &handled);
         let Some(member) = self.members.get_mut(path) else { return };
-        if handled.through > 0 {
-            member.pause = SHORTEST_PAUSE;
-        }
-        member.rest(handled.trouble.as_ref(), handled.took);
         let mut has = std::mem::take(&mut member.has);
         if std::mem::take(&mut member.is_again) {
             let record = has.pop().map(|(record, _)| record);
@@ -255,6 +261,36 @@ impl Shared {
         let (done, left_before) = &self.done;
         left.extend(left_before.iter().filter(|number| **number > self.read));
         source.note_done(self.read.max(*done), left);
+    }
+
+    /// Notes what an answer says of a member, and what the batch has cost.
+    fn learn(&mut self, source: &Source, path: &ActorPath, handled: &Handled) {
+        if handled.through > 0 {
+            source.outflow.clear_failing(path);
+            self.members.values_mut().for_each(|it| it.is_overtaken = it.fails_with_all());
+        }
+        let Some(member) = self.members.get_mut(path) else { return };
+        member.learn(handled);
+        let fault = handled.trouble.as_ref().filter(|it| it.is_its_fault());
+        if handled.through > 0 || fault.is_some() {
+            self.fatal = None;
+            let start = fault.filter(|it| it.may_have_ended_it()).map_or(Duration::ZERO, |_| START);
+            self.queue.spent(member.repeats(), member.since.elapsed() + start);
+        }
+        // A bad record says nothing of the member.
+        let Some(fault) = fault.filter(|_| member.is_overtaken && !member.repeats()) else {
+            return;
+        };
+        let (journal, follower, why) = (&*source.journal, &*source.follower, fault.to_string());
+        if source.outflow.note_failing(path, &why) {
+            tracing::warn!(
+                journal,
+                follower,
+                member = %path,
+                why,
+                "a member fails with all records, and others handle them"
+            );
+        }
     }
 
     /// Returns the records that were read and are not handled.
@@ -280,7 +316,11 @@ impl Shared {
                 Err(error) => why = not_set_aside(&why, &error),
             }
         }
-        source.note(record.number, format!("{why} ({path})"));
+        let why = format!("{why} ({path})");
+        if trouble.may_have_ended_it() {
+            self.fatal = Some((record.number, why.clone()));
+        }
+        source.note(record.number, why);
         match trouble.is_its_fault() {
             true => self.queue.add_failed(record, tries + 1),
             false => self.queue.add(record, tries),
@@ -291,26 +331,61 @@ impl Shared {
 impl Member {
     fn new() -> Self {
         let (has, since, size, pause) = (Vec::new(), Instant::now(), 1, SHORTEST_PAUSE);
-        Self { has, since, is_again: false, size, has_failed: false, rests_until: None, pause }
+        let (is_again, failures, is_overtaken, rests_until) = (false, 0, false, None);
+        Self { has, since, is_again, size, failures, is_overtaken, rests_until, pause }
     }
 
     fn is_free(&self) -> bool {
         self.has.is_empty() && self.rests_until.is_none_or(|until| until <= Instant::now())
     }
 
-    /// Has it rest after a failure: a moment if that was the fault of a record, so that one without
-    /// its database does not fail with thousands a second, and else longer each time.
-    fn rest(&mut self, trouble: Option<&Trouble>, took: u32) {
-        self.has_failed = trouble.is_some_and(Trouble::is_its_fault);
-        if trouble.is_none() {
-            self.size = paced(self.size, took);
+    /// Returns whether what it has was tried before.
+    fn repeats(&self) -> bool {
+        self.is_again || self.has.first().is_some_and(|(_, tries)| *tries > 0)
+    }
+
+    /// Returns whether its failures are too many to be the fault of the records.
+    fn fails_with_all(&self) -> bool {
+        self.failures >= MOST_FAILURES
+    }
+
+    /// Takes its answer for the records that it has.
+    fn learn(&mut self, Handled { through, trouble, took }: &Handled) {
+        if *through > 0 {
+            (self.pause, self.failures, self.is_overtaken) = (SHORTEST_PAUSE, 0, false);
         }
-        let pause = if trouble.is_none() || self.has_failed { SHORTEST_PAUSE } else { self.pause };
-        self.rests_until = trouble.map(|_| Instant::now() + pause);
-        self.pause = if trouble.is_none() { pause } else { (2 * pause).min(LONGEST_PAUSE) };
+        if !self.repeats() && trouble.as_ref().is_none_or(Trouble::is_its_fault) {
+            self.failures = self.failures.saturating_add(u32::from(trouble.is_some()));
+            // By what it has come to: the rest was sent in vain, and a short batch says nothing of
+            // a long one.
+            let handled = self.has.iter().filter(|(record, _)| record.number <= *through).count();
+            let size = paced(handled.max(1), *took);
+            let is_easy = handled == self.has.len() && size >= handled;
+            self.size = if is_easy { size.max(self.size) } else { size };
+        }
+        self.rests_until = trouble.as_ref().map(|trouble| Instant::now() + self.rest(trouble));
+    }
+
+    /// Returns how long it rests after a failure. If it has not had the record, longer each time.
+    /// Else a moment at most: one without its database is not to fail with thousands a second, and
+    /// one that is ending would fail with the next record too.
+    fn rest(&mut self, trouble: &Trouble) -> Duration {
+        if !trouble.is_its_fault() {
+            let longer = (2 * self.pause).min(LONGEST_PAUSE);
+            return std::mem::replace(&mut self.pause, longer);
+        }
+        self.pause = SHORTEST_PAUSE;
+        let rests = self.fails_with_all() || trouble.may_have_ended_it();
+        if rests { SHORTEST_PAUSE } else { Duration::ZERO }
     }
 }
 
+/// Says that no member is there.
+const NOBODY: &str = "nobody is in the group";
+/// Untried records in a row that a member may fail with before it rests after each.
+const MOST_FAILURES: u32 = 8;
+/// What it is taken to cost that a member is started again: a singleton is after a second.
+const START: Duration = Duration::from_secs(1);
 /// How long a member may have one record before that is said, if others wait: longer than a single
 /// actor, since it holds up none of them.
 const SLOW_ALONE: Duration = Duration::from_secs(60);

@@ -49,7 +49,7 @@ pub(super) struct Source {
     /// Whether it is not this node's [turn](Turn): what it has of the follower may be old then.
     stands_by: bool,
     confirmed: watch::Sender<u64>,
-    outflow: Arc<Outflow>,
+    pub(super) outflow: Arc<Outflow>,
     /// What the store has been told last; none if it does not know the follower yet.
     pub(super) saved: Option<(u64, Instant)>,
     /// The last record that was read, and those up to there that are not handled, if some behind

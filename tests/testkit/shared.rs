@@ -1,0 +1,140 @@
+//! Journals that a group shares, when records fail or become slow.
+#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tellwire::Node;
+use tellwire::node::Context;
+use tellwire::service::journal::{Follower, Journal, Store};
+use tellwire::testkit::Network;
+use tokio::time::sleep;
+
+/// Records from these numbers on take half a second, fail, or panic.
+const SLOW: u64 = 1_000_000;
+const BAD: u64 = 2_000_000;
+const POISON: u64 = 3_000_000;
+
+/// The records that workers have begun.
+#[derive(Clone, Default)]
+struct Tried(Arc<Mutex<Vec<u64>>>);
+
+impl Tried {
+    fn count(&self, is_meant: impl Fn(u64) -> bool) -> usize {
+        self.0.lock().unwrap().iter().filter(|it| is_meant(**it)).count()
+    }
+}
+
+async fn work(tried: &mut Tried, job: u64, _: &mut Context) -> Result<(), &'static str> {
+    tried.0.lock().unwrap().push(job);
+    assert!(job < POISON, "it is poison");
+    if job >= BAD {
+        return Err("it is a bad one");
+    }
+    if job >= SLOW {
+        sleep(Duration::from_millis(500)).await;
+    }
+    Ok(())
+}
+
+fn worker(node: &Node, path: &str) -> Tried {
+    let tried = Tried::default();
+    node.spawn_with(path, tried.clone(), work).unwrap();
+    node.group("workers").join(path).unwrap();
+    tried
+}
+
+async fn start() -> (Network, Node, Journal<u64>) {
+    let network = Network::builder(1).start().await.unwrap();
+    let node = network.node(0).unwrap();
+    let jobs = node.journal("jobs", &Store::in_memory()).unwrap();
+    (network, node, jobs)
+}
+
+fn share(node: &Node, jobs: &Journal<u64>) -> Follower {
+    jobs.share(&node.group("workers")).start().unwrap()
+}
+
+async fn append(jobs: &Journal<u64>, all: impl IntoIterator<Item = u64>) -> u64 {
+    jobs.append_all(&all.into_iter().collect::<Vec<_>>()).await.unwrap();
+    jobs.last().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_that_end_a_singleton_hold_up_neither_good_ones_nor_each_other() {
+    let (_network, node, jobs) = start().await;
+    node.cluster().join([node.address()]).await.unwrap();
+    let tried = Tried::default();
+    let of_runs = tried.clone();
+    let run = node.singleton_with("workers", move |node, run| {
+        node.spawn_with(run.path, of_runs.clone(), work)
+    });
+    let _singleton = run.start().unwrap();
+    let follower = share(&node, &jobs);
+    append(&jobs, (POISON..POISON + 12).chain(0..20)).await;
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(tried.count(|job| job < SLOW), 20);
+    for poison in POISON..POISON + 12 {
+        assert!(tried.count(|job| job == poison) > 1, "{poison}");
+    }
+    for _ in 0..20 {
+        sleep(Duration::from_millis(130)).await;
+        let trouble = follower.trouble().unwrap();
+        assert!(trouble.contains("panicked"), "{trouble}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_record_is_tried_again_while_many_untried_ones_wait() {
+    let (_network, node, jobs) = start().await;
+    let tried = worker(&node, "/user/a");
+    append(&jobs, (0..2_000).map(|job| if job % 2 == 0 { BAD + job } else { SLOW + job })).await;
+    let _follower = share(&node, &jobs);
+    sleep(Duration::from_secs(20)).await;
+    assert!(tried.count(|job| job == BAD + 2) > 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_was_set_aside_is_tried_again_between_the_next_records() {
+    let (_network, node, jobs) = start().await;
+    let tried = worker(&node, "/user/a");
+    let follower = jobs.share(&node.group("workers")).tries(1).start().unwrap();
+    assert!(follower.when_confirmed(append(&jobs, BAD..BAD + 100).await).await);
+    assert!(follower.when_confirmed(append(&jobs, [0]).await).await);
+    append(&jobs, SLOW..SLOW + 2).await;
+    jobs.try_again(follower.name(), ..).await.unwrap();
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(tried.count(|job| job == SLOW + 1), 1);
+    assert_eq!(tried.count(|job| job >= BAD), 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_rests_only_if_it_fails_with_all() {
+    let (_network, node, jobs) = start().await;
+    let tried = worker(&node, "/user/a");
+    let _follower = share(&node, &jobs);
+    append(&jobs, (0..700).map(|job| if job % 7 == 0 { BAD + job } else { job })).await;
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(tried.count(|job| job < SLOW), 600);
+    append(&jobs, BAD + 1_000..BAD + 2_000).await;
+    sleep(Duration::from_secs(2)).await;
+    assert!(tried.count(|job| job >= BAD + 1_000) < 30);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_has_become_slow_says_how_far_it_is_and_gives_the_rest_back() {
+    let (_network, node, jobs) = start().await;
+    let first = worker(&node, "/user/a");
+    let follower = share(&node, &jobs);
+    assert!(follower.when_confirmed(append(&jobs, 0..600).await).await);
+    let last = append(&jobs, SLOW..SLOW + 100).await;
+    sleep(Duration::from_secs(15)).await;
+    assert!(follower.confirmed() > 620, "{follower:?}");
+    assert_eq!(follower.trouble(), None);
+    let second = worker(&node, "/user/b");
+    assert!(follower.when_confirmed(last).await);
+    assert!(second.count(|_| true) > 20);
+    let all = [first, second].map(|tried| tried.0.lock().unwrap().clone()).concat();
+    assert_eq!((all.len(), BTreeSet::from_iter(&all).len()), (700, 700));
+}
