@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tellwire::node::Peers;
-use tellwire::service::journal::{Journal, Store, SyncError, Synced};
+use tellwire::service::journal::{Journal, Keep, Store, SyncError, Synced};
 use tellwire::{Node, Settings};
 
-use crate::common::Net;
+use crate::common::log::Log;
+use crate::common::{Net, within};
 use crate::store::open;
 use crate::stores::on_each_store;
 
@@ -78,6 +79,14 @@ impl Site {
             all.push(record.message);
         }
         all
+    }
+
+    /// Has all records removed but the last one.
+    async fn keep_last(&self) {
+        self.visits.keep(Keep::Bytes(0)).await.unwrap();
+        let last = self.visits.newest().await.unwrap();
+        let first = async || self.visits.records(1).next().await.unwrap().unwrap().number;
+        within("the others to go", async { while first().await < last {} }).await;
     }
 
     async fn sorted(&self) -> Vec<String> {
@@ -631,3 +640,43 @@ async fn a_state_is_folded_from_a_snapshot_and_the_rest() {
 
 /// Random courses that are tried.
 const SEEDS: u64 = 8;
+
+#[tokio::test]
+async fn both_nodes_log_what_was_removed_before_a_sync() {
+    for is_asked in [false, true] {
+        on_each_store(async |store| {
+            let (site, hub, log) = (Site::new(&store).await, Site::in_memory().await, Log::start());
+            let (one, other) = if is_asked { (&hub, &site) } else { (&site, &hub) };
+            site.write(&["a1", "a2"]).await;
+            one.sync(other).await;
+            site.write(&["a3", "a4", "a5", "a6"]).await;
+            site.keep_last().await;
+            for _ in 0..2 {
+                one.sync(other).await;
+            }
+            let text = log.text();
+            for words in ["missed_there=3 missed_here=0", "missed_there=0 missed_here=3"] {
+                assert_eq!(text.matches(words).count(), 1, "{text}");
+            }
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn the_log_says_once_that_the_last_records_of_a_writer_were_removed_before_a_sync() {
+    for is_asked in [false, true] {
+        let (site, hub) = (Site::in_memory().await, Site::in_memory().await);
+        let (third, log) = (Site::in_memory().await, Log::start());
+        site.write(&["a1", "a2"]).await;
+        third.write(&["b1"]).await;
+        site.sync(&third).await;
+        site.keep_last().await;
+        let (one, other) = if is_asked { (&hub, &site) } else { (&site, &hub) };
+        for _ in 0..2 {
+            one.sync(other).await;
+        }
+        let words = if is_asked { "missed_here=2" } else { "missed_there=2" };
+        assert_eq!(log.text().matches(words).count(), 1, "{}", log.text());
+    }
+}

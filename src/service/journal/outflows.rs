@@ -30,6 +30,8 @@ pub(crate) struct Outflow {
     pub(crate) to: Arc<str>,
     /// How many records it has.
     passed: AtomicU64,
+    /// How many the last sync has found to be gone at the ends of their parts.
+    gone: AtomicU64,
     obstacle: Mutex<Option<Obstacle>>,
 }
 
@@ -114,6 +116,7 @@ impl Outflows {
             journal: Arc::clone(journal),
             to: Arc::clone(to),
             passed: AtomicU64::new(0),
+            gone: AtomicU64::new(0),
             obstacle: Mutex::default(),
         });
         self.all.lock().push(Arc::clone(&outflow));
@@ -165,6 +168,11 @@ impl Outflow {
 
     pub(super) fn pass(&self, records: u64) {
         self.passed.store(records, Ordering::Relaxed);
+    }
+
+    /// Notes how many records a sync has found to be gone; returns whether that is news.
+    pub(super) fn note_gone(&self, records: u64) -> bool {
+        self.gone.swap(records, Ordering::Relaxed) != records
     }
 
     /// Returns the store of the journal, unless it is closed.

@@ -8,7 +8,7 @@ use super::pdu::EncodedDelta;
 use crate::codec::{Bincode, Codec, CodecEntry, CodecFault, CodecRegistry};
 use crate::service::journal::pdu::Bytes;
 use crate::service::journal::records::Formats;
-use crate::service::journal::store::{Passed, Store, StoreError};
+use crate::service::journal::store::{Passed, Store, StoreError, begin_of};
 
 /// Records of some parts, and the names of the formats that they refer to by their place here.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -24,6 +24,8 @@ pub(super) struct Packed {
     /// The last number of each part in it.
     pub(super) reached: HashMap<u128, u64>,
     pub(super) records: u64,
+    /// Records before and between them that are gone.
+    pub(super) missed: u64,
     /// The bytes that the next record needs, if it was left out for want of room; 0 if there is
     /// none.
     pub(super) next: u64,
@@ -52,7 +54,8 @@ pub(super) fn pack(
         let encoded = delta.encode(packs);
         let size = encoded.bytes.0.len();
         if size <= room {
-            return Ok(Packed { encoded, reached: delta.reached(), records, next: 0 });
+            let (reached, missed) = (delta.reached(), delta.missed());
+            return Ok(Packed { encoded, reached, records, missed, next: 0 });
         }
         next = size as u64;
         // The share that fits, and somewhat less, so that it takes few tries.
@@ -114,6 +117,20 @@ impl Delta {
         self.passed.iter().map(last).collect()
     }
 
+    /// Counts the records before and between these that their sender no longer keeps.
+    pub(super) fn missed(&self) -> u64 {
+        let mut missed = 0_u64;
+        for Passed { part, before, records } in &self.passed {
+            let mut after = before.number;
+            for record in records {
+                let until = after + record.skipped;
+                missed = missed.saturating_add(between(*part, after, until));
+                after = until + 1;
+            }
+        }
+        missed
+    }
+
     fn encode(&self, packs: bool) -> EncodedDelta {
         let mut bytes = Vec::new();
         if let Err(fault) = <Bincode as Codec<Self>>::encode(self, &mut bytes) {
@@ -126,6 +143,13 @@ impl Delta {
             _ => EncodedDelta { size: 0, bytes: Bytes(bytes) },
         }
     }
+}
+
+/// Counts the records of a part behind one number and up to another. A part that was split from
+/// another one does not begin with 1.
+pub(super) fn between(part: u128, after: u64, until: u64) -> u64 {
+    let before = begin_of(part).saturating_sub(1);
+    until.saturating_sub(if before <= until { after.max(before) } else { after })
 }
 
 /// Returns whether a format is known here as one of another type than a journal has.
@@ -201,3 +225,16 @@ const MOST_FORMATS: usize = 64;
 const LONGEST_FORMAT: usize = 256;
 /// Bytes of records that are sent at a time, before they are packed; one record may have more.
 pub(super) const MOST: usize = 4 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::journal::store::part_of;
+
+    #[test]
+    fn a_part_that_was_split_from_another_one_lacks_nothing_before_its_first_record() {
+        let (drawn, split) = (u128::MAX / 3, part_of(4, 7));
+        assert_eq!([between(drawn, 0, 3), between(drawn, 2, 5)], [3, 3]);
+        assert_eq!([between(split, 0, 3), between(split, 0, 5), between(split, 4, 5)], [0, 2, 1]);
+    }
+}

@@ -9,6 +9,22 @@ use crate::node::core::Core;
 use crate::service::journal::outflows::{LASTING, Outflow, Outflows};
 use crate::service::journal::store::{Step, Store};
 
+/// Says in the log how many records a sync could not bring to the other node, and how many not to
+/// this one.
+pub(super) fn warn_of_missed(core: &Core, journal: &str, peer: &Address, missed: (u64, u64)) {
+    if let Some(held_back) = (missed != (0, 0)).then(|| core.log.admit()).flatten() {
+        let (missed_there, missed_here) = missed;
+        tracing::warn!(
+            journal,
+            %peer,
+            missed_there,
+            missed_here,
+            held_back,
+            "records were removed before a sync had passed them on"
+        );
+    }
+}
+
 /// A sync whose end will be noted.
 pub(super) struct Noted {
     core: Arc<Core>,

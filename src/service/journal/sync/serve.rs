@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 
 use super::delta::{Delta, Packed, is_foreign, pack};
 use super::forks::{differing, splits};
+use super::noted::warn_of_missed;
 use super::pdu::{Lack, Refusal, Request, SyncAnswer, SyncPdu};
 use crate::address::Address;
 use crate::codec::{CodecEntry, encode};
@@ -85,11 +86,11 @@ impl Opened {
             self.waiting.fetch_sub(size, Ordering::Relaxed);
             return asker.fail(Reason::OutboxFull);
         }
-        let (opened, at) = (Arc::clone(self), Arc::clone(&core));
+        let (opened, at, from) = (Arc::clone(self), Arc::clone(&core), from.clone());
         core.tasks.spawn(async move {
             let turn = opened.turns.acquire().await;
             opened.waiting.fetch_sub(size, Ordering::Relaxed);
-            let answer = journal.answer(&at, pdu.request).await;
+            let answer = journal.answer(&at, &from, pdu.request).await;
             if let Err(Refusal::Failed(why)) = &answer {
                 if let Some(held_back) = at.log.admit() {
                     tracing::warn!(
@@ -112,14 +113,23 @@ fn reply(asker: ReplyTo, answer: SyncAnswer) {
 }
 
 impl Journal {
-    async fn answer(&self, core: &Core, request: Request) -> Result<SyncAnswer, Refusal> {
+    async fn answer(
+        &self,
+        core: &Core,
+        from: &Address,
+        request: Request,
+    ) -> Result<SyncAnswer, Refusal> {
         match request {
             Request::Greet { have, room } => self.greet(core, have, room).await,
             Request::Exchange { encoded, lacks, room, unpacks } => {
                 let delta = encoded.open().map_err(|fault| Refusal::Failed(fault.to_string()))?;
+                let missed = delta.missed();
                 let differs = self.merge(core, delta).await?;
                 let packs = unpacks && cfg!(feature = "lz4");
                 let packed = self.read(core, move |it| it.pack(&lacks, room, packs)).await?;
+                // What was left out comes again.
+                let missed = (packed.missed, if differs { 0 } else { missed });
+                warn_of_missed(core, &self.name, from, missed);
                 Ok(SyncAnswer::Exchanged { encoded: packed.encoded, next: packed.next, differs })
             }
             Request::TimeOf { part, number } => {

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::delta::{Delta, MOST, Packed, is_foreign, pack};
+use super::delta::{Delta, MOST, Packed, between, is_foreign, pack};
 use super::forks::{differing, splits};
-use super::noted::Noted;
+use super::noted::{Noted, warn_of_missed};
 use super::pdu::{EncodedDelta, Lack, Refusal, Request, SyncAnswer, SyncPdu};
 use super::serve::merge;
 use super::{SyncError, Synced};
@@ -18,6 +18,7 @@ use crate::codec::{CodecEntry, RemoteMessage, encode};
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef};
 use crate::service::journal::follow::{SERVICE_PATH, why_unanswered};
+use crate::service::journal::outflows::Outflows;
 use crate::service::journal::store::{Outcome, Progress, Step, Store, StoreError, part_of};
 
 /// A sync from the side of its caller.
@@ -44,6 +45,8 @@ struct Direction {
     goal: Reached,
     /// The bytes of the next record, if there was no room for it.
     next: u64,
+    /// The last records of parts that were to pass, and are gone.
+    gone: u64,
 }
 
 /// How a round of exchanges has ended.
@@ -207,7 +210,13 @@ impl Session {
                 let end = self.take(arrived).await?;
                 let is_all = lacks.is_empty() && packed.next == 0;
                 let needed = packed.next.max(here.next).max(LITTLE).saturating_add(frames + 16);
-                return if is_all { Ok(end) } else { self.exhausted(needed) };
+                if !is_all {
+                    return self.exhausted(needed);
+                }
+                if matches!(end, End::Whole) {
+                    self.warn_of_gone((there.gone.max(there.left()), here.gone));
+                }
+                return Ok(end);
             }
             // What is larger than the others passes alone.
             let room = room.min(self.pace.max(here.next));
@@ -223,6 +232,8 @@ impl Session {
                 // There was room for it.
                 return Err(self.failed(UNEXPECTED));
             }
+            let missed = (if differs { 0 } else { packed.missed }, arrived.missed());
+            warn_of_missed(&self.core, &self.journal, &self.peer, missed);
             there.note(packed.reached, packed.next);
             here.note(arrived.reached(), next);
             if differs || differs_here {
@@ -230,6 +241,15 @@ impl Session {
                 let rest = if differs_here { Delta::default() } else { arrived };
                 return self.take(rest).await.map(|_| End::Differs);
             }
+        }
+    }
+
+    /// Says how many of the last records of writers are gone, unless that was said. Each sync finds
+    /// that again, until a later one of them passes.
+    fn warn_of_gone(&self, gone: (u64, u64)) {
+        let (at, peer) = ((&self.store, &self.journal), self.peer.to_string().into());
+        if Outflows::of(&self.core).sync(at, &peer).note_gone(gone.0.saturating_add(gone.1)) {
+            warn_of_missed(&self.core, &self.journal, &self.peer, gone);
         }
     }
 
@@ -396,7 +416,7 @@ impl Synced {
 
 impl Direction {
     fn new(reached: Reached, goal: Reached) -> Self {
-        Self { reached, goal, next: 0 }
+        Self { reached, goal, next: 0, gone: 0 }
     }
 
     /// Returns the parts of which something is still to pass, and between which numbers.
@@ -408,10 +428,17 @@ impl Direction {
         self.goal.iter().filter_map(lack).collect()
     }
 
+    /// Counts the records that are still to pass.
+    fn left(&self) -> u64 {
+        let left = |lack: &Lack| between(lack.part, lack.after, lack.until);
+        self.lacks().iter().map(left).fold(0, u64::saturating_add)
+    }
+
     /// Notes what has passed, and the bytes of the next record, if there was no room for it.
     fn note(&mut self, passed: Reached, next: u64) {
         if passed.is_empty() && next == 0 {
             // The rest is gone there.
+            self.gone = self.gone.max(self.left());
             self.goal.clear();
         }
         self.reached.extend(passed);
