@@ -410,6 +410,37 @@ async fn a_follower_whose_store_is_gone_goes_on_and_both_nodes_log_what_it_does_
     }
 }
 
+/// The new store may have much else by then.
+#[tokio::test]
+async fn a_follower_whose_store_is_gone_gets_what_it_lacks_and_keeps_the_new_one() {
+    for writes in [Writes::Together, Writes::Apart] {
+        for starts_again in [false, true] {
+            let log = Log::start();
+            let (mut clinic, run) = Clinic::begin(writes).await;
+            drop(run);
+            drop(store::open(clinic.file("bills")).await);
+            fs::remove_file(clinic.file("bills")).unwrap();
+            let mut run = clinic.billing.start(clinic.file("bills")).await;
+            clinic.visit(&[4]).await;
+            let text = log.text();
+            assert!(text.contains("tellwire forget") && !text.contains("remove"), "{text}");
+            if starts_again {
+                run.bills.keep(Keep::All).await.unwrap();
+                run = clinic.restart(run, None).await;
+            }
+            clinic.visits.forget(clinic.follower.name()).await.unwrap();
+            clinic.follower = clinic.visits.follow(&clinic.actor()).start().unwrap();
+            clinic.visit(&[5]).await;
+            let mut bills = run.bills().await;
+            if writes == Writes::Apart {
+                bills.retain(|bill| *bill != 4);
+                bills.insert(0, 4);
+            }
+            assert_eq!(bills, [4, 1, 2, 3, 5], "{writes:?}, {starts_again}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_follower_that_was_forgotten_while_it_was_away_gets_no_more() {
     let (mut clinic, run) = Clinic::begin(Writes::Together).await;

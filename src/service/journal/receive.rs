@@ -433,9 +433,9 @@ impl Subscription {
                 journal,
                 actor = self.follower,
                 last,
-                "an actor begins behind this record, but its store knows none of those before: \
-                 if they are lost, end this program, remove the store, have the journal forget the actor \
-                 (`tellwire forget`), and have it follow again"
+                "an actor begins behind this record, and its store knows none of those before: \
+                 if it is new to the journal, they are no longer kept, and nothing is to be done; \
+                 if it has had them, the log of the journal's node says what helps"
             );
         }
     }

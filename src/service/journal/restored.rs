@@ -206,7 +206,9 @@ impl Source {
                 last,
                 held_back,
                 "the store of a follower knows none of the records up to this one, and it does not get them again: \
-                 if they are lost there, end its program, remove that store, `tellwire forget` it, and have it follow again"
+                 if that is the wrong store, start its program with the right one; \
+                 if that one is lost, `tellwire forget` the follower and have it follow again, \
+                 and it gets those that are still kept"
             );
         }
     }
