@@ -10,6 +10,8 @@ mod clients;
 mod cluster;
 #[path = "../common/mod.rs"]
 mod common;
+#[cfg(feature = "store")]
+mod damage;
 mod dead_letters;
 mod decoding;
 #[cfg(feature = "dns")]

@@ -373,5 +373,47 @@ async fn records_go_when_their_time_is_over_though_nobody_writes() {
     .await;
 }
 
+#[tokio::test]
+async fn records_are_kept_for_a_follower_as_soon_as_it_has_started() {
+    on_each_store(async |store| {
+        let node = node().await;
+        node.spawn("/user/old", async |_: u64, _: &mut Context| {}).unwrap();
+        let confirmed = async |name: &str| {
+            let numbers = node.journal::<u64>(name, &store).unwrap();
+            numbers.append_all(&[1, 2, 3, 4, 5]).await.unwrap();
+            let old = numbers.follow(&node.resolve("/user/old").unwrap()).start().unwrap();
+            assert!(within("the old one", old.when_confirmed(5)).await);
+            old.stop();
+            assert!(!old.when_confirmed(6).await);
+            numbers
+        };
+        for kind in ["fold", "actor", "group"] {
+            let (numbers, later) = (confirmed(kind).await, confirmed(&format!("{kind} 2")).await);
+            let sum = || numbers.fold(0_u64, |sum, it| *sum += it.message).named("sum");
+            let mut sum = (kind == "fold").then(sum);
+            let follow = match kind {
+                "actor" => Some(numbers.follow(&node.resolve("/user/new").unwrap())),
+                "group" => Some(numbers.share(&node.group("new"))),
+                _ => None,
+            };
+            let follower = follow.map(|follow| follow.start().unwrap());
+            numbers.keep(Keep::UntilConfirmed).await.unwrap();
+            // Journals have their turns in this order.
+            later.keep(Keep::UntilConfirmed).await.unwrap();
+            until_first(&later, 5).await;
+            assert_eq!(until_first(&numbers, 1).await, 1, "{kind}");
+            if let Some(sum) = &mut sum {
+                assert_eq!(sum.state().await, Ok(&15));
+            }
+            if let Some(follower) = follower {
+                numbers.forget(follower.name()).await.unwrap();
+            }
+            numbers.keep(Keep::UntilConfirmed).await.unwrap();
+            until_first(&numbers, 5).await;
+        }
+    })
+    .await;
+}
+
 /// The format that this version writes.
 const PRESENT: u8 = 2;

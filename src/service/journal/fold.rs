@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::records::{Record, Records};
-use super::store::{Step, StoreError, snapshot_follower};
+use super::store::{Hold, Step, StoreError, snapshot_follower};
 use super::{Journal, JournalError};
 use crate::codec::{Codec, RemoteMessage, encode};
 
@@ -22,6 +22,8 @@ pub struct Fold<M, S, F> {
     /// The bytes that were read when the last snapshot was written, and those that it has; none
     /// without one.
     kept: Option<(u64, u64)>,
+    /// None once there is a snapshot, by which the store knows it.
+    hold: Option<Hold>,
 }
 
 impl<M: RemoteMessage> Journal<M> {
@@ -43,9 +45,10 @@ impl<M: RemoteMessage> Journal<M> {
         S: RemoteMessage,
         F: FnMut(&mut S, Record<M>),
     {
-        let name = format!("{}:{}", S::Codec::NAME, S::MANIFEST).into();
+        let name: Arc<str> = format!("{}:{}", S::Codec::NAME, S::MANIFEST).into();
+        let hold = Some(self.store.journals().hold(&self.name, &snapshot_follower(&name)));
         let (journal, records, kept) = (self.clone(), None, None);
-        Fold { journal, name, state, step, records, through: 0, kept }
+        Fold { journal, name, state, step, records, through: 0, kept, hold }
     }
 }
 
@@ -60,6 +63,7 @@ where
     #[must_use]
     pub fn named(mut self, name: &str) -> Self {
         self.name = name.into();
+        self.hold = Some(self.journal.store.journals().hold(&self.journal.name, &self.follower()));
         self
     }
 
@@ -110,7 +114,7 @@ where
                     return Err(JournalError::Snapshot { name: self.name.to_string(), why });
                 }
             }
-            self.kept = Some((0, state.len() as u64));
+            (self.kept, self.hold) = (Some((0, state.len() as u64)), None);
         }
         self.records = Some(self.journal.records(self.through + 1));
         Ok(())
@@ -136,6 +140,7 @@ where
             .write(vec![Step::Snapshot { journal, name, number: self.through, state }])
             .await?;
         self.kept = Some((self.records.as_ref().map_or(0, Records::bytes), size));
+        self.hold = None;
         Ok(())
     }
 }

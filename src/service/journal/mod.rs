@@ -89,7 +89,8 @@ pub enum Keep {
     /// All.
     #[default]
     All,
-    /// Those that some follower has not handled yet; all, if nobody has ever followed.
+    /// Those that some follower has not handled yet; all, if nobody has ever followed. A
+    /// [sync](Journal::sync) is no follower: nothing is kept for the other node.
     UntilConfirmed,
     /// Those of this time, whether followers have had the others or not.
     For(Duration),

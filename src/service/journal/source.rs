@@ -92,6 +92,7 @@ impl Source {
         if !store.journals().begin(&journal, &follower, &stop) {
             return Err(FollowError::Twice { follower: follower.to_string() });
         }
+        let hold = store.journals().hold(&journal, &follower);
         let outflows = Outflows::of(&core);
         let outflow = outflows.add(feed.by(), (&store, &journal), &follower);
         let following = Following(outflows, Arc::clone(&outflow), store.clone());
@@ -100,7 +101,7 @@ impl Source {
         let handle = Follower::new(seen, Arc::clone(&source.outflow), stop.clone());
         let core = Arc::clone(&source.core);
         core.tasks.spawn(async move {
-            let _following = following;
+            let (_following, _hold) = (following, hold);
             source.run(feed, stop).await;
         });
         Ok(handle)
@@ -517,8 +518,10 @@ impl Source {
             let done = Some(done).filter(|(last, _)| *last > number);
             steps.push(Step::Done { journal, receiver, done, time });
         }
-        // Without it, some come again.
-        drop(self.store.write(steps).await);
+        // Without it, some come again; but nothing would be kept for one that is not known at all.
+        if self.store.write(steps).await.is_err() && self.saved.is_none() {
+            self.save();
+        }
     }
 
     /// Has it kept how far the follower has come.

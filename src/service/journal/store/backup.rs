@@ -25,7 +25,8 @@ impl Store {
     /// future is dropped before, there is none.
     ///
     /// # Errors
-    /// [`StoreError`] says why there is no copy. A file that is there already stays as it is.
+    /// [`StoreError`] says why there is no copy: [`Damaged`](StoreError::Damaged) if the store is,
+    /// which is checked first. A file that is there already stays as it is.
     #[doc(alias = "backup")]
     #[doc(alias = "copy")]
     pub async fn back_up(&self, to: impl AsRef<Path>) -> Result<(), StoreError> {
@@ -77,7 +78,7 @@ impl Tables {
         let mut reached = HashMap::new();
         let mut copy_all = || {
             // What is appended meanwhile is not in it, so that it comes to an end.
-            let old = self.with(|database| Ok(database.begin_read()?))?;
+            let old = self.read_checked()?;
             while is_wanted() {
                 if self.copy_part(&old, copy, &mut reached)? {
                     return Ok(());

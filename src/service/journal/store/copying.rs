@@ -17,7 +17,7 @@ use super::gaps::GAPS;
 use super::parts::{PARTS, RUNS};
 use super::skipped::SKIPPED;
 use super::tables::{
-    ABOUT, CONFIRMED, FORMATS, Failure, HANDLED, JOURNALS, RECORDS, SNAPSHOTS, Tables,
+    ABOUT, CONFIRMED, FORMATS, Failure, HANDLED, JOURNALS, RECORDS, SNAPSHOTS, Tables, check_next,
 };
 use super::terms::TERMS;
 
@@ -32,12 +32,14 @@ pub(super) fn lacking(
     let (table, mut records, mut bytes) = (old.open_table(RECORDS)?, Copied::new(), 0);
     for journal in old.open_table(JOURNALS)?.iter()? {
         let journal = journal?.1.value().0;
-        let next = reached.get(&journal).map_or(0, |last| last + 1);
-        for record in table.range((journal, next)..=(journal, u64::MAX))? {
+        let mut before = reached.get(&journal).copied().unwrap_or(0);
+        for record in table.range((journal, before + 1)..=(journal, u64::MAX))? {
             if bytes >= PART {
                 return Ok((records, false));
             }
             let (key, value) = record?;
+            check_next(&table, (journal, before), key.value().1)?;
+            before = key.value().1;
             bytes += value.value().len();
             records.push((key.value(), value.value().to_vec()));
         }

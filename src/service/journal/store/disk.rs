@@ -13,6 +13,7 @@ use std::fmt;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use redb::backends::FileBackend;
 use redb::{DatabaseError, StorageBackend};
@@ -48,7 +49,14 @@ pub(super) trait Disk: fmt::Debug + Send + Sync {
         Mount::default()
     }
 
-    /// Returns the bytes of a small file: it is checked each time, and does not become smaller.
+    /// Returns the time from the last write to one more commit, by which damage in that write is
+    /// told from a crash in its middle; none where nothing outlives a crash.
+    fn until_sealed(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Returns the bytes of a small file: which of its pages are free is checked each time too, and
+    /// it does not become smaller.
     fn small(&self) -> u64 {
         8 << 20
     }
@@ -108,6 +116,10 @@ impl Disk for PathBuf {
             return Err(io::Error::new(ErrorKind::NotFound, "the file was removed"));
         }
         Ok(Some(there))
+    }
+
+    fn until_sealed(&self) -> Option<Duration> {
+        Some(UNTIL_SEALED)
     }
 
     #[cfg(target_os = "linux")]
@@ -182,15 +194,9 @@ pub(super) fn length(file: &dyn StorageBackend) -> io::Result<u64> {
         let is_begun = !head.is_empty() && b"redb".starts_with(&head[..head.len().min(4)]);
         return if is_begun { Err(cut_off(there, PAGE as u64)) } else { Ok(there) };
     }
-    let number = |at: usize| {
-        let bytes = head[at..].first_chunk().copied().unwrap_or_default();
-        u128::from(u32::from_le_bytes(bytes))
-    };
     let was_in_use = head.starts_with(b"redb") && head[9] & 2 != 0;
-    let (page, about, most, full, last) =
-        (number(12), number(16), number(20), number(24), number(28));
-    let pages = 1 + full * (about + most) + if last > 0 { about + last } else { 0 };
-    let said = u64::try_from(pages * page).unwrap_or(u64::MAX);
+    let (page, about, last) = (number(&head, 12), number(&head, 16), number(&head, 28));
+    let (pages, said) = (pages(&head), said_length(&head));
     // One region at least doubles, and several grow by whole ones. Otherwise the end was cut off by
     // something else.
     let has_grown = last == 0 || pages + 1 + about >= 2 * u128::from(there) / page.max(1);
@@ -199,6 +205,20 @@ pub(super) fn length(file: &dyn StorageBackend) -> io::Result<u64> {
         true => Err(cut_off(there, said)),
         false => Ok(there),
     }
+}
+
+/// Returns the length that the first page of a database says its file has.
+pub(super) fn said_length(head: &[u8]) -> u64 {
+    u64::try_from(pages(head) * number(head, 12)).unwrap_or(u64::MAX)
+}
+
+fn pages(head: &[u8]) -> u128 {
+    let [about, most, full, last] = [16, 20, 24, 28].map(|at| number(head, at));
+    1 + full * (about + most) + if last > 0 { about + last } else { 0 }
+}
+
+fn number(head: &[u8], at: usize) -> u128 {
+    u32::from_le_bytes(head[at..].first_chunk().copied().unwrap_or_default()).into()
 }
 
 /// Says that so many bytes are there of a file that had more.
@@ -245,6 +265,8 @@ fn is_zero(page: &[u8]) -> bool {
 
 /// How the name of a file beside another one ends. Nobody gives it to a file of his own.
 const MOVING: &str = ".unfinished-move";
+/// Long enough that a busy store never waits for it.
+const UNTIL_SEALED: Duration = Duration::from_millis(500);
 /// Bytes of a page.
 pub(super) const PAGE: usize = 4_096;
 /// Bytes by which a file may grow at once.

@@ -357,7 +357,7 @@ impl Spare {
 
 /// Copies bytes that begin at `from` of a file into those that begin at `at`, where the two
 /// overlap.
-fn lay_over(bytes: &mut [u8], at: u64, over: &[u8], from: u64) {
+pub(super) fn lay_over(bytes: &mut [u8], at: u64, over: &[u8], from: u64) {
     let (start, skipped) = (to_usize(from.saturating_sub(at)), to_usize(at.saturating_sub(from)));
     if let (Some(bytes), Some(over)) = (bytes.get_mut(start..), over.get(skipped..)) {
         let length = bytes.len().min(over.len());

@@ -3,7 +3,7 @@
 use std::any::TypeId;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -22,6 +22,14 @@ struct Used {
     types: HashMap<Arc<str>, TypeId>,
     /// The signals that end the followers.
     followers: HashMap<(Arc<str>, String), CancellationToken>,
+    /// The names of the holds of each journal.
+    holds: HashMap<Arc<str>, Vec<Weak<str>>>,
+}
+
+/// Has a follower count for what is kept, also while the tables do not know it, until this is
+/// dropped: to write it there takes time, and may fail.
+pub(crate) struct Hold {
+    _name: Arc<str>,
 }
 
 impl Journals {
@@ -54,6 +62,27 @@ impl Journals {
     pub(crate) fn end(&self, journal: &Arc<str>, follower: &str) {
         self.used.lock().followers.remove(&(Arc::clone(journal), follower.to_owned()));
         self.ended.notify_waiters();
+    }
+
+    pub(crate) fn hold(&self, journal: &Arc<str>, follower: &str) -> Hold {
+        let (name, mut used) = (Arc::from(follower), self.used.lock());
+        let holds = used.holds.entry(Arc::clone(journal)).or_default();
+        holds.retain(|hold| hold.strong_count() > 0);
+        holds.push(Arc::downgrade(&name));
+        Hold { _name: name }
+    }
+
+    /// Returns the followers that have a hold on a journal.
+    pub(super) fn holders(&self, journal: &str) -> Vec<Arc<str>> {
+        let used = self.used.lock();
+        used.holds.get(journal).into_iter().flatten().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Ends the holds of a follower.
+    pub(super) fn release(&self, journal: &str, follower: &str) {
+        if let Some(holds) = self.used.lock().holds.get_mut(journal) {
+            holds.retain(|hold| hold.upgrade().is_some_and(|name| *name != *follower));
+        }
     }
 
     /// Returns the journals that this process uses.

@@ -51,6 +51,7 @@ impl Writer {
         let first = first.transpose()?.map_or(tail.last, |(key, _)| key.value().1);
         let kept = match keep {
             Keep::For(time) => self.first_young(open, tail, time, first)?,
+            Keep::UntilConfirmed if self.has_new_follower(open, journal, tail)? => first,
             _ => Self::first_kept(open, tail, keep, first)?,
         };
         let until = kept.min(first + most);
@@ -72,6 +73,16 @@ impl Writer {
             Keep::For(_) if kept < tail.last => Some(keep.pause()),
             _ => None,
         })
+    }
+
+    /// Returns whether somebody follows whom the tables do not know yet.
+    fn has_new_follower(&self, open: &Open<'_>, name: &str, tail: &Tail) -> Result<bool, Failure> {
+        for follower in self.used.holders(name) {
+            if open.confirmed.get((tail.journal, &*follower))?.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     pub(super) fn look_after(&mut self, now: Instant, wait: Duration) {

@@ -11,6 +11,7 @@ mod apply;
 mod aside;
 mod backend;
 mod backup;
+mod checking;
 mod clock;
 mod copying;
 mod disk;
@@ -55,7 +56,7 @@ use self::backend::Backend;
 pub(crate) use self::entities::KeptState;
 #[cfg(feature = "entities")]
 pub(crate) use self::entities::slot_of;
-pub(super) use self::journals::Journals;
+pub(super) use self::journals::{Hold, Journals};
 pub(super) use self::parts::{Progress, begin_of, part_of};
 pub(super) use self::passed::Passed;
 pub(super) use self::steps::{Outcome, Step, Write, snapshot_follower};
@@ -146,8 +147,8 @@ pub enum StoreError {
 debug_in_words!(StoreError);
 
 impl Store {
-    /// Opens the file, or makes it. After a crash, all of it is checked, which takes some seconds
-    /// for each GB.
+    /// Opens the file, or makes it. All that it has is read and checked; after a crash, that takes
+    /// some seconds for each GB.
     ///
     /// # Errors
     /// [`StoreError`]; the file stays as it is.
@@ -172,13 +173,14 @@ impl Store {
         let tables = Arc::new(tables);
         let (writes, gathered) = mpsc::channel(MOST_WAITING);
         let (commits, committed) = watch::channel(0);
-        let at = Arc::clone(&tables);
+        let journals = Arc::<Journals>::default();
+        let (at, used) = (Arc::clone(&tables), Arc::clone(&journals));
         let writer = thread::Builder::new()
             .name("tellwire-store".to_owned())
-            .spawn(move || writer::run(&at, gathered, commits));
+            .spawn(move || writer::run(&at, used, gathered, commits));
         // Without a thread, each write is refused like one to a closed store.
         let (writes, writer) = (Some(writes), writer.ok());
-        Self(Arc::new(Inner { tables, writes, writer, committed, journals: Arc::default() }))
+        Self(Arc::new(Inner { tables, writes, writer, committed, journals }))
     }
 
     /// Returns leases that all nodes can ask for which use the same database, for
@@ -240,6 +242,7 @@ impl Store {
         follower: &str,
     ) -> Result<bool, StoreError> {
         let has_followed = self.journals().stop(journal, follower).await;
+        self.journals().release(journal, follower);
         let is_known = self.tables().confirmed(journal, follower).is_some();
         let (journal, follower) = (Arc::clone(journal), follower.into());
         let forgotten = self.write(vec![Step::Forget { journal, follower }]).await?;

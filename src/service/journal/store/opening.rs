@@ -21,7 +21,8 @@ use redb::backends::InMemoryBackend;
 use redb::{Database, DatabaseError, ReadableTable, StorageBackend};
 
 use super::StoreError;
-use super::disk::{Disk, keep_name, with_end};
+use super::checking::{ALTERED, Image, falls_back};
+use super::disk::{Disk, PAGE, keep_name, with_end};
 use super::entities::enter_slots;
 use super::exact::enter_backup;
 use super::guard::{Guard, Guarded};
@@ -183,12 +184,22 @@ impl Tables {
         if length == 0 && self.id != 0 {
             return Err(self.error_of("it is empty"));
         }
-        let is_repaired = Arc::new(AtomicBool::new(false));
-        let noted = Arc::clone(&is_repaired);
+        // First: the database writes the head anew, with a checksum of whatever it has found there.
+        let image = (length >= PAGE as u64).then(|| Image::of(guard)).transpose();
+        let image = image.map_err(|error| self.failed(&error))?;
+        let has_whole_head = image.as_ref().is_none_or(Image::has_whole_head);
+        if !has_whole_head && !image.as_ref().is_some_and(Image::was_in_use) {
+            return Err(self.damaged(ALTERED));
+        }
+        let [is_repaired, has_fallen_back] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
+        let (repaired, fallen_back) = (Arc::clone(&is_repaired), Arc::clone(&has_fallen_back));
         let mut builder = Database::builder();
         // The third format of the file is the one that later versions of the database read.
         builder.create_with_file_format_v3(true).set_cache_size(CACHE);
-        builder.set_repair_callback(move |_| noted.store(true, Ordering::Relaxed));
+        builder.set_repair_callback(move |repair| {
+            repaired.store(true, Ordering::Relaxed);
+            fallen_back.fetch_or(falls_back(repair), Ordering::Relaxed);
+        });
         let mut database = builder.create_with_backend(file).map_err(|error| self.error(error))?;
         // It has checked all of the file itself.
         let is_whole = length == 0 || is_repaired.load(Ordering::Relaxed);
@@ -197,8 +208,14 @@ impl Tables {
         // Otherwise it is the file itself, of which the system shows what the disk has.
         let is_copy = self.is_unsynced(guard);
         let is_checked = is_whole || has_failed || length <= self.disk.small() || was_tried;
-        if !is_whole && is_checked && !database.check_integrity().map_err(|it| self.error(it))? {
-            return Err(self.damaged("some of it is not what was written"));
+        let is_whole = match (is_whole, is_checked) {
+            (true, _) => Ok(true),
+            (_, true) => database.check_integrity().map_err(Failure::from),
+            // By its checksums alone, for which it is read only once.
+            _ => image.map_or(Ok(false), Image::has_whole_pages),
+        };
+        if !is_whole.map_err(|error| self.error(error))? {
+            return Err(self.damaged(ALTERED));
         }
         let (guard, proof) = (Arc::clone(guard), RwLock::default());
         let opened = Opened { database: Some(database), guard, proof };
@@ -219,6 +236,13 @@ impl Tables {
         };
         proved.map_err(|error| self.failed(&error))?;
         *self.unsynced.lock() = None;
+        if self.id == 0 && (has_fallen_back.load(Ordering::Relaxed) || !has_whole_head) {
+            tracing::warn!(
+                store = %self,
+                "the last write before a crash is not whole, and is left out: it was cut short \
+                 before it was acknowledged, unless the disk has damaged it since"
+            );
+        }
         // Nobody hears of a record before it is sure to stay.
         *self.known.contents_mut() = contents;
         Ok((opened, id))
@@ -259,9 +283,17 @@ impl Tables {
         &self,
         read: impl Fn(&Database) -> Result<T, Failure>,
     ) -> Result<T, StoreError> {
+        self.with_file(|database, _| read(database))
+    }
+
+    /// The same, for who needs the file too.
+    pub(super) fn with_file<T>(
+        &self,
+        read: impl Fn(&Database, &Arc<Guard>) -> Result<T, Failure>,
+    ) -> Result<T, StoreError> {
         let read = |opened: &Opened| {
             let _proof = opened.proof.read();
-            opened.with(&read)
+            opened.with(|database| read(database, &opened.guard))
         };
         self.once(read).or_else(|(error, is_closed)| match is_closed {
             true => self.once(read).map_err(|(error, _)| error),
@@ -328,6 +360,8 @@ impl Tables {
         let is_damaged = matches!(error, StoreError::Damaged { .. });
         if is_damaged {
             opened.guard.stop();
+            // Also if it was a read that has found it.
+            self.health.note(Some(error.clone()));
         } else if opened.guard.failure().is_none() {
             return Err((error, false));
         }

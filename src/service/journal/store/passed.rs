@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::StoreError;
 use super::parts::{Progress, RecordId, Run, View};
-use super::tables::{Failure, Head, Tables, corrupted};
+use super::tables::{Failure, Head, Tables, check_next, corrupted};
 use crate::service::journal::pdu::Bytes;
 
 /// Records of one writer on their way to another store.
@@ -133,14 +133,18 @@ impl Records<'_> {
     fn read(&mut self) -> Result<Option<(u128, RecordId, PassedRecord)>, Failure> {
         loop {
             if let Some((part, records)) = &mut self.reading {
+                let last = (self.view.journal, part.at.saturating_sub(1));
                 if let Some(record) = records.next() {
                     let (key, value) = record?;
                     let (at, before) = (key.value().1, part.reached);
+                    check_next(&self.view.records, last, at)?;
+                    part.at = at + 1;
                     if !self.wanted.has(part.part, part.run.number(at)) {
                         return Ok(None);
                     }
                     return Ok(Some((part.part, before, part.pass(at, value.value())?)));
                 }
+                check_next(&self.view.records, last, part.run.end() + 1)?;
                 if let Some(run) = self.view.run(part.index, part.run.last + 1)? {
                     self.next.push(Reverse(PartCursor { at: run.at, run, ..*part }));
                 }

@@ -35,7 +35,12 @@ impl Writer {
     /// Returns whether there is more to do.
     pub(super) fn shrink(&mut self, tables: &Tables) -> bool {
         let moved = match self.shrinking.moving.take() {
-            Some(moving) => moving.go_on(tables),
+            Some(moving) => {
+                // It may be in the other file then.
+                let moved = moving.go_on(tables);
+                self.seal_soon(tables);
+                moved
+            }
             None if self.removed < self.shrinking.look_at => return false,
             None => self.begin_to_shrink(tables),
         };
@@ -67,6 +72,7 @@ impl Writer {
         if tables.length()? < small.max(MOSTLY * (bytes + records * RECORD)) {
             return Ok(None);
         }
+        tables.read_checked()?;
         // The new file may need it.
         tables.release()?;
         Ok(Some(Moving { to: tables.beside()?, reached: HashMap::new() }))

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use redb::{ReadTransaction, TableDefinition};
+use redb::{ReadTransaction, ReadableTable, TableDefinition};
 
 use super::StoreError;
 use super::disk::{Disk, is_full};
@@ -104,20 +104,24 @@ impl Tables {
         after: u64,
         most: (usize, usize),
     ) -> Result<Vec<Stored>, StoreError> {
+        // Before the read begins, so that it has this one.
+        let last = self.last(journal);
         let records = self.with(|database| {
             let read = database.begin_read()?;
             let Some(journal) = number_of(&read, journal)? else { return Ok(Vec::new()) };
             let table = read.open_table(RECORDS)?;
-            let (mut records, mut bytes) = (Vec::new(), 0);
+            let (mut records, mut bytes, mut before) = (Vec::new(), 0, after);
             for record in table.range((journal, after.saturating_add(1))..=(journal, u64::MAX))? {
                 let (key, value) = record?;
                 let (_, number) = key.value();
+                check_next(&table, (journal, before), number)?;
+                before = number;
                 let Some((head, message)) = Head::of(value.value()) else {
                     return Err(corrupted(format!("record {number} is too short")));
                 };
                 bytes += message.len();
                 if !records.is_empty() && bytes > most.1 {
-                    break;
+                    return Ok(records);
                 }
                 records.push(Stored {
                     number,
@@ -127,10 +131,10 @@ impl Tables {
                     message: message.to_vec(),
                 });
                 if records.len() >= most.0 {
-                    break;
+                    return Ok(records);
                 }
             }
-            Ok(records)
+            if before < last { Err(missing(before)) } else { Ok(records) }
         })?;
         for records in records.chunk_by(|one, next| one.format == next.format) {
             // Who gets them asks for the names, and may not wait then. An error comes again there.
@@ -261,6 +265,25 @@ impl Head {
 
 pub(super) fn corrupted(why: String) -> Failure {
     redb::Error::Corrupted(why).into()
+}
+
+/// Fails if records are missing between one and the next one that was found: only the first ones of
+/// a journal are ever removed.
+pub(super) fn check_next(
+    records: &impl ReadableTable<(u32, u64), &'static [u8]>,
+    (journal, before): (u32, u64),
+    next: u64,
+) -> Result<(), Failure> {
+    let is_in_order = match next.checked_sub(before) {
+        Some(1) => true,
+        Some(2..) => records.range((journal, 0)..=(journal, before))?.next().transpose()?.is_none(),
+        _ => false,
+    };
+    if is_in_order { Ok(()) } else { Err(missing(before)) }
+}
+
+fn missing(before: u64) -> Failure {
+    corrupted(format!("the record behind {before} is missing"))
 }
 
 /// Returns the number of a journal that has records.

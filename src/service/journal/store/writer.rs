@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, watch};
 use super::StoreError;
 use super::ages::{Ages, Day};
 use super::clock::now;
+use super::journals::Journals;
 use super::keeping::PAUSE;
 use super::shrink::Shrinking;
 use super::stall::Stall;
@@ -36,6 +37,12 @@ pub(super) struct Writer {
     pub(super) keeps: Vec<(Arc<str>, Keep)>,
     /// When to look what is no longer kept, also if nobody writes; none if all is kept until then.
     pub(super) look: Option<Instant>,
+    /// Who follows in this process.
+    pub(super) used: Arc<Journals>,
+    /// When to commit once more, if nobody has by then. After a crash, the database takes damage in
+    /// the last commit for a write that was cut short, and goes back to the one before: that has to
+    /// have all that was acknowledged.
+    seal: Option<Instant>,
     /// Room for the value of a record.
     pub(super) value: Vec<u8>,
     /// What nobody waits for, and could not be written yet, by whom it is about.
@@ -95,14 +102,19 @@ pub(super) struct Open<'a> {
 }
 
 /// Writes until nobody can write any more.
-pub(super) fn run(tables: &Tables, mut writes: mpsc::Receiver<Write>, commits: watch::Sender<u64>) {
-    let mut writer = Writer { store: tables.id, commits, ..Writer::default() };
+pub(super) fn run(
+    tables: &Tables,
+    used: Arc<Journals>,
+    mut writes: mpsc::Receiver<Write>,
+    commits: watch::Sender<u64>,
+) {
+    let mut writer = Writer { store: tables.id, used, commits, ..Writer::default() };
     let mut gathered = Vec::new();
     let mut before = 0;
     let slow = "a write has taken more than 10 s: its disk does not answer, or is very slow";
     Stall::watch(&tables.health, tables.error_of(slow), |stall| {
         while !gathered.is_empty()
-            || receive(&mut writes, &mut gathered, MOST_TOGETHER, writer.look)
+            || receive(&mut writes, &mut gathered, MOST_TOGETHER, writer.due())
         {
             gather(&mut writes, &mut gathered, before);
             before = gathered.len();
@@ -139,6 +151,16 @@ fn gather(writes: &mut mpsc::Receiver<Write>, gathered: &mut Vec<Write>, before:
 }
 
 impl Writer {
+    /// Has the last commit followed by another one soon.
+    pub(super) fn seal_soon(&mut self, tables: &Tables) {
+        self.seal = tables.disk.until_sealed().map(|wait| now() + wait);
+    }
+
+    /// Returns when there is something to do, also if nobody writes.
+    fn due(&self) -> Option<Instant> {
+        self.look.into_iter().chain(self.seal).min()
+    }
+
     /// Forgets what may never have come about, and has it tried again some time.
     fn forget(&mut self) {
         (self.journals, self.formats, self.look, self.ages) = Default::default();
@@ -234,13 +256,16 @@ impl Writer {
             (_, true) => SPARE.start / 4,
             _ => 0,
         };
-        let aside = tables.set_aside(wanted, kept)?;
+        // A file that has failed is opened again, which commits too.
+        let aside = tables.set_aside(wanted, kept).inspect_err(|_| self.seal = None)?;
         if grows && aside < wanted && self.too_much.is_some_and(|least| wanted >= least) {
             return Err(StoreError::Full { path: tables.path() });
         }
+        let seals = self.seal.take_if(|seal| *seal <= now()).is_some();
         let (later, removed) = (mem::take(&mut self.later), self.removed);
         tables.has_outgrown.store(false, Ordering::Relaxed);
-        let written = tables.write(|database| self.commit(database, writes, &later));
+        let written =
+            tables.write(|database| self.commit((tables, database), writes, &later, seals));
         let Ok(outcomes) = &written else {
             self.forget();
             self.firsts.clear();
@@ -310,9 +335,10 @@ impl Writer {
 
     fn commit(
         &mut self,
-        database: &Database,
+        (tables, database): (&Tables, &Database),
         writes: &[Write],
         later: &HashMap<(Arc<str>, Option<Arc<str>>), Step>,
+        seals: bool,
     ) -> Result<Vec<Outcome>, Failure> {
         let (transaction, changed) = (database.begin_write()?, self.removed + self.marks);
         let outcomes = {
@@ -339,8 +365,11 @@ impl Writer {
         };
         let is_empty =
             writes.is_empty() && later.is_empty() && self.removed + self.marks == changed;
-        if !is_empty || self.unripe > 0 {
+        if !is_empty || self.unripe > 0 || seals {
             transaction.commit()?;
+        }
+        if !is_empty {
+            self.seal_soon(tables);
         }
         Ok(outcomes)
     }

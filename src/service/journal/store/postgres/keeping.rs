@@ -1,6 +1,6 @@
 //! Removing what is no longer kept: a part at a time, each in a transaction of its own.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::Shared;
 use super::batch::text;
 use super::link::{Arg, number};
+use crate::service::journal::store::Journals;
 use crate::service::journal::{Keep, StoreError};
 
 /// Which records journals keep, as this process has said.
@@ -37,12 +38,17 @@ impl Keeping {
 }
 
 /// Removes what is no longer kept, until the store is closed.
-pub(super) async fn run(shared: Arc<Shared>) {
+pub(super) async fn run(shared: Arc<Shared>, used: Weak<Journals>) {
     loop {
         let keeps = shared.keeping.keeps.lock().clone();
         for (journal, keep) in keeps {
+            let holders = || used.upgrade().map_or_else(Vec::new, |used| used.holders(&journal));
             // What is not removed now has its turn the next time.
-            while shared.remove(&journal, keep).await.is_ok_and(|count| count >= AT_A_TIME) {}
+            while shared
+                .remove(&journal, keep, &holders())
+                .await
+                .is_ok_and(|count| count >= AT_A_TIME)
+            {}
         }
         drop(shared.rows(FORGET_BATCHES, vec![]).await);
         tokio::select! {
@@ -54,7 +60,12 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
 impl Shared {
     /// Removes some records, and returns how many.
-    async fn remove(&self, journal: &str, keep: Keep) -> Result<u64, StoreError> {
+    async fn remove(
+        &self,
+        journal: &str,
+        keep: Keep,
+        holders: &[Arc<str>],
+    ) -> Result<u64, StoreError> {
         let (condition, bound) = match keep {
             Keep::All => return Ok(0),
             Keep::UntilConfirmed => (UNTIL_CONFIRMED, 0),
@@ -71,7 +82,11 @@ impl Shared {
              gone AS (DELETE FROM tellwire.records r USING old WHERE r.journal = old.journal \
              AND r.number = old.number RETURNING r.number) SELECT count(*), max(number) FROM gone"
         );
-        let rows = self.rows(&remove, vec![Arg::text(text(journal)), Arg::number(bound)]).await?;
+        let mut args = vec![Arg::text(text(journal)), Arg::number(bound)];
+        if keep == Keep::UntilConfirmed {
+            args.push(Arg::texts(holders.iter().map(|name| text(name)).collect()));
+        }
+        let rows = self.rows(&remove, args).await?;
         let (count, last) = rows.first().map_or((0, 0), |row| (number(row, 0), number(row, 1)));
         if count > 0 {
             self.known.note_first(journal, last + 1);
@@ -83,9 +98,12 @@ impl Shared {
     }
 }
 
-/// Each names both parameters, so that both have a use. Nobody who follows: all are kept.
+/// Each names both parameters, so that both have a use. All are kept if nobody follows, or one of
+/// those in `$3` is not known yet.
 const UNTIL_CONFIRMED: &str = "$2 = 0 AND r.number <= (SELECT min(c.number) FROM \
-    tellwire.confirmed c WHERE c.journal = ends.id)";
+    tellwire.confirmed c WHERE c.journal = ends.id) AND NOT EXISTS (SELECT FROM unnest($3) \
+    held (name) WHERE NOT EXISTS (SELECT FROM tellwire.confirmed c WHERE c.journal = ends.id \
+    AND c.follower = held.name))";
 const FOR_TIME: &str = "r.time < tellwire.now_2() - $2";
 const BYTES: &str = "r.upto <= ends.upto - $2";
 /// Nobody asks any more whose the records were.

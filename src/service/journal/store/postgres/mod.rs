@@ -126,7 +126,7 @@ fn run(
             Err(error) => return drop(opened.send(Err(error))),
         };
         let shared = Arc::new(Shared::new(target, id));
-        shared.runtime.spawn(keeping::run(Arc::clone(&shared)));
+        shared.runtime.spawn(keeping::run(Arc::clone(&shared), Weak::clone(&journals)));
         shared.runtime.spawn(watching::run(Arc::clone(&shared), journals, commits.clone()));
         if opened.send(Ok((Arc::clone(&shared), warnings))).is_ok() {
             let closed = async {

@@ -52,6 +52,11 @@ impl Shared {
         let shared = Arc::clone(self);
         let rows = self.wait(async move { shared.rows_within(TO_READ, READ, args).await })?;
         let records: Vec<_> = rows.into_iter().map(stored).collect();
+        // Only the first ones of a journal are ever removed.
+        if let Some(pair) = records.windows(2).find(|pair| pair[0].number + 1 != pair[1].number) {
+            let why = format!("the record behind {} of `{journal}` is missing", pair[0].number);
+            return Err(StoreError::Damaged { path: self.target.name.clone().into(), why });
+        }
         let formats = records.chunk_by(|one, next| one.format == next.format);
         self.know_formats(formats.map(|of_one| of_one[0].format))?;
         if let Some(last) = records.last() {

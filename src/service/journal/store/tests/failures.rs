@@ -124,7 +124,6 @@ fn a_store_whose_disk_is_mounted_anew_needs_no_room_for_a_copy() {
 #[test]
 fn a_store_that_has_lost_something_is_refused_also_after_another_mount() {
     let desk = Desk::new(0);
-    // Only the note says that it needs a check.
     desk.disk.world().small = 0;
     desk.append_all(&vec![vec![7; 300]; 50]).unwrap();
     let Desk { disk, store, .. } = desk;
@@ -132,8 +131,6 @@ fn a_store_that_has_lost_something_is_refused_also_after_another_mount() {
     let mut bytes = disk.world().bytes().clone();
     let text = bytes.windows(100).position(|bytes| bytes == [7; 100]).unwrap();
     bytes[text] ^= 1;
-    disk.world().put(bytes.clone());
-    drop(open(&disk).unwrap());
     bytes[PAGE - 40..PAGE - 16].fill(9);
     bytes[PAGE - 8..PAGE].copy_from_slice(b"unsynced");
     disk.world().put(bytes);
@@ -195,7 +192,7 @@ fn a_file_that_somebody_has_died_of_is_checked() {
             bytes[PAGE - 16..PAGE - 8].copy_from_slice(b"is tried");
         }
         desk.disk.world().put(bytes);
-        assert_eq!(open(&desk.disk).is_err(), is_damaged && was_tried);
+        assert_eq!(open(&desk.disk).is_err(), is_damaged);
     }
 }
 
@@ -212,6 +209,30 @@ fn what_nobody_waits_for_is_written_as_soon_as_it_can_be() {
     desk.disk.world().is_there = true;
     desk.append_at_last();
     assert_eq!(desk.store.tables().confirmed(&desk.journal, "follower"), Some(number));
+}
+
+#[tokio::test]
+async fn records_are_kept_for_a_follower_that_starts_while_the_disk_is_gone() {
+    for stops in [false, true] {
+        let Desk { disk, store, .. } = Desk::new(0);
+        let node = Node::builder("Clinic").listen("tcp://127.0.0.1:0").start().await.unwrap();
+        let numbers = node.journal::<u64>("numbers", &store).unwrap();
+        numbers.append_all(&[1, 2, 3]).await.unwrap();
+        let (journal, follower) = ("numbers".into(), "old".into());
+        store.write(vec![Step::Confirm { journal, follower, number: 3, time: 0 }]).await.unwrap();
+        disk.world().is_there = false;
+        let new = numbers.share(&node.group("new")).start().unwrap();
+        numbers.keep(Keep::UntilConfirmed).await.unwrap();
+        if stops {
+            new.stop();
+            assert!(!new.when_confirmed(1).await);
+            numbers.append(&4).await.unwrap_err();
+        }
+        disk.world().is_there = true;
+        while numbers.append(&4).await.is_err() {}
+        numbers.keep(Keep::UntilConfirmed).await.unwrap();
+        assert_eq!(*store.tables().there("numbers").start(), 1, "{stops}");
+    }
 }
 
 #[test]
