@@ -138,3 +138,13 @@ async fn a_member_that_has_become_slow_says_how_far_it_is_and_gives_the_rest_bac
     let all = [first, second].map(|tried| tried.0.lock().unwrap().clone()).concat();
     assert_eq!((all.len(), BTreeSet::from_iter(&all).len()), (700, 700));
 }
+
+#[tokio::test(start_paused = true)]
+async fn good_records_do_not_wait_behind_a_long_row_of_bad_ones() {
+    let (_network, node, jobs) = start().await;
+    let tried = worker(&node, "/user/a");
+    append(&jobs, (BAD..BAD + 300).chain(0..10)).await;
+    let _follower = share(&node, &jobs);
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(tried.count(|job| job < SLOW), 10);
+}

@@ -194,7 +194,9 @@ fn show(first: &NodeReport, all: &[Said], expect: Option<usize>) -> Result<(), T
         line("")?;
     }
     for said in closed {
-        line(&format!("{} takes no questions of who asks here", said.node))?;
+        let unknown =
+            "that are passed on, and has answered none from here: what is wrong there is not known";
+        line(&format!("{} takes no questions {unknown}", said.node))?;
     }
     let mut problems = all.iter().flat_map(|said| &said.problems);
     let is_away = |problem: &String| cause_of(problem).parse::<Address>().is_ok();

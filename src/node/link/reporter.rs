@@ -35,12 +35,12 @@ impl Reporter<'_> {
         view.peer_names = link.and_then(|link| link.peer_names.clone());
         view.is_authenticated = link.is_some_and(LinkHandle::is_authenticated);
         view.is_local = link.is_some_and(|link| link.is_local);
-        let has = |scheme: &str, privacy| {
-            self.core.transports.get(scheme).is_some_and(|it| it.privacy() == privacy)
+        let is_open = |scheme: &str| {
+            self.core.transports.get(scheme).is_some_and(|it| it.privacy() == Privacy::Plaintext)
         };
         view.is_only_dialled = link.is_some_and(|link| link.is_dialled)
-            && has(node.address().scheme(), Privacy::Plaintext)
-            && self.core.bound.iter().all(|at| has(at.scheme(), Privacy::Encrypted));
+            && is_open(node.address().scheme())
+            && !self.core.bound.iter().any(|at| is_open(at.scheme()));
         view.peer = Some(node.clone());
         if link.is_some_and(|link| link.is_dialled) {
             view.note_answer(node);

@@ -37,8 +37,8 @@ pub enum Peers {
     /// [`Authenticated`](Self::Authenticated).
     Local,
     /// Nodes that are one of the three: members, authenticated, or on this machine. To a node that
-    /// listens on encrypted links alone, the last is not enough for one that it has dialled in the
-    /// clear: any user of the machine may have taken that port.
+    /// does not listen on `tcp://`, the last is not enough for one that it has dialled so: any user
+    /// of the machine may have taken that port.
     Trusted,
     /// Nodes whose certificate has one of these names, as subject alternative name. A `*` at the
     /// end stands for any rest.

@@ -106,8 +106,8 @@ pub(crate) struct AssociationView {
     pub(crate) is_authenticated: bool,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
-    /// Whether it could not have got in by itself: this node, which listens on encrypted links
-    /// alone, has dialled it in the clear.
+    /// Whether it could not have got in by itself: this node, which does not listen in the
+    /// clear, has dialled it so.
     pub(crate) is_only_dialled: bool,
     /// When the last link began, whether it is still up or not.
     pub(crate) linked_at: Option<Instant>,

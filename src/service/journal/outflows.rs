@@ -203,7 +203,9 @@ impl Outflow {
         let Obstacle { number, why, .. } = obstacle.as_ref().filter(lasts)?;
         let (journal, to, waiting) = (&self.journal, &self.to, self.waiting());
         Some(match self.by {
-            Passing::Sync => format!("the journal `{journal}`: {why} ({waiting} records wait)"),
+            Passing::Sync => {
+                format!("the last sync of the journal `{journal}`: {why} ({waiting} records wait)")
+            }
             _ => not_past(to, (*number, journal), why, &format!("{waiting} records wait")),
         })
     }

@@ -87,8 +87,20 @@ impl Queue {
 
     /// Takes the next untried records, up to so many, or one that is to be repeated. That comes
     /// alone, so that nothing waits behind it.
-    pub(super) fn take(&mut self, most: usize, is_repeated: bool) -> Vec<(Record, u32)> {
-        let first = if is_repeated { self.due() } else { self.untried() };
+    ///
+    /// A member that `fails_with_all` gets the newest: the next ones may be a row of bad ones, as
+    /// after a restart, when those that have failed before count as untried.
+    pub(super) fn take(
+        &mut self,
+        most: usize,
+        is_repeated: bool,
+        fails_with_all: bool,
+    ) -> Vec<(Record, u32)> {
+        let first = match (is_repeated, fails_with_all) {
+            (true, _) => self.due(),
+            (false, true) => self.records.values().rev().find(|it| it.tries == 0),
+            (false, _) => self.untried(),
+        };
         let Some(first) = first else { return Vec::new() };
         let (number, mut bytes) = (first.record.number, 0);
         let most = if first.tries > 0 { 1 } else { most.max(1) };

@@ -196,7 +196,7 @@ impl Shared {
             member.is_again = again.is_some();
             member.has = match again {
                 Some(record) => vec![(record, 0)],
-                None => self.queue.take(member.size.min(share), repeats),
+                None => self.queue.take(member.size.min(share), repeats, member.fails_with_all()),
             };
             if member.has.is_empty() {
                 return;

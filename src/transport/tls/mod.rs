@@ -78,7 +78,8 @@ impl Tls {
     }
 
     /// Asks no certificate of those who dial this node. Then anybody who can reach it may send it
-    /// messages, and may call itself any address: a member's too.
+    /// messages, and may call itself any address: a member's too. Nobody who dials it counts as
+    /// authenticated, or has a name, though they have a certificate.
     #[must_use]
     pub fn allow_anonymous_clients(self) -> Self {
         Self { clients: Clients::MayBeAnonymous, ..self }

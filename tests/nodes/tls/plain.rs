@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex};
 use tellwire::event::{NodeEvent, Reason};
 use tellwire::node::{AskError, Context, NodeBuilder, Peers, StartError};
 use tellwire::testkit::raw::RawPeer;
-use tellwire::transport::{Link, Listener, Privacy, Tls, Transport, TransportError};
+use tellwire::transport::{
+    InProcessNetwork, Link, Listener, Privacy, Tls, Transport, TransportError,
+};
 use tellwire::{Address, Endpoint, Node, UniqueAddress};
 
 use super::{ask, builder, double};
@@ -215,7 +217,10 @@ async fn who_has_allowed_it_or_cannot_encrypt_talks_in_the_clear() {
 
 #[tokio::test]
 async fn who_is_dialled_in_the_clear_on_this_machine_is_not_trusted_for_that() {
-    let ada = builder(Authority::new("the shop").identity(&["127.0.0.1"])).start().await.unwrap();
+    // A way in that is not encrypted, and not open to all either.
+    let ada = builder(Authority::new("the shop").identity(&["127.0.0.1"]));
+    let ada = ada.transport(InProcessNetwork::new()).also_listen("mem://ada:1");
+    let ada = ada.start().await.unwrap();
     let reply = async |number: u32, cx: &mut Context| cx.reply(&number);
     for (path, peers) in [("/user/trusted", Peers::Trusted), ("/user/local", Peers::Local)] {
         ada.actor::<u32, _>(path, reply).accept::<u32>().only_from(peers).spawn().unwrap();
