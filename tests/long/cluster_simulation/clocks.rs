@@ -48,6 +48,25 @@ fn a_member_paused_until_it_was_removed_stops_when_it_goes_on() {
 }
 
 #[test]
+fn who_was_removed_in_its_sleep_does_not_take_over_from_one_that_was_started_again() {
+    check(
+        "who_was_removed_in_its_sleep_does_not_take_over_from_one_that_was_started_again",
+        |it| {
+            formed(it, 3)?;
+            it.pause(1);
+            // So that nothing of its removal waits for it.
+            it.isolate(1);
+            it.run_for(secs(90))?;
+            it.crash(3);
+            it.restart(2, Start::default(), &[1, 2]);
+            it.recover();
+            it.resume(1);
+            it.run_until("it stops", secs(60), |it| it.stop_cause(1).is_some())
+        },
+    );
+}
+
+#[test]
 fn wall_clocks_that_are_years_apart_do_no_harm() {
     check("wall_clocks_that_are_years_apart_do_no_harm", |cluster| {
         for node in 1..=5 {

@@ -457,7 +457,7 @@ impl Membership {
     fn replace_older(&mut self, node: &UniqueAddress) {
         let older = self.gossip.members_at(node.address()).map(|member| member.node().clone());
         for older in older.collect::<Vec<_>>() {
-            self.down_terminated(&older);
+            self.down_replaced(&older);
         }
     }
 

@@ -177,6 +177,8 @@ pub struct Membership {
     can_form_since: Option<Instant>,
     /// What this node has gone by when it formed a cluster in place of a former one.
     claim: Option<renewing::Claim>,
+    /// Whether it has stood still for long enough to be removed, and no member has answered since.
+    may_be_removed: bool,
     /// Whether it forms its first cluster only when it is told that it may.
     asks_first: bool,
     /// The cluster that it forms as soon as it may.
@@ -253,6 +255,7 @@ impl Membership {
             former_leavers: Vec::new(),
             can_form_since: None,
             claim: None,
+            may_be_removed: false,
             asks_first: false,
             forming: None,
             lost: VecDeque::new(),
@@ -294,7 +297,7 @@ impl Membership {
     pub fn handle_replaced(&mut self, now: Instant, node: &UniqueAddress) {
         self.unwarned.remove(node);
         if self.is_member() && self.gossip.contains(node) {
-            self.down_terminated(node);
+            self.down_replaced(node);
             self.ask_stranger(node.address().clone());
             self.settle(now);
         }
@@ -455,6 +458,7 @@ impl Membership {
             MembershipPdu::HeartbeatReply(Beat { from, sequence, .. }) => {
                 self.heartbeats.handle_answer(now, &from, sequence);
                 self.take_findings(now);
+                self.may_be_removed = false;
             }
             MembershipPdu::Leave { node } => self.withdraw_join(&node),
             MembershipPdu::ExitingConfirmed { node } => self.confirm_exit(node),

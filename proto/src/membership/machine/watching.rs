@@ -23,6 +23,9 @@ impl Membership {
                 Finding::Reachable(peer) => self.observe(&peer, ReachabilityStatus::Reachable),
                 Finding::Starved { silent_for } => {
                     self.downing.handle_stall(now);
+                    let members = self.view().neighbours().count();
+                    let wait = self.settings.downing.stable_after.for_members(members);
+                    self.may_be_removed |= members > 1 && silent_for >= wait;
                     self.events.push_back(ClusterEvent::Starved { silent_for });
                     false
                 }
@@ -37,6 +40,16 @@ impl Membership {
     pub(super) fn terminate(&mut self, node: &UniqueAddress) {
         if *node != self.own && self.observe(node, ReachabilityStatus::Terminated) {
             self.stamp();
+        }
+    }
+
+    /// Declares an incarnation dead in whose place there is another one. A node that may have been
+    /// removed while it slept goes too: who could have told it is gone, and without that one it
+    /// might count itself a majority, and take over.
+    pub(super) fn down_replaced(&mut self, node: &UniqueAddress) {
+        self.down_terminated(node);
+        if self.may_be_removed {
+            self.down_own();
         }
     }
 
