@@ -30,7 +30,7 @@ use crate::node::tasks::Tasks;
 use crate::path::ActorPath;
 use crate::secret::SharedSecret;
 use crate::settings::Settings;
-use crate::transport::{Plaintext, Transport};
+use crate::transport::{Plaintext, Privacy, Transport};
 
 /// The state that all tasks of a node share.
 pub(crate) struct Core {
@@ -131,6 +131,11 @@ impl Core {
 
     pub(crate) fn address(&self) -> &Address {
         self.identity.local.address()
+    }
+
+    /// Returns who can read what goes by a scheme; none if this node has no transport for it.
+    pub(crate) fn privacy(&self, scheme: &str) -> Option<Privacy> {
+        self.transports.get(scheme).map(|transport| transport.privacy())
     }
 
     /// Returns which incarnation of this node is the present one.

@@ -103,7 +103,7 @@ pub enum TellError {
     /// A text that is no wire name; the caller's fault.
     #[error(
         "`{}` is no wire name: write format and manifest, as in `json:shop.v1.AddItem`",
-        wire_name.escape_debug()
+        crate::event::OneLine(wire_name)
     )]
     WireName {
         /// The beginning of the text.

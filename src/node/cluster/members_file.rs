@@ -150,7 +150,8 @@ pub(crate) async fn run(
             let view = view.borrow_and_update();
             // Those that go with it are still members then, and those that were declared dead are
             // removed: its leader has done that in the same step.
-            let is_late = std::mem::replace(&mut was_going, is_going(&view)) && was_going;
+            let is_late = was_going && is_going(&view);
+            was_going = is_going(&view);
             remember(&view).filter(|_| !is_late)
         };
         if present.is_none() || present == written {

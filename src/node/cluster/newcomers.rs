@@ -104,10 +104,7 @@ impl Newcomers {
 pub(crate) fn advice(core: &Core, progress: Option<&JoinProgress>) -> Option<String> {
     let Some(JoinProgress::Requested { of, .. }) = progress else { return None };
     let (own, member) = (core.address(), of.address());
-    let is_encrypted = |address: &Address| {
-        let transport = core.transports.get(address.scheme());
-        transport.is_some_and(|it| it.privacy() == Privacy::Encrypted)
-    };
+    let is_encrypted = |at: &Address| core.privacy(at.scheme()) == Some(Privacy::Encrypted);
     if is_encrypted(own) {
         let checks = "lets this node in once it has reached this one at";
         return Some(format!("{member} {checks} {own}; {CAUSES}"));

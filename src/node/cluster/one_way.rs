@@ -28,8 +28,7 @@ pub(crate) struct OneWay {
 impl OneWay {
     /// Notes a node that this one has let in.
     pub(crate) fn let_in(&mut self, core: &Core, node: &UniqueAddress) {
-        let transport = core.transports.get(node.address().scheme());
-        let is_open = transport.is_some_and(|it| it.privacy() == Privacy::Plaintext);
+        let is_open = core.privacy(node.address().scheme()) == Some(Privacy::Plaintext);
         if is_open && self.doubted.len() < MOST_DOUBTED {
             self.doubted.entry(node.clone()).or_default();
             self.next.get_or_insert_with(|| now() + DIAL_EVERY);

@@ -41,13 +41,9 @@ impl PendingQuarantines {
     /// Schedules that of a node which was removed and has a link, unless it is scheduled. It may
     /// have left in order.
     pub(crate) fn handle_met(&mut self, now: Instant, node: &UniqueAddress) {
-        if !self.has(node) {
+        if !self.due.iter().any(|Reverse((_, due, _))| due == node) {
             self.handle_removed(now, node, MemberStatus::Exiting);
         }
-    }
-
-    fn has(&self, node: &UniqueAddress) -> bool {
-        self.due.iter().any(|Reverse((_, due, _))| due == node)
     }
 
     /// Takes the next incarnation that is due; one that this node still waits for gets more time.

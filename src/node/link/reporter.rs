@@ -10,8 +10,7 @@ use crate::node::link::LinkHandle;
 use crate::node::observers::Counters;
 use crate::node::peer::input::DialError;
 use crate::node::peer::{Peer, REFUSES};
-use crate::transport::CUT_SHORT;
-use crate::transport::Privacy;
+use crate::transport::{CUT_SHORT, Privacy};
 
 /// Tells how the association with one peer fares.
 pub(super) struct Reporter<'a> {
@@ -35,9 +34,7 @@ impl Reporter<'_> {
         view.peer_names = link.and_then(|link| link.peer_names.clone());
         view.is_authenticated = link.is_some_and(LinkHandle::is_authenticated);
         view.is_local = link.is_some_and(|link| link.is_local);
-        let is_open = |scheme: &str| {
-            self.core.transports.get(scheme).is_some_and(|it| it.privacy() == Privacy::Plaintext)
-        };
+        let is_open = |scheme: &str| self.core.privacy(scheme) == Some(Privacy::Plaintext);
         view.is_only_dialled = link.is_some_and(|link| link.is_dialled)
             && is_open(node.address().scheme())
             && !self.core.bound.iter().any(|at| is_open(at.scheme()));
