@@ -24,18 +24,20 @@ pub(super) struct Image {
 }
 
 impl Tables {
-    /// Begins to read, and checks all that this read can see. What is copied gets new checksums, so
-    /// nobody would find damage that was copied.
+    /// Begins to read, and checks all that this read can see on the disk, also what is in memory.
     pub(super) fn read_checked(&self) -> Result<ReadTransaction, StoreError> {
         let (read, image) = self.with_file(|database, guard| {
             let _between_commits = database.begin_write()?;
             Ok((database.begin_read()?, Image::of(guard)?))
         })?;
-        if !image.has_whole_tables().map_err(|error| self.error(error))? {
+        match image.has_whole_tables().map_err(|error| self.error(error)) {
+            Ok(true) => Ok(read),
             // So that nothing more is acknowledged which the next start would refuse.
-            return self.with(|_| Err(corrupted(ALTERED.to_owned())));
+            Ok(false) | Err(StoreError::Damaged { .. }) => {
+                self.with(|_| Err(corrupted(ALTERED.to_owned())))
+            }
+            Err(error) => Err(error),
         }
-        Ok(read)
     }
 }
 

@@ -2,7 +2,7 @@
 //! back.
 //!
 //! ```text
-//! database ──▶ Guard ──▶ file of a Disk
+//! database ──▶ Guard ──▶ Verified ──▶ file of a Disk
 //! ```
 //! After a sync that has failed, Linux shows what it could not write as if it were written, and
 //! forgets it when it needs the memory. To write it again in its place does not help: on ext4, a

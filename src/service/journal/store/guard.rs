@@ -12,6 +12,7 @@ use redb::{DatabaseError, StorageBackend};
 
 use super::disk::{Disk, TRIED, copy, cut_off, is_full, is_same, length, read};
 use super::mount::Mount;
+use super::verified::Verified;
 
 /// A file, from its opening to its first failure.
 #[derive(Debug)]
@@ -69,7 +70,7 @@ impl Guard {
     pub(super) fn open(disk: &dyn Disk) -> Result<Self, DatabaseError> {
         // Looked at first: the file may be of a later mount, but never of an earlier one.
         let mount = disk.mount();
-        let (place, file) = (disk.place()?, disk.open()?);
+        let (place, file) = (disk.place()?, Box::new(Verified::new(disk.open()?)));
         // This also tells of what the system could not write while nobody asked.
         let has_lost = file.sync_data(false).is_err();
         let noted = Mount::unsynced(&*file)?;

@@ -38,6 +38,7 @@ mod stall;
 mod steps;
 mod tables;
 mod terms;
+mod verified;
 mod waiting;
 mod writer;
 

@@ -307,6 +307,29 @@ fn a_damaged_file_is_refused_and_left_as_it_is() {
     assert!(refused > 20, "{refused}");
 }
 
+/// The database looks at no checksum when it reads, and gives a new one to whatever it writes anew.
+#[test]
+fn damage_that_comes_while_the_file_is_open_is_neither_read_nor_written_anew() {
+    let read: fn(&Desk) -> Result<(), StoreError> = |desk| desk.records().map(drop);
+    for touch in [read, |desk| desk.keep(Keep::Bytes(30_000)).map(drop)] {
+        let mut desk = Desk::new(0);
+        desk.append_all(&vec![vec![7; 300]; 200]).unwrap();
+        desk.store = Store::in_memory();
+        // Of a large file, little is in memory.
+        desk.disk.world().small = 0;
+        desk.store = open(&desk.disk).unwrap();
+        for page in desk.disk.world().bytes().chunks_mut(PAGE) {
+            if let Some(at) = page.windows(300).position(|it| it == [7; 300]) {
+                page[at + 100] = 8;
+            }
+        }
+        let found = touch(&desk).and_then(|()| desk.append(300));
+        assert!(matches!(found, Err(StoreError::Damaged { .. })), "{found:?}");
+        desk.store = Store::in_memory();
+        assert!(matches!(open(&desk.disk), Err(StoreError::Damaged { .. })));
+    }
+}
+
 /// Uses a store with these bytes, and returns whether they were found to be damaged.
 fn is_refused(bytes: Vec<u8>) -> bool {
     let disk = Double::new(0);
