@@ -216,7 +216,8 @@ async fn a_follower_is_restored_after_its_journal_was() {
 }
 
 /// Numbers stand for visits. `J` takes a backup of the journal and `j` goes back to it; `F` and
-/// `f` do so for the follower. With `r` the journal's program starts again.
+/// `f` do so for the follower. With `r` the journal's program starts again. `L` keeps a later file
+/// of the journal, to which it goes forward with `l`.
 #[tokio::test]
 async fn a_restored_follower_gets_all_that_it_lacks_however_often_its_journal_has_started() {
     for story in [
@@ -226,11 +227,16 @@ async fn a_restored_follower_gets_all_that_it_lacks_however_often_its_journal_ha
         "J r 4 5 j F 6 7 r 8 f",
         "J 4 5 6 7 F j 8 r 9 r 10 r 11 r 12 r 13 f",
         "J 4 5 j 6 F 7 r 8 f",
+        "J F 4 5 r L j f 6 7 l",
+        "J F 4 5 r L j f 6 7 8 r 9 l",
+        "J F 4 5 r L j f l",
     ] {
         let (mut clinic, mut run) = Clinic::begin(Writes::Together).await;
         for step in story.split(' ') {
             match step {
                 "J" => clinic.back_up_visits("old visits").await,
+                "L" => clinic.back_up_visits("later visits").await,
+                "l" => clinic = clinic.go_on(Some("later visits")).await,
                 "F" => run.store.back_up(clinic.file("backup")).await.unwrap(),
                 "j" => clinic = clinic.go_on(Some("old visits")).await,
                 "f" => run = clinic.restart(run, Some("backup")).await,

@@ -148,3 +148,42 @@ async fn good_records_do_not_wait_behind_a_long_row_of_bad_ones() {
     sleep(Duration::from_secs(3)).await;
     assert_eq!(tried.count(|job| job < SLOW), 10);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_fails_with_all_does_not_use_up_the_tries_of_good_records() {
+    let (_network, node, jobs) = start().await;
+    worker(&node, "/user/slow");
+    node.spawn("/user/sick", async |_: u64, _: &mut Context| Err::<(), _>("no paper")).unwrap();
+    node.group("workers").join("/user/sick").unwrap();
+    let follower = jobs.share(&node.group("workers")).tries(2).start().unwrap();
+    assert!(follower.when_confirmed(append(&jobs, SLOW..SLOW + 200).await).await);
+    assert_eq!(jobs.set_aside().await.unwrap().len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_hangs_keeps_no_failed_record_from_the_others_for_long() {
+    let (_network, node, jobs) = start().await;
+    let hangs = async |_: u64, _: &mut Context| std::future::pending::<()>().await;
+    node.spawn("/user/stuck", hangs).unwrap();
+    node.group("workers").join("/user/stuck").unwrap();
+    let _follower = jobs.share(&node.group("workers")).tries(3).start().unwrap();
+    append(&jobs, [0]).await;
+    sleep(Duration::from_secs(1)).await;
+    worker(&node, "/user/a");
+    append(&jobs, [BAD]).await;
+    sleep(Duration::from_secs(90)).await;
+    assert_eq!(jobs.set_aside().await.unwrap().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_records_that_fail_the_first_is_named() {
+    let (_network, node, jobs) = start().await;
+    worker(&node, "/user/a");
+    let follower = share(&node, &jobs);
+    append(&jobs, [0, BAD, 2, BAD + 1, BAD + 2]).await;
+    for _ in 0..20 {
+        sleep(Duration::from_millis(700)).await;
+        let trouble = follower.trouble().unwrap();
+        assert!(trouble.starts_with("record 2: it is a bad one"), "{trouble}");
+    }
+}

@@ -1,6 +1,9 @@
 //! The records of a group that no member has: who is free takes the next ones, and those that have
 //! failed rest meanwhile. While both wait, untried records and repeated ones have the time of the
 //! members in equal parts: a try may cost a thousand times what a good record does.
+//!
+//! Who fails fast is free most often. So that it does not use up the tries of good records, none
+//! comes to a member again before the others have had it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,23 +25,41 @@ pub(super) struct Queue {
     on_repeated: Duration,
 }
 
+/// The failures of members with one record.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Tries {
+    pub(super) count: u32,
+    /// The bits of these members.
+    pub(super) by: u64,
+}
+
+/// A member that takes records.
+#[derive(Clone, Copy)]
+pub(super) struct Taker {
+    /// What it is known by among 64 members; of more, some count as one.
+    pub(super) bit: u64,
+    /// The bits of all that will be free before long.
+    pub(super) all: u64,
+    /// Whether its failures are too many to be the fault of the records.
+    pub(super) fails_with_all: bool,
+}
+
 struct Waiting {
     record: Record,
-    /// How often members have failed with it.
-    tries: u32,
+    tries: Tries,
     rests_until: Option<Instant>,
 }
 
 impl Queue {
     /// Adds a record that nobody has failed with since it was taken, if somebody had it before.
-    pub(super) fn add(&mut self, record: Record, tries: u32) {
+    pub(super) fn add(&mut self, record: Record, tries: Tries) {
         self.put(Waiting { record, tries, rests_until: None });
     }
 
     /// Adds a record that somebody has just failed with, and that rests longer each time.
-    pub(super) fn add_failed(&mut self, record: Record, tries: u32) {
+    pub(super) fn add_failed(&mut self, record: Record, tries: Tries) {
         let pause =
-            SHORTEST_PAUSE * 2_u32.saturating_pow(tries.saturating_sub(1).min(MOST_DOUBLED));
+            SHORTEST_PAUSE * 2_u32.saturating_pow(tries.count.saturating_sub(1).min(MOST_DOUBLED));
         let rests_until = Some(Instant::now() + pause.min(LONGEST_PAUSE));
         self.put(Waiting { record, tries, rests_until });
     }
@@ -61,7 +82,8 @@ impl Queue {
     /// says that one waits for that elsewhere. A member that `fails_with_all` would only use up its
     /// tries.
     pub(super) fn repeats_next(&mut self, has_other: bool, fails_with_all: bool) -> bool {
-        let (has_untried, has_due) = (self.untried().is_some(), has_other || self.due().is_some());
+        let has_untried = self.untried().is_some();
+        let has_due = has_other || self.due(|_| true).is_some();
         let is_owed = self.on_repeated < self.on_untried;
         if has_untried && has_due {
             return is_owed && !fails_with_all;
@@ -75,40 +97,39 @@ impl Queue {
     }
 
     fn untried(&self) -> Option<&Waiting> {
-        self.records.values().find(|it| it.tries == 0)
+        self.records.values().find(|it| it.tries.count == 0)
     }
 
-    /// Returns the one that has waited longest for its next try.
-    fn due(&self) -> Option<&Waiting> {
+    /// Returns the one that has waited longest for its next try, of those that are meant.
+    fn due(&self, is_meant: impl Fn(Tries) -> bool) -> Option<&Waiting> {
         let now = Instant::now();
-        let is_due = |it: &&Waiting| it.tries > 0 && it.rests_until.is_none_or(|at| at <= now);
+        let is_due = |it: &&Waiting| {
+            it.tries.count > 0 && it.rests_until.is_none_or(|at| at <= now) && is_meant(it.tries)
+        };
         self.records.values().filter(is_due).min_by_key(|it| it.rests_until)
     }
 
     /// Takes the next untried records, up to so many, or one that is to be repeated. That comes
     /// alone, so that nothing waits behind it.
     ///
-    /// A member that `fails_with_all` gets the newest: the next ones may be a row of bad ones, as
+    /// A member that fails with all gets the newest: the next ones may be a row of bad ones, as
     /// after a restart, when those that have failed before count as untried.
-    pub(super) fn take(
-        &mut self,
-        most: usize,
-        is_repeated: bool,
-        fails_with_all: bool,
-    ) -> Vec<(Record, u32)> {
-        let first = match (is_repeated, fails_with_all) {
-            (true, _) => self.due(),
-            (false, true) => self.records.values().rev().find(|it| it.tries == 0),
-            (false, _) => self.untried(),
+    pub(super) fn take(&mut self, most: usize, repeats: bool, who: Taker) -> Vec<(Record, Tries)> {
+        let is_its_turn = |tries: Tries| tries.by & who.bit == 0 || tries.by & who.all == who.all;
+        let untried = || match who.fails_with_all {
+            true => self.records.values().rev().find(|it| it.tries.count == 0),
+            false => self.untried(),
         };
-        let Some(first) = first else { return Vec::new() };
+        let due = repeats.then(|| self.due(is_its_turn)).flatten();
+        let Some(first) = due.or_else(untried) else { return Vec::new() };
         let (number, mut bytes) = (first.record.number, 0);
-        let most = if first.tries > 0 { 1 } else { most.max(1) };
+        let most = if first.tries.count > 0 { 1 } else { most.max(1) };
         let behind = self.records.range(number..).map(|(_, it)| it);
-        let alike = behind.filter(|it| it.tries == first.tries).take(most).take_while(|it| {
-            bytes += it.record.size();
-            it.record.number == number || bytes <= MOST_BYTES
-        });
+        let alike =
+            behind.filter(|it| it.tries.count == first.tries.count).take(most).take_while(|it| {
+                bytes += it.record.size();
+                it.record.number == number || bytes <= MOST_BYTES
+            });
         let numbers: Vec<_> = alike.map(|it| it.record.number).collect();
         let taken = numbers.iter().filter_map(|number| self.records.remove(number));
         let taken: Vec<_> = taken.map(|it| (it.record, it.tries)).collect();

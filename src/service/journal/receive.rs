@@ -27,7 +27,7 @@ use super::store::{Step, Store, of_any_term};
 use super::subscriptions::{Place, Subscriptions, Waiting};
 #[cfg(feature = "admin")]
 use super::{follow::SLOW, outflows::not_past, source::still_has};
-use crate::address::Address;
+use crate::address::{Address, UniqueAddress};
 use crate::codec::CodecEntry;
 use crate::event::Reason;
 use crate::node::clock::now;
@@ -46,8 +46,7 @@ pub(super) struct Followed {
     subscriptions: Mutex<Subscriptions>,
     /// Where it is kept how far they have come; none if nowhere.
     store: OnceLock<Store>,
-    /// What that knew when the node started, as long as it shows whether it was put back from a
-    /// backup.
+    /// What that knew when the node started, which shows whether it was put back from a backup.
     remembered: Mutex<Remembered>,
 }
 
@@ -289,7 +288,10 @@ impl Followed {
         let place = place_of(core, batch)?;
         let known = self.subscriptions.lock().find(&peer.address, &place);
         let subscription = match known {
-            Some(subscription) => Some(subscription),
+            Some(subscription) => {
+                self.check_lack(batch, peer, &place, &subscription.position())?;
+                Some(subscription)
+            }
             None => self.begin(core, batch, peer, place)?,
         };
         Ok(subscription.zip(self.subscriptions.lock().waiting(&peer.address)))
@@ -310,9 +312,7 @@ impl Followed {
         let codec = format.and_then(|format| core.codec(&batch.follower, format));
         let refused = |error: DeliverError| Trouble { reason: error.reason, why: error.detail };
         core.route(&batch.follower, codec, peer).map_err(refused)?;
-        if let Some(next) = next.filter(|_| !batch.is_shared) {
-            self.remembered.lock().check(&place.1, position.last.1, next.number)?;
-        }
+        self.check_lack(batch, peer, &place, &position)?;
         let may_have_lost = position.last == (0, 0) && first.number > 1 && !batch.is_shared;
         let followed = (Arc::downgrade(self), place.clone());
         let subscription = Subscription::new(followed, &batch.follower, batch.is_shared, position);
@@ -324,6 +324,22 @@ impl Followed {
         Ok(subscriptions
             .add(&peer.address, place, Arc::clone(&subscription))
             .then_some(subscription))
+    }
+
+    /// Fails if an actor may lack records before those that it is to get, as its store was restored.
+    fn check_lack(
+        &self,
+        batch: &Batch,
+        peer: &Peer,
+        (actor, key): &Place,
+        position: &Position,
+    ) -> Result<(), Handled> {
+        let next = batch.records.iter().find(|record| !position.has(record.at()));
+        let Some(next) = next.filter(|_| !batch.is_shared) else { return Ok(()) };
+        let from = peer.view().peer.as_ref().map(UniqueAddress::uid);
+        let subscriptions = self.subscriptions.lock();
+        let last_in = |key: &Arc<str>| subscriptions.position(&(*actor, Arc::clone(key))).last.1;
+        self.remembered.lock().check((from, key), next.number, last_in)
     }
 }
 

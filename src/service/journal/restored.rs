@@ -8,6 +8,9 @@
 //! ```
 //! A follower that knows nothing of the term of these records is asked about each term before, back
 //! to one that it knows. Its last number says too little: the journal may have lost that record.
+//!
+//! That is looked at again whenever the node of the journal is another incarnation: it may run from
+//! a later file now, which has records that the restored store lacks.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -18,10 +21,11 @@ use tokio::time::Instant;
 use super::pdu::{Batch, Handled, Trouble};
 use super::source::Source;
 use super::store::{Step, Store, Term, of_any_term};
+use crate::address::Uid;
 use crate::event::Reason;
 use crate::path::ActorPath;
 
-/// What the store of a node knew when that started, of actors that have got no records since.
+/// What the store of a node knew when that started, of actors of which it knew all.
 #[derive(Default)]
 pub(super) struct Remembered(HashMap<String, Position>);
 
@@ -31,32 +35,58 @@ struct Position {
     number: u64,
     /// How often the journal was told.
     told: u8,
+    /// Who gives the actor records since that is settled, and the key of their term.
+    settled: Option<(Option<Uid>, Arc<str>)>,
+}
+
+impl Position {
+    fn at(number: u64) -> Self {
+        Self { number, told: 0, settled: None }
+    }
 }
 
 impl Remembered {
     pub(super) fn of(store: &Store) -> Self {
-        let position = |(place, number)| (place, Position { number, told: 0 });
+        let position = |(place, number)| (place, Position::at(number));
         Self(store.tables().exact().into_iter().map(position).collect())
     }
 
     /// Notes an exact position that was read later.
     pub(super) fn remember(&mut self, place: String, number: u64) {
-        self.0.entry(place).or_insert(Position { number, told: 0 });
+        let known = self.0.entry(place).or_insert(Position::at(number));
+        if known.settled.is_some() {
+            *known = Position::at(number);
+        }
     }
 
-    /// Looks whether an actor lacks records before the first one that it has not handled, and
-    /// forgets its position if it goes on there. `own` is the last one of this term that it has
-    /// handled; 0 if none.
+    /// Looks whether an actor lacks records before the `next` one that it has not handled, until it
+    /// goes on there with what one incarnation gives it. `last_in` says which is the last one that
+    /// it has handled in a term, by the key of that; 0 if none.
     ///
-    /// Without one, only the journal can tell: numbers of another term may be those of records that
-    /// it has lost, if it was put back from a backup itself.
+    /// Without one in this term, only the journal can tell: numbers of another term may be those of
+    /// records that it has lost, if it was put back from a backup itself.
     ///
     /// # Errors
     /// What the journal is to be told. If that does not help, the records are not to be had any
     /// more, or were never the follower's.
-    pub(super) fn check(&mut self, key: &str, own: u64, next: u64) -> Result<(), Handled> {
+    pub(super) fn check(
+        &mut self,
+        (from, key): (Option<Uid>, &Arc<str>),
+        next: u64,
+        last_in: impl Fn(&Arc<str>) -> u64,
+    ) -> Result<(), Handled> {
         let Some(place) = of_any_term(key) else { return Ok(()) };
-        let Some(Position { number, told }) = self.0.get_mut(&place) else { return Ok(()) };
+        let Some(Position { number, told, settled }) = self.0.get_mut(&place) else {
+            return Ok(());
+        };
+        if let Some((by, term)) = settled.take() {
+            if by == from {
+                *settled = Some((by, Arc::clone(key)));
+                return Ok(());
+            }
+            (*number, *told) = (Some(last_in(&term)).filter(|it| *it > 0).unwrap_or(*number), 0);
+        }
+        let own = last_in(key);
         // Never one of the batch: a journal of an older version would take it for handled.
         let through = if own > 0 { own } else { (*number).min(next.saturating_sub(1)) };
         let is_behind = next > through + 1;
@@ -68,7 +98,7 @@ impl Remembered {
             let trouble = Some(Trouble { reason, why: Some(why) });
             return Err(Handled { through, trouble, took: 0 });
         }
-        self.0.remove(&place);
+        *settled = Some((from, Arc::clone(key)));
         if is_behind {
             let (journal, actor) =
                 place.get(17..).and_then(|it| it.split_once('\0')).unwrap_or_default();
@@ -239,25 +269,35 @@ const TIMES_TOLD: u8 = 3;
 mod tests {
     use super::*;
 
+    fn key(term: u8) -> Arc<str> {
+        format!("{:016x}{term:016x}\0visits\0/user/billing", 7).into()
+    }
+
+    fn remembered() -> Remembered {
+        Remembered(HashMap::from([(of_any_term(&key(1)).unwrap(), Position::at(5))]))
+    }
+
+    /// Has an incarnation bring records of a term to an actor that has handled 5 of the first one.
+    fn check(known: &mut Remembered, (from, term): (u64, u8), next: u64) -> Result<(), Handled> {
+        let last_in = |term: &Arc<str>| if *term == key(1) { 5 } else { 0 };
+        known.check((Some(Uid::new(from)), &key(term)), next, last_in)
+    }
+
     #[test]
     fn a_journal_that_does_not_go_back_has_its_way_after_some_answers() {
-        let key = |term: u8| format!("{:016x}{term:016x}\0visits\0/user/billing", 7);
-        let remembered = || {
-            let place = of_any_term(&key(1)).unwrap();
-            Remembered(HashMap::from([(place, Position { number: 5, told: 0 })]))
-        };
         let mut deaf = remembered();
         for _ in 0..TIMES_TOLD {
-            assert_eq!(deaf.check(&key(1), 5, 9).unwrap_err().through, 5);
+            assert_eq!(check(&mut deaf, (1, 1), 9).unwrap_err().through, 5);
         }
-        assert_eq!(deaf.check(&key(1), 5, 9), Ok(()));
+        assert_eq!(check(&mut deaf, (1, 1), 9), Ok(()));
         let mut willing = remembered();
-        assert!(willing.check(&key(1), 5, 9).is_err());
-        assert_eq!(willing.check(&key(1), 5, 6), Ok(()));
-        assert_eq!(willing.check(&key(1), 5, 9), Ok(()), "it has got the others");
-        assert_eq!(remembered().check(&key(2), 0, 1), Ok(()), "there is nothing before");
+        assert!(check(&mut willing, (1, 1), 9).is_err());
+        assert_eq!(check(&mut willing, (1, 1), 6), Ok(()));
+        assert_eq!(check(&mut willing, (1, 1), 9), Ok(()), "it has got the others");
+        assert!(check(&mut willing, (2, 1), 9).is_err(), "that one may have another file");
+        assert_eq!(check(&mut remembered(), (1, 2), 1), Ok(()), "there is nothing before");
         for next in [3, 6, 9] {
-            let answer = remembered().check(&key(2), 0, next).unwrap_err();
+            let answer = check(&mut remembered(), (1, 2), next).unwrap_err();
             assert!(answer.is_of_another_term() && answer.lacks_before(next), "{next}");
             assert!((1..next).contains(&answer.through), "{next}");
         }

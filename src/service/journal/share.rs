@@ -7,7 +7,7 @@
 //!            └────────────────────────────────────────────────┘
 //! ```
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -18,7 +18,7 @@ use super::follow::{
 };
 use super::outflows::Passing;
 use super::pdu::{Handled, Record, Trouble};
-use super::queue::{MOST_WAITING, Queue};
+use super::queue::{MOST_WAITING, Queue, Taker, Tries};
 use super::reach::reach;
 use super::source::{Feed, Source};
 use crate::node::clock::sleep_until;
@@ -38,6 +38,10 @@ pub(super) struct Shared {
     /// One that was set aside, and that the next free member tries again.
     again: Option<Record>,
     members: HashMap<ActorPath, Member>,
+    /// The [bit](Taker::bit) of the member that has come last.
+    last_bit: u64,
+    /// Why records have failed that are not handled yet, by their numbers.
+    failures: BTreeMap<u64, String>,
     /// The place of the member that is offered records first.
     turn: usize,
     /// The record that may have ended the last member that has had one, and how it has failed.
@@ -47,8 +51,10 @@ pub(super) struct Shared {
 
 /// What a member does.
 struct Member {
-    /// The records that it has, in their order, and how often they have failed.
-    has: Vec<(Record, u32)>,
+    /// [What it is known by](Taker::bit).
+    bit: u64,
+    /// The records that it has, in their order, and who has failed with them.
+    has: Vec<(Record, Tries)>,
     /// Since when.
     since: Instant,
     /// Whether these are one that was set aside.
@@ -120,6 +126,8 @@ impl Shared {
             done: (0, Vec::new()),
             again: None,
             members,
+            last_bit: 1,
+            failures: BTreeMap::new(),
             turn: 0,
             fatal: None,
             answers,
@@ -150,7 +158,7 @@ impl Shared {
                 let is_left =
                     |it: &Record| it.number > *done || left.binary_search(&it.number).is_ok();
                 let records = records.into_iter().filter(is_left);
-                records.for_each(|record| self.queue.add(record, 0));
+                records.for_each(|record| self.queue.add(record, Tries::default()));
             }
             Err(error) => source.note(self.read + 1, error.to_string()),
         }
@@ -182,28 +190,44 @@ impl Shared {
                 None => source.note(first, NOBODY.to_owned()),
             }
         }
+        let all = self.enter(&there);
         let share = self.queue.len().div_ceil(there.len().max(1));
         // In turn: else one would get all that come one by one, and each try of them.
         let first = self.turn % there.len().max(1);
         for (place, path) in there.iter().cloned().enumerate().cycle().skip(first).take(there.len())
         {
-            let member = self.members.entry(path.clone()).or_insert_with(Member::new);
-            if !member.is_free() {
+            let Some(member) = self.members.get_mut(&path).filter(|it| it.is_free()) else {
                 continue;
-            }
-            let repeats = self.queue.repeats_next(self.again.is_some(), member.fails_with_all());
+            };
+            let who = Taker { bit: member.bit, all, fails_with_all: member.fails_with_all() };
+            let repeats = self.queue.repeats_next(self.again.is_some(), who.fails_with_all);
             let again = self.again.take_if(|_| repeats);
             member.is_again = again.is_some();
             member.has = match again {
-                Some(record) => vec![(record, 0)],
-                None => self.queue.take(member.size.min(share), repeats, member.fails_with_all()),
+                Some(record) => vec![(record, Tries::default())],
+                None => self.queue.take(member.size.min(share), repeats, who),
             };
-            if member.has.is_empty() {
+            if !member.has.is_empty() {
+                (member.since, self.turn) = (Instant::now(), place + 1);
+                self.ask(source, path);
+            } else if !repeats {
+                // Else there is one for another member.
                 return;
             }
-            (member.since, self.turn) = (Instant::now(), place + 1);
-            self.ask(source, path);
         }
+    }
+
+    /// Notes the members that are new, and returns the bits of all that will be free before long.
+    fn enter(&mut self, there: &[ActorPath]) -> u64 {
+        let mut all = 0;
+        for path in there {
+            let member = self.members.entry(path.clone()).or_insert_with(|| {
+                self.last_bit = self.last_bit.rotate_left(1);
+                Member::new(self.last_bit)
+            });
+            all |= if member.is_free_before_long() { member.bit } else { 0 };
+        }
+        all
     }
 
     /// Notes who has had records for the longest time, if that is long.
@@ -249,10 +273,16 @@ impl Shared {
             return source.tried_again(record, handled).await;
         }
         let Handled { through, trouble, .. } = handled;
-        let mut left = has.into_iter().filter(|(record, _)| record.number > through);
+        let (bit, handled) = (member.bit, has.partition_point(|(it, _)| it.number <= through));
+        has.drain(..handled).for_each(|(record, _)| drop(self.failures.remove(&record.number)));
+        let mut left = has.into_iter();
         // The first one that is left is the one that it has failed with.
         if let Some((trouble, (record, tries))) = trouble.and_then(|it| Some((it, left.next()?))) {
-            self.failed(source, path, (record, tries), &trouble).await;
+            self.failed(source, (path, bit), (record, tries), &trouble).await;
+        }
+        // It is the first one that keeps the group from being confirmed.
+        if let Some((number, why)) = self.failures.first_key_value() {
+            source.note(*number, why.clone());
         }
         left.for_each(|(record, tries)| self.queue.add(record, tries));
         let mut left = self.left();
@@ -305,14 +335,14 @@ impl Shared {
     async fn failed(
         &mut self,
         source: &mut Source,
-        path: &ActorPath,
-        (record, tries): (Record, u32),
+        (path, bit): (&ActorPath, u64),
+        (record, tries): (Record, Tries),
         trouble: &Trouble,
     ) {
         let mut why = trouble.to_string();
-        if trouble.is_its_fault() && tries + 1 >= source.tries {
+        if trouble.is_its_fault() && tries.count + 1 >= source.tries {
             match source.set_aside(path, &record, trouble).await {
-                Ok(()) => return,
+                Ok(()) => return drop(self.failures.remove(&record.number)),
                 Err(error) => why = not_set_aside(&why, &error),
             }
         }
@@ -320,28 +350,34 @@ impl Shared {
         if trouble.may_have_ended_it() {
             self.fatal = Some((record.number, why.clone()));
         }
-        source.note(record.number, why);
+        self.failures.insert(record.number, why);
+        let one_more = Tries { count: tries.count + 1, by: tries.by | bit };
         match trouble.is_its_fault() {
-            true => self.queue.add_failed(record, tries + 1),
+            true => self.queue.add_failed(record, one_more),
             false => self.queue.add(record, tries),
         }
     }
 }
 
 impl Member {
-    fn new() -> Self {
+    fn new(bit: u64) -> Self {
         let (has, since, size, pause) = (Vec::new(), Instant::now(), 1, SHORTEST_PAUSE);
         let (is_again, failures, is_overtaken, rests_until) = (false, 0, false, None);
-        Self { has, since, is_again, size, failures, is_overtaken, rests_until, pause }
+        Self { bit, has, since, is_again, size, failures, is_overtaken, rests_until, pause }
     }
 
     fn is_free(&self) -> bool {
         self.has.is_empty() && self.rests_until.is_none_or(|until| until <= Instant::now())
     }
 
+    /// Returns whether it neither hangs nor is out of reach.
+    fn is_free_before_long(&self) -> bool {
+        self.pause == SHORTEST_PAUSE && (self.has.is_empty() || self.since.elapsed() < SLOW_ALONE)
+    }
+
     /// Returns whether what it has was tried before.
     fn repeats(&self) -> bool {
-        self.is_again || self.has.first().is_some_and(|(_, tries)| *tries > 0)
+        self.is_again || self.has.first().is_some_and(|(_, tries)| tries.count > 0)
     }
 
     /// Returns whether its failures are too many to be the fault of the records.
