@@ -58,7 +58,7 @@ fn may_be_secret(path: &Path) -> bool {
 }
 
 /// Bytes between two slashes from which on a text is taken for a secret.
-const SHORTEST_SECRET: usize = 16;
+pub(crate) const SHORTEST_SECRET: usize = 16;
 
 #[cfg(test)]
 mod tests {

@@ -758,6 +758,61 @@ async fn a_member_whose_address_leads_nowhere_is_named_until_it_answers_there() 
 }
 
 #[tokio::test]
+async fn a_member_whose_address_leads_nowhere_is_named_when_the_one_that_let_it_in_has_gone() {
+    let seed = with_seed("").start().await.unwrap();
+    let other = with_seed(seed.address()).start().await.unwrap();
+    other.cluster().when_up().await.unwrap();
+    let door = FaultProxy::bind().await.unwrap();
+    let member = with_seed(seed.address()).advertise(format!("tcp://{}", door.address()));
+    let member = member.start().await.unwrap();
+    member.cluster().when_up().await.unwrap();
+    seed.shutdown(LONG).await;
+    says(&other, &format!("{} runs, and does not answer at that address", member.address())).await;
+}
+
+#[tokio::test]
+async fn who_was_given_the_address_of_a_member_stays_out_while_that_one_does_not_answer() {
+    let seed = with_seed("").start().await.unwrap();
+    let door = FaultProxy::bind().await.unwrap();
+    let at = format!("tcp://{}", door.address());
+    let member = with_seed(seed.address()).advertise(&at).start().await.unwrap();
+    lead(&door, &member);
+    member.cluster().when_up().await.unwrap();
+    let first = member.unique_address();
+    let has = |words: String| move |said: &[String]| said.iter().any(|it| it.contains(&words));
+
+    // As a process does that stands still: its system takes connections.
+    door.handle().blackhole();
+    let copy = with_seed(format!("{at} {}", seed.address())).advertise(&at).start().await.unwrap();
+    says_that(&copy, has("forms no cluster".to_owned())).await;
+    door.handle().pass();
+    says_that(&seed, has(format!("it advertises {at}, where another node answers"))).await;
+    // As a network does that loses it.
+    door.handle().refuse();
+    let before = seed.stats().handshakes_refused;
+    until("more attempts", || seed.stats().handshakes_refused >= before + 2).await;
+    assert!(copy.cluster().members().is_empty());
+    assert!(seed.cluster().members().iter().any(|it| *it.node() == first));
+
+    member.shutdown(LONG).await;
+    door.handle().pass();
+    lead(&door, &copy);
+    let copy_is_up = |it: &Member| *it.node() == copy.unique_address();
+    until("its turn", || seed.cluster().members().iter().any(copy_is_up)).await;
+}
+
+#[tokio::test]
+async fn the_log_says_from_where_a_client_comes_that_is_refused() {
+    let (log, _guard) = Log::start();
+    let host = with_seed("").shared_secret("6f1ed002ab5595859014ebf0951522d9");
+    let host = host.start().await.unwrap();
+    let client = Node::builder("Shop").client().shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5");
+    Admin::new(&client.start().await.unwrap(), &host.address()).unwrap().ping().await.unwrap_err();
+    let names_it = |line: &String| line.contains("secrets") && line.contains("at 127.0.0.1");
+    until("the line", || log.lines().iter().any(names_it)).await;
+}
+
+#[tokio::test]
 async fn a_node_that_finds_nobody_is_one_line_with_each_reason_once() {
     let nobody = [Net::Tcp.nobody(), Net::Tcp.nobody(), Net::Tcp.nobody()];
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);

@@ -6,6 +6,8 @@
 
 use std::path::Path;
 
+use crate::files::SHORTEST_SECRET;
+
 /// A variable that is set.
 #[derive(Clone, Copy)]
 pub(super) struct Variable<'a> {
@@ -22,6 +24,18 @@ impl<'a> Variable<'a> {
         let Self { prefix, name, value } = self;
         match is_path(Path::new(value)) {
             true => Err(format!("it has the path of a file, which {prefix}{name}_FILE takes")),
+            false => Ok(value),
+        }
+    }
+
+    /// Returns the addresses that the value is, unless it reads like a secret: an error about an
+    /// address would show it.
+    pub(super) fn addresses(self) -> Result<&'a str, String> {
+        let Self { prefix, value, .. } = self;
+        match value.len() >= SHORTEST_SECRET && !value.contains([':', '.', ',', ' ']) {
+            true => Err(format!(
+                "it has no address, such as `tcp://host:2551`; {prefix}SECRET takes a secret"
+            )),
             false => Ok(value),
         }
     }

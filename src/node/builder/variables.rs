@@ -141,9 +141,9 @@ impl NodeBuilder {
         let Variable { name, value, .. } = variable;
         let words = || value.split([',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned);
         Ok(match name {
-            "LISTEN" => self.listen(value),
-            "ADVERTISE" => self.advertise(value),
-            "SEEDS" => self.seeds([variable.itself()?]),
+            "LISTEN" => self.listen(variable.addresses()?),
+            "ADVERTISE" => self.advertise(variable.addresses()?),
+            "SEEDS" => self.seeds([variable.itself().and(variable.addresses())?]),
             "SEEDS_FILE" => self.seeds_file(variable.path()?),
             "MEMBERS_FILE" => self.members_file(variable.path()?),
             "ROLES" => self.roles(words()).checked()?,
@@ -534,6 +534,9 @@ mod tests {
             ("SHOP_SECRET_FORMER", there, "SHOP_SECRET_FORMER_FILE"),
             ("SHOP_SECRET_FORMER_FILE", secret, "SHOP_SECRET_FORMER"),
             ("SHOP_SEEDS", there, "SHOP_SEEDS_FILE"),
+            ("SHOP_SEEDS", secret, "SHOP_SECRET"),
+            ("SHOP_LISTEN", secret, "SHOP_SECRET"),
+            ("SHOP_ADVERTISE", secret, "SHOP_SECRET"),
             ("SHOP_SEEDS_FILE", "tcp://a:2551", "SHOP_SEEDS"),
             ("SHOP_MEMBERS_FILE", "a:2551", "SHOP_SEEDS"),
             ("SHOP_SECRET_OPTIONAL", secret, "neither"),

@@ -386,11 +386,7 @@ impl Gossiper {
     /// of it.
     fn hear(&mut self, from: &UniqueAddress, pdu: MembershipPdu) {
         let was_over = self.is_over();
-        let is_join = matches!(pdu, MembershipPdu::Join { .. });
         self.machine.handle_pdu(now(), from, pdu);
-        if is_join && self.machine.gossip().contains(from) {
-            self.one_way.let_in(&self.core, from);
-        }
         let stays = |node: &Member| !node.status().is_ending();
         self.is_given_up |=
             !was_over && self.is_over() && self.machine.gossip().member(from).is_some_and(stays);
@@ -485,6 +481,13 @@ impl Gossiper {
         }
         let events: Vec<ClusterEvent> = std::iter::from_fn(|| self.machine.poll_event()).collect();
         self.publish(&events);
+        let is_change = |it: &ClusterEvent| {
+            use ClusterEvent::{Joined, Removed, Up, WeaklyUp};
+            matches!(it, Joined(_) | WeaklyUp(_) | Up(_) | Removed { .. })
+        };
+        if events.iter().any(is_change) {
+            self.one_way.note_members(&self.core, &self.machine);
+        }
         for event in events {
             self.act_on(&event);
         }

@@ -2,20 +2,22 @@
 //!
 //! Where links are not encrypted, a node is let in over the link that it has dialled. If its
 //! address leads nowhere, all is well until a node joins later, which cannot reach it and stays
-//! out. So the member that has let it in dials it, until it answers or is no member any more.
+//! out. So the first two members dial it, until it answers or is no member any more: two, since it
+//! may be the first one itself.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::address::UniqueAddress;
+use crate::membership::Member;
 use crate::membership::machine::Membership;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::errands::Errands;
 use crate::transport::Privacy;
 
-/// The members that this node has let in, and that have yet to answer at their addresses.
+/// The members that have yet to answer at their addresses.
 #[derive(Debug, Default)]
 pub(crate) struct OneWay {
     /// With the dials that have failed, and why the last one has.
@@ -26,12 +28,18 @@ pub(crate) struct OneWay {
 }
 
 impl OneWay {
-    /// Notes a node that this one has let in.
-    pub(crate) fn let_in(&mut self, core: &Core, node: &UniqueAddress) {
-        let is_open = core.privacy(node.address().scheme()) == Some(Privacy::Plaintext);
-        if is_open && self.doubted.len() < MOST_DOUBTED {
-            self.doubted.entry(node.clone()).or_default();
-            self.next.get_or_insert_with(|| now() + DIAL_EVERY);
+    /// Notes who has yet to answer, after members have come or gone, if that is for this node to do.
+    pub(crate) fn note_members(&mut self, core: &Core, machine: &Membership) {
+        let staying = || machine.gossip().members().filter(|it| !it.status().is_ending());
+        if !staying().take(DIALLERS).any(|member| member.node() == machine.own()) {
+            return;
+        }
+        for node in staying().map(Member::node).filter(|node| *node != machine.own()) {
+            let is_open = core.privacy(node.address().scheme()) == Some(Privacy::Plaintext);
+            if is_open && !core.was_dialled(node) && self.doubted.len() < MOST_DOUBTED {
+                self.doubted.entry(node.clone()).or_default();
+                self.next.get_or_insert_with(|| now() + DIAL_EVERY);
+            }
         }
     }
 
@@ -98,6 +106,8 @@ fn words(node: &UniqueAddress, why: &str) -> String {
     )
 }
 
+/// Members that dial the others.
+const DIALLERS: usize = 2;
 /// The time to the first dial, by which most have been dialled anyway, and between two.
 const DIAL_EVERY: Duration = Duration::from_secs(3);
 /// Dials that fail before it is said: one may, on a machine that is busy.

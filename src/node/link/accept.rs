@@ -87,8 +87,17 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
     match heard {
         Ok((hello, Ok(proved))) => {
             seat.keep();
-            if let Some(refusal) = core.doubt(&hello.from).await {
-                return refuse(&core, &mut writer, Some(&hello), refusal).await;
+            // Once, it may be the last dial of one that has ended since.
+            let is_rival = core.is_rival(&hello.from);
+            match core.doubt(&hello.from).await {
+                Some(refusal @ Refusal::StaleIncarnation) if is_rival => {
+                    note_copied_address(&core, &hello, &remote);
+                    return tell_refusal(&core, &mut writer, refusal).await;
+                }
+                Some(refusal) => {
+                    return refuse(&core, &mut writer, Some((&hello, &remote)), refusal).await;
+                }
+                None => {}
             }
             let handshake = Some(seat);
             let new =
@@ -98,10 +107,10 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
         Ok((hello, Err(refusal))) => {
             note_own_dial(&core, &hello);
             if refusal == Refusal::OwnAddress && hello.to == *core.address() {
-                note_look_at_address(&core, &hello, &remote);
+                note_copied_address(&core, &hello, &remote);
                 return tell_refusal(&core, &mut writer, refusal).await;
             }
-            refuse(&core, &mut writer, Some(&hello), refusal).await;
+            refuse(&core, &mut writer, Some((&hello, &remote)), refusal).await;
         }
         Err(HelloError::Version) => {
             let refusal = Refusal::Version { min: VERSION, max: VERSION };
@@ -147,21 +156,24 @@ fn note_unheard(core: &Core, remote: &str, error: &HelloError) {
     }
 }
 
-/// Reports a node that looks who answers at its address, unless it is this one.
-fn note_look_at_address(core: &Core, hello: &Hello, remote: &str) {
+/// Reports a node at whose address another one answers, unless it is this one, which looks there.
+fn note_copied_address(core: &Core, hello: &Hello, remote: &str) {
     if hello.from != core.local() {
         Counters::add(&core.observers.counters.handshakes_refused, 1);
-        let own = core.address().endpoint();
-        alarm(core, remote, &format_args!("it advertises {own}, where another node answers"));
+        let at = hello.from.address().endpoint();
+        alarm(core, remote, &format_args!("it advertises {at}, where another node answers"));
     }
 }
 
 /// Reports a dialler of which only the place is known.
 fn alarm(core: &Core, remote: &str, why: &dyn Display) {
-    // Without the port, so that a dialler who tries again and again is logged once a minute.
-    let from = remote.rsplit_once(':').map_or(remote, |(host, _)| host);
-    let why = format!("{from}: {why}");
+    let why = format!("{}: {why}", host_of(remote));
     core.observers.alarm(NodeEvent::HandshakeRefused { peer: None, uid: None, why });
+}
+
+/// Leaves the port out, so that a dialler who tries again and again is logged once a minute.
+fn host_of(remote: &str) -> &str {
+    remote.rsplit_once(':').map_or(remote, |(host, _)| host)
 }
 
 /// Checks what a dialler claims.
@@ -241,7 +253,13 @@ fn note_own_dial(core: &Core, hello: &Hello) {
 }
 
 /// Refuses a handshake: tells the dialler why, and reports it as an event here.
-async fn refuse(core: &Core, writer: &mut LinkWriter, hello: Option<&Hello>, refusal: Refusal) {
+async fn refuse(
+    core: &Core,
+    writer: &mut LinkWriter,
+    from: Option<(&Hello, &str)>,
+    refusal: Refusal,
+) {
+    let (hello, remote) = from.unzip();
     let is_asking = hello.is_some_and(|hello| match &refusal {
         Refusal::System { .. } => hello.from.address().system() == ASKING,
         // A client that has found this node by another name.
@@ -252,7 +270,12 @@ async fn refuse(core: &Core, writer: &mut LinkWriter, hello: Option<&Hello>, ref
         // It has what it wanted.
         return tell_refusal(core, writer, refusal).await;
     }
-    report(core, hello, &refusal, refusal.to_string());
+    // The address of a client leads nowhere.
+    let why = match remote.filter(|_| hello.is_some_and(|it| it.from.address().is_nowhere())) {
+        Some(remote) => format!("{refusal}; it is a client at {}", host_of(remote)),
+        None => refusal.to_string(),
+    };
+    report(core, hello, &refusal, why);
     tell_refusal(core, writer, refusal).await;
 }
 

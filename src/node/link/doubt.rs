@@ -3,11 +3,15 @@
 //! Anybody who is let in may claim all that. Right is who answers at its address when it is
 //! dialled; over TLS that takes a certificate for the address. A client can be dialled nowhere, so
 //! it keeps no uid from anybody.
+//!
+//! Where nobody answers, the later one is taken for a restart; unless the earlier one only stands
+//! still, or the two were seen to run at the same time.
 
 use std::mem::take;
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, timeout_at};
 
 use super::HANDSHAKE_LIMIT;
 use super::accept::read_frame;
@@ -15,12 +19,22 @@ use super::dial::dial;
 use crate::address::{Address, UniqueAddress};
 use crate::association::control::{ControlPdu, Refusal};
 use crate::frame::{self, ClusterFrame, FrameFault};
+use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::peer::Peer;
 use crate::node::peer::input::check_names;
 use crate::secret::ProofPdu;
-use crate::transport::{Privacy, with_causes};
+use crate::transport::{Link, Privacy, with_causes};
 use crate::wire::FrameDecoder;
+
+/// What is heard at an address that is dialled.
+enum Heard {
+    Node(UniqueAddress),
+    Refusal(Refusal),
+    /// The connection was taken, as a system does for a process that stands still.
+    Nothing,
+    Failure(String),
+}
 
 impl Core {
     /// Returns why a node that has dialled this one is not who it says, if that is so.
@@ -30,25 +44,56 @@ impl Core {
             let is_right = answers && self.release_uid(&holder).await;
             return if is_right { None } else { Some(self.refuse_uid(&holder, dialler)) };
         }
-        let known = self.live_incarnation(dialler.address()).filter(|known| known != dialler)?;
-        self.is_there(&known).await.then_some(Refusal::StaleIncarnation)
+        self.is_taken(dialler).await.then_some(Refusal::StaleIncarnation)
     }
 
-    /// Returns whether a node answers at its own address. If others want to know that of it, or of
-    /// too many nodes, at the same time, it waits for its turn.
-    async fn is_there(&self, known: &UniqueAddress) -> bool {
-        let given_up =
-            tokio::time::Instant::now() + self.settings.association.handshake_timeout / 4;
-        loop {
-            if let Some(answers) = self.answers(known).await {
-                return answers;
+    /// Returns whether another incarnation has the address of a node, and has not ended.
+    async fn is_taken(&self, dialler: &UniqueAddress) -> bool {
+        let (at, is_rival) = (dialler.address(), self.is_rival(dialler));
+        let known = self.peers.view(at, |peer| peer.view().peer.clone()).flatten();
+        let Some(known) = known.filter(|known| known != dialler) else { return false };
+        let may_run = || {
+            self.live_incarnation(at).as_ref() == Some(&known)
+                || is_rival && self.gossip.is_member(&known)
+        };
+        if !may_run() {
+            return false;
+        }
+        match self.dial_back_in_turn(&known).await {
+            Some(Heard::Node(node)) => {
+                if node == known {
+                    self.peers.view(at, |peer| peer.view().rival = Some(dialler.uid()));
+                }
+                node != *dialler
             }
-            if tokio::time::Instant::now() >= given_up {
-                // Two that have begun anew at the same time would wait for each other for ever.
-                return !self.peers.is_called_back(known.address());
+            // Had its process ended, its system would have ended the link too.
+            Some(Heard::Nothing) => may_run(),
+            Some(Heard::Refusal(_) | Heard::Failure(_)) => is_rival,
+            // Two that have begun anew at the same time would wait for each other for ever.
+            None => is_rival || !self.peers.is_called_back(at),
+        }
+    }
+
+    /// Returns whether a node has claimed an address before, while another one answered there.
+    pub(super) fn is_rival(&self, node: &UniqueAddress) -> bool {
+        self.peers.view(node.address(), |peer| peer.view().rival) == Some(Some(node.uid()))
+    }
+
+    /// Dials a node back. If others want to do that, or too much else is dialled, it waits for its
+    /// turn; none if that does not come.
+    async fn dial_back_in_turn(&self, node: &UniqueAddress) -> Option<Heard> {
+        let given_up = Instant::now() + self.time_to_answer();
+        loop {
+            let heard = self.dial_back(node).await;
+            if heard.is_some() || Instant::now() >= given_up {
+                return heard;
             }
             tokio::time::sleep(TURN).await;
         }
+    }
+
+    fn time_to_answer(&self) -> Duration {
+        self.settings.association.handshake_timeout / 4
     }
 
     /// Returns which other live node has the uid of this one.
@@ -105,21 +150,27 @@ impl Core {
         self.peers.view(node.address(), has_answered) == Some(true)
     }
 
-    /// Says which other node answers at the address of this one, if any does. That nobody answers
-    /// proves nothing: many networks have no way from a node to what it advertises.
+    /// Says which other node answers at the address of this one, if any does, be it only to peers.
+    /// That nobody answers proves nothing: many networks have no way from a node to what it
+    /// advertises.
     pub(crate) async fn other_at_own_address(&self) -> Option<String> {
-        let (limit, own) = (self.settings.association.handshake_timeout / 4, self.address());
+        let own = self.address();
         let is_this_node = || self.peers.view(own, |it| take(&mut it.view().is_this_node));
         // Of a dial that was given up.
         is_this_node();
-        match tokio::time::timeout(limit, self.greet(own, limit)).await.ok()?.ok()?.err()? {
-            Refusal::OwnAddress if is_this_node() == Some(false) => {
-                Some("another node with the same address".to_owned())
+        let is_other = match self.greet(own).await {
+            Heard::Refusal(Refusal::OwnAddress) => is_this_node() == Some(false),
+            Heard::Refusal(Refusal::WrongTarget { address }) => return Some(address.to_string()),
+            Heard::Refusal(Refusal::System { system }) => {
+                return Some(format!("a node of the system `{system}`"));
             }
-            Refusal::WrongTarget { address } => Some(address.to_string()),
-            Refusal::System { system } => Some(format!("a node of the system `{system}`")),
-            _ => None,
-        }
+            _ => self.peers.remote().iter().any(|peer| {
+                let view = peer.view();
+                let is_recent = |at| now() < at + self.settings.association.handshake_timeout;
+                view.up_since.is_none() && view.knows_other_at.is_some_and(is_recent)
+            }),
+        };
+        is_other.then(|| "another node with the same address".to_owned())
     }
 
     /// Returns whether it is this node that answers at its address; none if that is being found
@@ -130,29 +181,44 @@ impl Core {
 
     /// The same, with what went wrong.
     pub(crate) async fn call_back(&self, node: &UniqueAddress) -> Option<Result<(), String>> {
-        let (limit, at) = (self.settings.association.handshake_timeout / 4, node.address());
-        let begun = self.peers.call_back(at)?;
-        let answered = tokio::time::timeout(limit, self.greet(at, limit)).await;
-        drop(begun);
-        Some(match answered {
-            Ok(Ok(Ok(answered))) if answered == *node => {
-                self.peers.view(at, |peer| peer.view().answered = Some(answered));
-                Ok(())
-            }
-            Ok(Ok(Ok(other))) => Err(format!("{other} answers there")),
-            Ok(Ok(Err(why))) => Err(format!("it refuses: {why}")),
-            Ok(Err(why)) => Err(why),
-            Err(_) => Err(format!("no answer within {limit:?}")),
+        Some(match self.dial_back(node).await? {
+            Heard::Node(answered) if answered == *node => Ok(()),
+            Heard::Node(other) => Err(format!("{other} answers there")),
+            Heard::Refusal(why) => Err(format!("it refuses: {why}")),
+            Heard::Nothing => Err(self.no_answer()),
+            Heard::Failure(why) => Err(why),
         })
     }
 
+    /// The same, with all that was heard.
+    async fn dial_back(&self, node: &UniqueAddress) -> Option<Heard> {
+        let _begun = self.peers.call_back(node.address())?;
+        let heard = self.greet(node.address()).await;
+        if matches!(&heard, Heard::Node(answered) if answered == node) {
+            self.peers.view(node.address(), |peer| peer.view().answered = Some(node.clone()));
+        }
+        Some(heard)
+    }
+
+    fn no_answer(&self) -> String {
+        format!("no answer within {:?}", self.time_to_answer())
+    }
+
     /// Dials an address only to hear who is there.
-    async fn greet(
-        &self,
-        at: &Address,
-        limit: Duration,
-    ) -> Result<Result<UniqueAddress, Refusal>, String> {
-        let link = dial(self, at, limit).await.map_err(|error| with_causes(&error))?;
+    async fn greet(&self, at: &Address) -> Heard {
+        let limit = self.time_to_answer();
+        let end = Instant::now() + limit;
+        match timeout_at(end, dial(self, at, limit)).await {
+            Ok(Ok(link)) => match timeout_at(end, self.ask_who(link, at)).await {
+                Ok(heard) => heard.unwrap_or_else(Heard::Failure),
+                Err(_) => Heard::Nothing,
+            },
+            Ok(Err(error)) => Heard::Failure(with_causes(&error)),
+            Err(_) => Heard::Failure(self.no_answer()),
+        }
+    }
+
+    async fn ask_who(&self, link: Link, at: &Address) -> Result<Heard, String> {
         let names = link.peer_names().cloned();
         let (mut reader, mut writer) = link.split();
         let (hello, mut out) = (self.identity().hello(at.clone(), None), Vec::new());
@@ -165,13 +231,13 @@ impl Core {
         greeted.await.map_err(|error: std::io::Error| error.to_string())?;
         let mut decoder = FrameDecoder::new(HANDSHAKE_LIMIT);
         let answer = read_frame(&mut reader, &mut decoder, |frame| match frame {
-            ClusterFrame::Control(ControlPdu::Welcome(welcome)) => Ok(Ok(welcome.from)),
-            ClusterFrame::Control(ControlPdu::Refuse(why)) => Ok(Err(why)),
-            ClusterFrame::Proof(ProofPdu::Challenge { from, .. }) => Ok(Ok(from)),
+            ClusterFrame::Control(ControlPdu::Welcome(welcome)) => Ok(Heard::Node(welcome.from)),
+            ClusterFrame::Control(ControlPdu::Refuse(why)) => Ok(Heard::Refusal(why)),
+            ClusterFrame::Proof(ProofPdu::Challenge { from, .. }) => Ok(Heard::Node(from)),
             _ => Err(FrameFault::OutOfTurn.into()),
         });
         let answer = answer.await.map_err(|error| error.to_string())?;
-        if let Ok(node) = &answer {
+        if let Heard::Node(node) = &answer {
             check_names(names.as_ref(), node.address()).map_err(|refusal| refusal.to_string())?;
         }
         // It has answered, however the link ends.

@@ -139,6 +139,7 @@ impl Reporter<'_> {
             if let Refusal::System { system } = why {
                 view.other_system = Some(system.clone());
             }
+            view.knows_other_at = (*why == Refusal::StaleIncarnation).then(now);
             view.replaced_by.clone_from(&introduced);
             view.misfit = Some(answer.clone()).filter(|_| is_misfit);
             view.is_unproven = why.is_about_proof();

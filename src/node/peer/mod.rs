@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 
-use crate::address::{Address, UniqueAddress};
+use crate::address::{Address, Uid, UniqueAddress};
 use crate::association::control::{ControlPdu, MAX_ACCOUNTS_TOLD};
 use crate::association::{AssociationState, LinkId};
 use crate::event::Reason;
@@ -96,6 +96,10 @@ pub(crate) struct AssociationView {
     pub(crate) up_since: Option<Instant>,
     /// Which incarnation has answered at the address when this node dialled it.
     pub(crate) answered: Option<UniqueAddress>,
+    /// Which other one has claimed that address meanwhile, and so is no restart of it.
+    pub(crate) rival: Option<Uid>,
+    /// When the peer has last said that another node has the address of this one.
+    pub(crate) knows_other_at: Option<Instant>,
     /// Who the peer has proved to be, on its last link.
     pub(crate) peer_names: Option<PeerNames>,
     /// Which incarnation has dialled this node with a certificate for clients alone.
@@ -480,6 +484,8 @@ impl Default for AssociationView {
             peer: None,
             up_since: None,
             answered: None,
+            rival: None,
+            knows_other_at: None,
             peer_names: None,
             client: None,
             takes_for_client: false,

@@ -56,13 +56,16 @@ fn rsa_bits(key: &SubjectPublicKeyInfoOwned) -> Option<usize> {
 }
 
 /// Returns a name as text. One with white space or control characters is none, and could forge
-/// lines of a log.
+/// lines of a log. Nor is one that reads like a name of another kind: an authority may sign any URI
+/// for whom it would not sign that host, and the other way round.
 fn name(name: &GeneralName) -> Option<String> {
     let printable =
         |name: &str| name.bytes().all(|byte| byte.is_ascii_graphic()).then(|| name.to_owned());
     match name {
-        GeneralName::DnsName(name) => printable(name.as_str()),
-        GeneralName::UniformResourceIdentifier(uri) => printable(uri.as_str()),
+        GeneralName::DnsName(name) => printable(name.as_str()).filter(|it| !is_uri(it)),
+        GeneralName::UniformResourceIdentifier(uri) => {
+            printable(uri.as_str()).filter(|it| is_uri(it))
+        }
         GeneralName::IpAddress(ip) => {
             let bytes = ip.as_bytes();
             let v4 = <[u8; 4]>::try_from(bytes).map(|bytes| IpAddr::V4(Ipv4Addr::from(bytes)));
@@ -71,6 +74,10 @@ fn name(name: &GeneralName) -> Option<String> {
         }
         _ => None,
     }
+}
+
+fn is_uri(name: &str) -> bool {
+    name.contains(':') && name.parse::<IpAddr>().is_err()
 }
 
 impl Facts {
@@ -111,3 +118,21 @@ const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 /// The time before its end from which on a certificate is reported: enough to renew it by hand.
 const SOON: Duration = Duration::from_secs(14 * 24 * 60 * 60);
+
+#[cfg(test)]
+mod tests {
+    use x509_cert::der::asn1::Ia5String;
+
+    use super::*;
+
+    #[test]
+    fn a_name_of_one_kind_does_not_pass_for_one_of_another() {
+        let kinds = [GeneralName::DnsName, GeneralName::UniformResourceIdentifier];
+        let read = |text| kinds.map(|kind| name(&kind(Ia5String::new(text).unwrap())).is_some());
+        assert_eq!(read("web-1.shop"), [true, false]);
+        assert_eq!(read("10.0.0.7"), [true, false]);
+        assert_eq!(read("spiffe://shop/admin"), [false, true]);
+        assert_eq!(read("urn:shop:admin"), [false, true]);
+        assert_eq!(read("fd00::7"), [true, false]);
+    }
+}

@@ -204,7 +204,11 @@ impl Island {
     /// Says what is known of it, after the name of its member.
     pub(super) fn said(&self) -> String {
         let members = self.members.map_or_else(String::new, |it| format!(", members: {it}"));
-        format!("belongs to another cluster, {}{members}: {}", self.cluster, self.outlook)
+        let outlook: &dyn std::fmt::Display = match self.outlook {
+            IslandOutlook::Reuniting if self.known_for >= LONG_ABOUT => &OVERDUE,
+            _ => &self.outlook,
+        };
+        format!("belongs to another cluster, {}{members}: {outlook}", self.cluster)
     }
 }
 
@@ -217,3 +221,6 @@ impl Waiting {
 
 /// Time that two clusters are about to become one until somebody should know.
 const LONG_ABOUT: Duration = Duration::from_secs(60);
+/// What is said of them then.
+const OVERDUE: &str =
+    "the two should be one by now; all their members have to reach, and let in, each other";

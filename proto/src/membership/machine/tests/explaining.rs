@@ -254,7 +254,8 @@ fn clusters_that_are_about_to_become_one_for_long_are_no_secret() {
     explained.islands = vec![island(10 * SECOND)];
     assert_eq!(explained.problems(), [""; 0]);
     explained.islands = vec![island(100 * SECOND)];
-    assert!(explained.problems()[0].contains("belongs to another cluster"), "{explained}");
+    let said = &explained.problems()[0];
+    assert!(said.contains("belongs to another cluster") && !said.contains("about to"), "{said}");
 }
 
 #[test]
