@@ -32,7 +32,10 @@ use crate::path::{ActorPath, IntoActorPath};
 use crate::service::singleton::{SingletonActor, note_failure};
 
 /// The actor that hands its messages over to another one.
-pub(super) struct Bridge<T>(T);
+pub(super) struct Bridge<T> {
+    to: T,
+    has_started: bool,
+}
 
 /// An actor of another framework, as far as its node has to know.
 pub(super) trait Behind: Clone + Send + Sync + 'static {
@@ -42,6 +45,10 @@ pub(super) trait Behind: Clone + Send + Sync + 'static {
     /// Returns how many messages it was given and has not handled.
     fn left(&self) -> usize;
     fn is_gone(&self) -> bool;
+    /// Waits until it has started, or has failed to, if its framework tells.
+    fn started(&self) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
     /// Returns why it has not started, if that has ended it and its framework tells.
     fn failure(&self) -> Option<String> {
         None
@@ -170,14 +177,23 @@ impl Room {
 
 impl<T: Behind> Actor<Parcel<T>> for Bridge<T> {
     async fn receive(&mut self, parcel: Parcel<T>, cx: &mut Context) {
+        // What is in its own mailbox would be lost with a start that fails.
+        let is_first = !std::mem::replace(&mut self.has_started, true);
+        if is_first {
+            self.to.started().await;
+        }
         let asker = cx.take_reply();
-        let is_taken = match parcel.hand_over(&self.0, asker, cx) {
+        if is_first && self.to.is_gone() {
+            asker.into_iter().for_each(|asker| asker.fail(Reason::ActorStopped));
+            return cx.give_up();
+        }
+        let is_taken = match parcel.hand_over(&self.to, asker, cx) {
             HandedOver::Taken => true,
             HandedOver::Gone => false,
             HandedOver::Waits(room) => room.await,
         };
         match is_taken {
-            true => self.0.note(),
+            true => self.to.note(),
             false => cx.give_up(),
         }
     }
@@ -217,7 +233,8 @@ impl<T: Behind> Accepted<T> {
             }
             return Err(RegisterError::Ended);
         }
-        let builder = node.actor(path, Bridge(to.clone())).behind(Box::new(Known(to.clone())));
+        let bridge = Bridge { to: to.clone(), has_started: false };
+        let builder = node.actor(path, bridge).behind(Box::new(Known(to.clone())));
         let accepts = self.accepts.into_iter();
         let bridge = accepts.fold(builder, |builder, accept| accept(builder)).spawn()?;
         let (path, core) = (bridge.path().clone(), Arc::clone(node.core()));

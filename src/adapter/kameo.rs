@@ -399,6 +399,13 @@ impl<A: Actor> Behind for Target<A> {
         !self.actor.is_alive()
     }
 
+    async fn started(&self) {
+        // Else it has come to a mark.
+        if self.progress.task.lock().is_none() {
+            self.reached().await;
+        }
+    }
+
     fn failure(&self) -> Option<String> {
         let why = match self.progress.end.get() {
             Some(ActorStopReason::Panicked(error)) if error.reason() == PanicReason::OnStart => {

@@ -24,6 +24,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ::ractor::{
     Actor, ActorCell, ActorProcessingErr, ActorRef, ActorStatus, Message, RpcReplyPort, SpawnErr,
@@ -207,6 +208,12 @@ impl<T: Message> Behind for Target<T> {
         matches!(self.actor.get_status(), ActorStatus::Stopping | ActorStatus::Stopped)
     }
 
+    async fn started(&self) {
+        while matches!(self.actor.get_status(), ActorStatus::Unstarted | ActorStatus::Starting) {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
     async fn ended(&self) -> bool {
         drop(self.actor.wait(None).await);
         // ractor tells supervisors alone whether it was a panic.
@@ -345,3 +352,5 @@ impl<T: Message> std::fmt::Debug for RactorActor<T> {
 
 /// Messages that an actor may have at a time unless it is said otherwise.
 const CAPACITY: usize = 1024;
+/// The time between two looks whether an actor has started, which ractor tells nobody here.
+const LOOK_EVERY: Duration = Duration::from_millis(2);

@@ -7,6 +7,7 @@ use kameo::message::{Context, Message};
 use ractor::{ActorProcessingErr, ActorRuntime};
 use tellwire::adapter::ractor::Received;
 use tellwire::node::RegisterError;
+use tellwire::service::journal::Store;
 use tellwire::{Node, adapter};
 
 use crate::log::Log;
@@ -21,6 +22,7 @@ impl kameo::Actor for Broken {
     type Error = String;
 
     async fn on_start(Self(panics): Self, _: ActorRef<Self>) -> Result<Self, String> {
+        tokio::time::sleep(TO_FAIL).await;
         assert!(!panics, "no database");
         Err("no database".to_owned())
     }
@@ -42,9 +44,13 @@ impl ractor::Actor for Broken {
         _: ractor::ActorRef<Self::Msg>,
         (): (),
     ) -> Result<(), ActorProcessingErr> {
+        tokio::time::sleep(TO_FAIL).await;
         Err("no database".into())
     }
 }
+
+/// How long it takes to find that out.
+const TO_FAIL: Duration = Duration::from_millis(100);
 
 fn has_line(log: &Log, words: &[&str]) -> bool {
     log.text().lines().any(|line| words.iter().all(|words| line.contains(words)))
@@ -75,6 +81,36 @@ async fn the_log_says_why_a_kameo_actor_has_not_started() {
         until(|| has_line(&log, &["/user/early", "on_start", "no database"])).await;
         assert_eq!(register(&actor, "/user/late"), Err(RegisterError::Ended));
         assert!(has_line(&log, &["/user/late", "on_start", "no database"]), "{}", log.text());
+    }
+}
+
+#[tokio::test]
+async fn what_is_sent_to_an_actor_whose_start_fails_is_a_dead_letter_and_costs_no_try() {
+    let node = start().await;
+    let register = |is_of_kameo: bool, path: &str| {
+        let path = if is_of_kameo {
+            let actor = <Broken as Spawn>::spawn(Broken(false));
+            adapter::kameo(&actor).accept::<Add>().register(&node, path)
+        } else {
+            let (actor, _) = ActorRuntime::spawn_instant(None, Broken(false), ()).unwrap();
+            adapter::ractor(&actor).accept(|add: Received<Add>| add).register(&node, path)
+        };
+        node.resolve(path.unwrap()).unwrap()
+    };
+    for is_of_kameo in [true, false] {
+        let before = node.stats().dead_letters_total();
+        let actor = register(is_of_kameo, &format!("/user/told-{is_of_kameo}"));
+        (0..5).for_each(|number| actor.tell(&Add(number)).unwrap());
+        until(|| node.stats().dead_letters_total() == before + 5).await;
+    }
+    for is_of_kameo in [true, false] {
+        let adds = node.journal::<Add>("adds", &Store::in_memory()).unwrap();
+        adds.append(&Add(1)).await.unwrap();
+        let actor = register(is_of_kameo, &format!("/user/follows-{is_of_kameo}"));
+        let follower = adds.follow(&actor).tries(1).start().unwrap();
+        let is_missed = || follower.trouble().is_some_and(|it| it.contains("no actor"));
+        until(|| is_missed() || follower.confirmed() > 0).await;
+        assert_eq!(follower.confirmed(), 0, "{is_of_kameo}");
     }
 }
 

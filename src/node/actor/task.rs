@@ -125,7 +125,11 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
         if self.is_handling || self.context.is_unhandled {
             self.context.end(false);
-            self.interrupted(Reason::ActorStopped, "the actor had begun to handle it");
+            let detail = match self.is_handling {
+                true => "the actor had begun to handle it",
+                false => "the actor had ended before it got it",
+            };
+            self.interrupted(Reason::ActorStopped, detail);
         }
         let mut left = self.inbox.close();
         while let Some(mut envelope) = left.pop_unread() {
