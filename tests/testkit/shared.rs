@@ -187,3 +187,35 @@ async fn of_records_that_fail_the_first_is_named() {
         assert!(trouble.starts_with("record 2: it is a bad one"), "{trouble}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_gets_on_is_not_said_to_be_stuck_at_a_later_record() {
+    let (_network, node, jobs) = start().await;
+    worker(&node, "/user/a");
+    worker(&node, "/user/b");
+    let follower = share(&node, &jobs);
+    append(&jobs, (SLOW..SLOW + 100).chain([BAD])).await;
+    node.spawn("/user/sick", async |_: u64, _: &mut Context| Err::<(), _>("no paper")).unwrap();
+    node.group("workers").join("/user/sick").unwrap();
+    while follower.confirmed() < 100 {
+        let next = format!("record {}:", follower.confirmed() + 1);
+        assert!(follower.trouble().is_none_or(|it| it.starts_with(&next)), "{follower:?}");
+        sleep(Duration::from_millis(130)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_a_member_that_hangs_with_one_of_many_records_the_first_is_not_blamed() {
+    let (_network, node, jobs) = start().await;
+    let hangs = async |job: u64, _: &mut Context| match job {
+        SLOW => std::future::pending().await,
+        _ => (),
+    };
+    node.spawn("/user/stuck", hangs).unwrap();
+    node.group("workers").join("/user/stuck").unwrap();
+    append(&jobs, (0..100).chain([SLOW]).chain(0..100)).await;
+    let follower = share(&node, &jobs);
+    sleep(Duration::from_secs(15)).await;
+    let trouble = follower.trouble().unwrap();
+    assert!(trouble.contains("10 s, and may hang with it, or with any of the"), "{trouble}");
+}

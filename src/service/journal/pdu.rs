@@ -113,6 +113,8 @@ impl fmt::Display for Trouble {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reason = match self.reason {
             Reason::Panicked => "the actor panicked",
+            // Not each framework tells of a panic.
+            Reason::NoReply => "the actor has given no reply, and may have panicked",
             Reason::UnknownPath => "there is no actor at this path",
             Reason::NodeStopped => "its node is about to stop",
             _ => self.reason.text(),

@@ -326,7 +326,7 @@ impl Followed {
             .then_some(subscription))
     }
 
-    /// Fails if an actor may lack records before those that it is to get, as its store was restored.
+    /// Fails if an actor whose store was restored may lack records before those that it is to get.
     fn check_lack(
         &self,
         batch: &Batch,

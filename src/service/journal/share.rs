@@ -238,8 +238,9 @@ impl Shared {
         let first = member.has.first().map(|(record, _)| record.number);
         if let Some((first, peer)) = first.zip(source.core.peers.get(node)) {
             let who = path.to_string();
-            let longest = if member.has.len() > 1 { SLOW } else { SLOW_ALONE };
-            source.note_wait(first, (&who, &peer), (member.since.elapsed(), longest));
+            let (wait, more) = (member.since.elapsed(), member.has.len() - 1);
+            let longest = if more > 0 { SLOW } else { SLOW_ALONE };
+            source.note_wait((first, more), (&who, &peer), (wait, longest));
         }
     }
 
@@ -280,13 +281,14 @@ impl Shared {
         if let Some((trouble, (record, tries))) = trouble.and_then(|it| Some((it, left.next()?))) {
             self.failed(source, (path, bit), (record, tries), &trouble).await;
         }
-        // It is the first one that keeps the group from being confirmed.
-        if let Some((number, why)) = self.failures.first_key_value() {
-            source.note(*number, why.clone());
-        }
         left.for_each(|(record, tries)| self.queue.add(record, tries));
         let mut left = self.left();
         source.confirm(left.iter().min().map_or(self.read, |first| first - 1));
+        // Up to the first one that is left, the group gets on.
+        let next = source.confirmed() + 1;
+        if let Some(why) = self.failures.get(&next) {
+            source.note(next, why.clone());
+        }
         // Some that were handled before this began may not have been read again yet.
         let (done, left_before) = &self.done;
         left.extend(left_before.iter().filter(|number| **number > self.read));

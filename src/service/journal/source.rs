@@ -374,10 +374,10 @@ impl Source {
 
     /// Notes that nothing is heard of the node of somebody who has a record, or that he has had it
     /// for longer than a time, while others wait. That may be in order, so the log says it later
-    /// than who looks.
+    /// than who looks. It may be any of so many `more` behind it that takes so long.
     pub(super) fn note_wait(
         &self,
-        number: u64,
+        (number, more): (u64, usize),
         (who, peer): (&str, &Peer),
         (wait, longest): (Duration, Duration),
     ) {
@@ -386,7 +386,12 @@ impl Source {
         }
         self.outflow.clear_why(SILENT);
         if wait >= longest && self.has_others_waiting() {
-            self.note_lasting(number, still_has(who, longest), SLOW_LASTING);
+            let mut why = still_has(who, longest);
+            if more > 0 {
+                why +=
+                    &format!(", and may hang with it, or with any of the {more} that came with it");
+            }
+            self.note_lasting(number, why, SLOW_LASTING);
         }
     }
 

@@ -236,7 +236,7 @@ impl Writer {
         let behind = head.time.saturating_sub(present());
         let is_ahead = note_clock(journal, behind, false);
         // Copies of one file are told apart by their times, also where the clock is of no help.
-        let lead = if behind > 0 { fastrand::u64(..SET_BACK) } else { 0 };
+        let lead = if behind > 0 { fastrand::u64(..LONGEST_LEAD) } else { 0 };
         let tail = Tail { journal: number, last, before: last, head, lead, is_ahead, tidied: None };
         self.journals.insert(Arc::clone(journal), tail);
         Ok(Some(tail))
@@ -288,5 +288,8 @@ fn note_clock(journal: &str, behind: u64, was_ahead: bool) -> bool {
     behind > SET_BACK || was_ahead && behind > 0
 }
 
+/// Microseconds by which such a first record is later at most. Two copies then draw the same time
+/// once in a million; with more, each restart would drive the times further ahead of the clock.
+const LONGEST_LEAD: u64 = 1_000_000;
 /// Microseconds that a clock may be behind the last record before that is said.
 pub(super) const SET_BACK: u64 = 60_000_000;

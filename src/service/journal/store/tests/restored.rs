@@ -94,3 +94,16 @@ fn a_clock_that_is_set_back_under_a_running_program_is_one_line_in_the_log() {
     }
     assert_eq!(levels.0.lock().iter().filter(|it| **it == tracing::Level::WARN).count(), 1);
 }
+
+#[tokio::test]
+async fn restarts_under_a_clock_that_is_behind_do_not_drive_the_times_far_ahead() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("store");
+    append(&file, 3_600, 1..=1).await;
+    for message in 2..=11 {
+        append(&file, 0, message..=message).await;
+    }
+    let records = Tables::open(&file).unwrap().read("numbers", 0, (20, 1_000)).unwrap();
+    let ahead = Duration::from_micros(records[10].time - records[0].time);
+    assert!(ahead <= Duration::from_secs(10), "{ahead:?}");
+}
