@@ -156,7 +156,8 @@ pub struct InboundSettings {
     /// Bytes of one peer's messages that may wait in front of full mailboxes, with 128 added for
     /// each message; more become dead letters. Default 64 MiB, from 64 KiB. It takes some hundred
     /// full mailboxes to reach it, a few with large messages, or a peer that restarts again and
-    /// again.
+    /// again. Once all peers together have eight times as much there, those that are no members of
+    /// the cluster may add nothing.
     ///
     /// Messages above 128 KiB are decoded beside the task that reads the link, and count here
     /// meanwhile. Once they take three quarters of it, that task decodes further ones itself and

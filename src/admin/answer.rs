@@ -16,6 +16,7 @@ use crate::address::{Address, UniqueAddress};
 use crate::association::AssociationState;
 use crate::event::{OneLine, Reason};
 use crate::lane::Lane;
+use crate::membership::event::StopCause;
 use crate::membership::explain::Explanation;
 use crate::membership::machine::Phase;
 use crate::membership::{Member, MemberStatus};
@@ -65,7 +66,10 @@ pub(super) async fn answer(
             json(&journals::forget(&here()?, &journal, &follower).await?)
         }
         Question::Join { seeds } => json(&joining::join(node, seeds).await?),
-        Question::Leave => json_or_why(cluster()?.leave().await.map(|it| it.to_string())),
+        Question::Leave => json_or_why(cluster()?.leave().await.map(|cause| match cause {
+            StopCause::Left => cause.to_string(),
+            _ => format!("{cause}; it stays out until it is started again"),
+        })),
         Question::Down { node, warn } => {
             let address = node.parse().map_err(|error| format!("`{node}`: {error}"))?;
             let warnings = cluster()?.down_with_warnings(&address).await;

@@ -460,3 +460,25 @@ async fn fill_the_dictionary(from: &Node, to: &Node) {
 }
 
 const MANY: u64 = 200_000;
+
+#[tokio::test]
+async fn clients_that_come_and_go_leave_no_more_than_a_bound_in_front_of_a_full_mailbox() {
+    let node = Net::Tcp.node_with(|settings| settings.inbound.max_held_bytes = 256 << 10).await;
+    let (mailbox, _inbox) = bounded::<Text>(1);
+    node.register("/user/stuck", mailbox).unwrap();
+    let (mailbox, mut inbox) = bounded::<Text>(1);
+    node.register("/user/well", mailbox).unwrap();
+    let tell = async |to: &str| {
+        let client = Node::builder(node.address().system()).client().start().await.unwrap();
+        let actor = client.resolve(format!("{}{to}", node.address())).unwrap();
+        actor.send(&Text("x".repeat(150 << 10))).await.unwrap();
+        client.shutdown(LONG).await;
+    };
+    for _ in 0..20 {
+        tell("/user/stuck").await;
+    }
+    // One is in the mailbox, and the fourteenth in front of it has filled 2 MiB.
+    until("the rest", || node.stats().dead_letters_for(Reason::MailboxFull) == 5).await;
+    tell("/user/well").await;
+    within("the actor that has room", inbox.recv()).await.unwrap();
+}

@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::common::{Net, SYSTEM, event, until, within};
 use async_trait::async_trait;
 use tellwire::event::NodeEvent;
+use tellwire::membership::downing::StableAfter;
 use tellwire::membership::machine::Phase;
 use tellwire::membership::settings::ClusterSettings;
 use tellwire::node::{NodeBuilder, SeedError, StartError};
@@ -76,6 +77,42 @@ async fn a_first_seed_that_remembers_its_cluster_forms_no_other_alone() {
     let bob = start(1).await;
     members(&[&ada, &bob]).await;
     (0..3).for_each(|n| std::fs::remove_file(path(n)).unwrap());
+}
+
+/// As when its cluster has given itself up for that one, and the network is cut at that moment.
+#[tokio::test]
+async fn a_node_that_was_let_into_another_cluster_does_not_go_back_to_its_former_one() {
+    let mut settings = ClusterSettings::local();
+    settings.downing.stable_after = StableAfter::Fixed(Duration::from_secs(600));
+    let patient = |node: NodeBuilder| node.cluster_settings(settings.clone());
+    let ada = patient(tcp()).start().await.unwrap();
+    let bob = patient(tcp()).seeds([ada.address()]).start().await.unwrap();
+    members(&[&ada, &bob]).await;
+    // So that nobody comes up.
+    let _bob = hold_after(bob).await;
+    until("it to be missed", || !ada.cluster().state().unreachable().is_empty()).await;
+
+    let (file, cy) = (tempfile::NamedTempFile::new().unwrap(), tcp().start().await.unwrap());
+    let (at, seeds) = (format!("tcp://{}", place(&cy)), [cy.address(), ada.address()]);
+    std::fs::write(&file, format!("# tellwire members 1 of 7\n{}\n", cy.address())).unwrap();
+    drop(cy);
+    let start =
+        async || start_at(&at, |node| patient(node).seeds(&seeds).members_file(file.path())).await;
+    let cy = start().await;
+    let names_ada = || std::fs::read_to_string(&file).unwrap().contains(seeds[1].as_str());
+    until("it to remember", names_ada).await;
+    drop(cy);
+    let _ada = hold_after(ada).await;
+    let cy = start().await;
+    tokio::time::sleep(5 * settings.join.seed_timeout).await;
+    assert_eq!(cy.cluster().phase(), Phase::Joining);
+}
+
+/// Ends a node as in a crash, and keeps others from its port.
+async fn hold_after(node: Node) -> impl Sized {
+    let at = format!("tcp://{}", place(&node));
+    drop(node);
+    hold(&at).await
 }
 
 #[tokio::test]

@@ -280,7 +280,8 @@ impl Association {
 }
 
 /// Why the links of a quarantined incarnation are closed.
-pub(super) const QUARANTINED: &str = "the peer is quarantined until it begins anew";
+pub(super) const QUARANTINED: &str =
+    "the peer is quarantined until it begins anew, or is started again";
 /// Nonce of the Ping that asks for a proof of life on a waiting link; those of `liveness` start at
 /// 1.
 pub const PROOF_NONCE: u64 = 0;

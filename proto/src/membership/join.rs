@@ -64,6 +64,8 @@ pub(super) struct Joiner {
     settings: JoinSettings,
     /// The seeds as they were named.
     list: SeedList,
+    /// Those that only the latest order has named, also in an earlier search.
+    only_told: Vec<Address>,
     /// In their order, each once, this node's own address among them if it is a seed.
     seeds: Vec<Address>,
     /// Spellings that may lead to another node each time: asked too, but they have no say.
@@ -118,6 +120,7 @@ impl Joiner {
             own,
             settings,
             list: SeedList::default(),
+            only_told: Vec::new(),
             seeds: Vec::new(),
             names: Vec::new(),
             left_there: Vec::new(),
@@ -210,6 +213,7 @@ impl Joiner {
 
     /// Takes seeds that this node is told of later, in place of those that it was told of before.
     pub(super) fn add_seeds(&mut self, seeds: Vec<Address>) {
+        self.only_told = seeds.iter().filter(|it| !self.list.begun.contains(it)).cloned().collect();
         self.list.told = seeds;
         self.read_list();
     }
@@ -223,7 +227,7 @@ impl Joiner {
     /// Takes over the seeds of an earlier search. What it was told to do is done.
     pub(super) fn keep_seeds(&mut self, before: Self) {
         (self.seeds, self.names, self.is_listed) = (before.seeds, before.names, before.is_listed);
-        self.list.begun = before.list.begun;
+        (self.list.begun, self.only_told) = (before.list.begun, before.only_told);
     }
 
     /// Begins to look for a member as a node that was one before, with the seeds that it has.
@@ -444,6 +448,11 @@ impl Joiner {
     /// Returns the seeds other than this node.
     pub(super) fn other_seeds(&self) -> impl Iterator<Item = &Address> {
         self.seeds.iter().filter(|seed| **seed != self.own)
+    }
+
+    /// Returns whether nothing but an order has named a seed: it may be mistyped.
+    pub(super) fn is_only_told(&self, seed: &Address) -> bool {
+        self.only_told.contains(seed)
     }
 
     /// Returns how far the search is.

@@ -38,10 +38,10 @@ pub(crate) struct Place {
     )]
     pub(crate) secret_file: Option<PathBuf>,
     /// The authority that signs the nodes' certificates, for tls://
-    #[arg(long, global = true, env = "TELLWIRE_CA", value_name = "FILE")]
+    #[arg(long, global = true, env = "TELLWIRE_CA", hide_env_values = true, value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
     /// A certificate of your own
-    #[arg(long, global = true, env = "TELLWIRE_CERT", value_name = "FILE")]
+    #[arg(long, global = true, env = "TELLWIRE_CERT", hide_env_values = true, value_name = "FILE")]
     pub(crate) cert: Option<PathBuf>,
     /// Its private key
     // Whoever gives the key itself would have it printed as an unknown option.

@@ -98,7 +98,7 @@ impl ClusterPlan {
         }
         let remembered = known.remembered.filter(|_| !self.is_standalone);
         match remembered.map(|it| (use_of(&it, own.address(), &seeds), it)) {
-            Some((Use::Return, Remembered { cluster, members })) => {
+            Some((Use::Return, Remembered { cluster, members, .. })) => {
                 machine.handle_remembered(now(), seeds, cluster, members)?;
             }
             Some((Use::AskToo, Remembered { members, .. })) => {
@@ -173,7 +173,7 @@ enum Use {
 /// vain. On another host the file may be a copy, and the node none that belongs to them.
 fn use_of(remembered: &Remembered, own: &Address, seeds: &[Address]) -> Use {
     let members = &remembered.members;
-    let has_moved = !members.contains(own) && members.len() < MAX_SEEDS;
+    let has_moved = !members.contains(own) && !remembered.is_entering && members.len() < MAX_SEEDS;
     if members.iter().all(|member| member == own) {
         return Use::Nothing;
     }

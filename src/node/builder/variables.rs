@@ -114,6 +114,9 @@ impl NodeBuilder {
             let why = "it is no text".to_owned();
             match value.into_string() {
                 Ok(value) => match plain(&name, &value) {
+                    "" if ["SECRET", "SECRET_FILE"].contains(&&*name) => {
+                        tracing::warn!("{start}{name} is empty, and protects the node by nothing");
+                    }
                     "" => {}
                     value => variables.push((name, value.to_owned())),
                 },

@@ -7,6 +7,8 @@
 //! # tellwire members 1 of 6b24a149b9cb09f7
 //! tcp://Shop@10.0.0.7:2551
 //! ```
+//! A node that is let into another cluster than that of its file remembers that one at once, with
+//! `# entering` and its own address in a last line: it does not count there before it is up.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Seek, Write};
@@ -35,6 +37,20 @@ pub(crate) struct Remembered {
     pub(crate) cluster: ClusterId,
     /// The oldest members, in their order; enough to find the others.
     pub(crate) members: Vec<Address>,
+    /// Whether this node was let in, and is not among them since it was not up yet.
+    pub(crate) is_entering: bool,
+}
+
+impl Remembered {
+    /// Returns whether it is worth more than what is written. A node that enters has nothing better
+    /// than that, unless it would go back to a cluster that it has given up for this one.
+    fn replaces(&self, written: Option<&Self>) -> bool {
+        let is_outdated = |old: &Self| {
+            let has_news = self.members.iter().any(|member| !old.members.contains(member));
+            old.is_entering || old.cluster != self.cluster && has_news
+        };
+        written != Some(self) && (!self.is_entering || written.is_some_and(is_outdated))
+    }
 }
 
 /// A file with the members that a node was with last.
@@ -71,13 +87,22 @@ impl MembersFile {
         let first = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
         let id = first.trim().strip_prefix(HEAD).and_then(|id| u64::from_str_radix(id, 16).ok());
         let id = id.ok_or_else(|| refused("its first line is none of a members file"))?;
-        Ok(Some(Remembered { cluster: ClusterId::new(id), members: file.read()? }))
+        let is_entering = text.lines().any(|line| line.trim() == self.entering());
+        Ok(Some(Remembered { cluster: ClusterId::new(id), members: file.read()?, is_entering }))
+    }
+
+    /// Returns the line that says that this node is not up yet: a comment to earlier versions.
+    fn entering(&self) -> String {
+        format!("# entering {}", self.rules.own)
     }
 
     /// Writes the file where the path leads, through links that stay.
     fn write(&self, remembered: &Remembered) -> io::Result<()> {
         let mut text = format!("{HEAD}{}\n", remembered.cluster);
         remembered.members.iter().for_each(|member| text += &format!("{member}\n"));
+        if remembered.is_entering {
+            text += &format!("{}\n", self.entering());
+        }
         let mut path = self.path.clone();
         for _ in 0..MOST_LINKS {
             let Ok(to) = fs::read_link(&path) else { break };
@@ -139,7 +164,7 @@ pub(crate) async fn run(
     file: MembersFile,
     mut view: watch::Receiver<ClusterView>,
 ) {
-    let (mut written, mut has_failed, mut was_going) = (None, false, false);
+    let (mut written, mut has_failed, mut was_going) = (file.read().ok().flatten(), false, false);
     loop {
         // What could not be written is tried again, also if nobody comes or goes.
         let pause = if has_failed { AGAIN_AFTER } else { Duration::MAX };
@@ -154,7 +179,7 @@ pub(crate) async fn run(
             was_going = is_going(&view);
             remember(&view).filter(|_| !is_late)
         };
-        if present.is_none() || present == written {
+        if !present.as_ref().is_some_and(|it| it.replaces(written.as_ref())) {
             has_failed = false;
             continue;
         }
@@ -182,19 +207,20 @@ fn is_going(view: &ClusterView) -> bool {
     matches!(view.phase, Phase::Exiting | Phase::Stopped(StopCause::Left))
 }
 
-/// Returns who is worth remembering; none unless this node is a full member, or goes as one.
+/// Returns who is worth remembering; none unless this node is a member, or goes as a full one.
 ///
 /// A member counts until it is removed. Before that others may not know that it goes, and the
 /// majorities of their files and of a shorter one need have nobody in common.
 fn remember(view: &ClusterView) -> Option<Remembered> {
     let cluster = view.state.cluster().filter(|_| view.phase == Phase::Member || is_going(view))?;
     let was_up = |member: &&Member| member.up_number().is_some();
-    view.state.self_member().filter(was_up).filter(|own| own.status() != MemberStatus::Down)?;
+    let own = view.state.self_member().filter(|own| own.status() != MemberStatus::Down)?;
+    let is_entering = !was_up(&own);
     let mut up: Vec<_> = view.state.members().iter().filter(was_up).collect();
     up.sort_unstable_by(|one, other| one.age_order(other));
     let members = up.into_iter().map(|member| member.node().address().clone());
-    let members = members.take(MAX_SEEDS).collect();
-    Some(Remembered { cluster, members })
+    let members: Vec<_> = members.take(MAX_SEEDS).collect();
+    (!members.is_empty()).then_some(Remembered { cluster, members, is_entering })
 }
 
 fn beside(path: &Path) -> PathBuf {
@@ -225,7 +251,11 @@ mod tests {
         let file = file("again");
         assert_eq!(file.read(), Ok(None));
         let members = ["tcp://Shop@a:1", "tcp://Shop@b:2"].map(|text| text.parse().unwrap());
-        let remembered = Remembered { cluster: ClusterId::new(0xabc), members: members.into() };
+        let remembered = Remembered {
+            cluster: ClusterId::new(0xabc),
+            members: members.into(),
+            is_entering: false,
+        };
         file.write(&remembered).unwrap();
         let read = file.read();
         std::fs::remove_file(&file.path).unwrap();
@@ -239,7 +269,8 @@ mod tests {
 
         let file = file("mode");
         let mode = || std::fs::metadata(&file.path).unwrap().permissions().mode() & 0o777;
-        let remembered = Remembered { cluster: ClusterId::new(1), members: Vec::new() };
+        let remembered =
+            Remembered { cluster: ClusterId::new(1), members: Vec::new(), is_entering: false };
         // What a crash has left of one that anybody could read.
         std::fs::write(beside(&file.path), "half").unwrap();
         file.write(&remembered).unwrap();
@@ -257,7 +288,8 @@ mod tests {
         use std::os::unix::fs::{MetadataExt, chown};
 
         let file = file("group");
-        let remembered = Remembered { cluster: ClusterId::new(1), members: Vec::new() };
+        let remembered =
+            Remembered { cluster: ClusterId::new(1), members: Vec::new(), is_entering: false };
         file.write(&remembered).unwrap();
         let owners = || fs::metadata(&file.path).map(|it| (it.uid(), it.gid())).unwrap();
         // Only root may give a file away.
@@ -305,6 +337,7 @@ mod tests {
         let members = |texts: &[&str]| Remembered {
             cluster: ClusterId::new(0xabc),
             members: texts.iter().map(|text| text.parse().unwrap()).collect(),
+            is_entering: false,
         };
         let long = members(&["tcp://Shop@a:1", "tcp://Shop@b:2"]);
         assert!(file.write(&long).is_err(), "it was never made");
@@ -327,7 +360,8 @@ mod tests {
         let (link, to) = (file("link"), file("linked"));
         std::os::unix::fs::symlink(to.path.file_name().unwrap(), &link.path).unwrap();
         for members in [vec![], vec!["tcp://Shop@a:1".parse().unwrap()]] {
-            let remembered = Remembered { cluster: ClusterId::new(0xabc), members };
+            let remembered =
+                Remembered { cluster: ClusterId::new(0xabc), members, is_entering: false };
             link.write(&remembered).unwrap();
             assert_eq!(
                 (link.read(), to.read()),

@@ -28,7 +28,7 @@ pub(crate) struct OneWay {
 }
 
 impl OneWay {
-    /// Notes who has yet to answer, after members have come or gone, if that is for this node to do.
+    /// Notes who has yet to answer after members have come or gone, if this node is to dial them.
     pub(crate) fn note_members(&mut self, core: &Core, machine: &Membership) {
         let staying = || machine.gossip().members().filter(|it| !it.status().is_ending());
         if !staying().take(DIALLERS).any(|member| member.node() == machine.own()) {

@@ -4,12 +4,14 @@
 //! delivered: only then is it known which messages are done and which wait in a backlog.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::association::control::Amount;
 use crate::event::Reason;
 use crate::node::core::Core;
 use crate::node::mailbox::backlog::{Keeper, Parked, ParkedMessage, keep};
 use crate::node::mailbox::directory::Registered;
+use crate::node::mailbox::peers::Peers;
 use crate::node::mailbox::rejected::Rejected;
 use crate::node::outbox::send_window::AccountId;
 use crate::node::peer::Peer;
@@ -41,8 +43,16 @@ impl Charges {
         *unsettled = unsettled.plus(tells);
     }
 
+    /// Returns whether the node as a whole has room for more of the peer in its backlogs. What
+    /// waits there outlasts its sender, and of clients there are ever new ones, each with credit.
+    pub(crate) fn has_room(&self, core: &Core) -> bool {
+        let most = (core.settings.inbound.max_held_bytes as u64).saturating_mul(PEERS_IN_ALL);
+        core.observers.counters.held.load(Ordering::Relaxed) < most
+            || Peers::Members.check(&self.peer, &*core.gossip).is_ok()
+    }
+
     /// Puts a message into the backlog of its registration. It is rejected instead if the peer has
-    /// exceeded its credit, or the registration has ended.
+    /// exceeded its credit, there is [no room](Self::has_room), or the registration has ended.
     pub(crate) fn park(
         &mut self,
         core: &Arc<Core>,
@@ -51,17 +61,19 @@ impl Charges {
         parked: Box<dyn Parked>,
     ) -> Result<(), Rejected> {
         let bytes = parked.bytes();
-        let ticket = self.peer.receiving().wait(id, bytes);
+        let ticket = self.has_room(core).then(|| self.peer.receiving().wait(id, bytes)).flatten();
         let (Some(backlog), Some(ticket)) = (registered.backlog(), ticket) else {
             return Err(parked.reject(Reason::MailboxFull));
         };
-        let peer = Arc::clone(&self.peer);
+        let (peer, held) = (Arc::clone(&self.peer), &core.observers.counters.held);
+        held.fetch_add(ticket.cost(), Ordering::Relaxed);
         match backlog.push(ParkedMessage { parked, peer, ticket }) {
             Ok(Keeper::Present) => {}
             Ok(Keeper::Wanted) => {
                 core.tasks.spawn(keep(Arc::clone(&core.observers), Arc::clone(registered)))
             }
             Err(ParkedMessage { parked, ticket, .. }) => {
+                held.fetch_sub(ticket.cost(), Ordering::Relaxed);
                 self.peer.receiving().forget(&ticket);
                 return Err(parked.reject(Reason::MailboxGone));
             }
@@ -90,3 +102,6 @@ impl Charges {
         }
     }
 }
+
+/// What all peers have in backlogs before only members may add to it, in times of what one may.
+const PEERS_IN_ALL: u64 = 8;

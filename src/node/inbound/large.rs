@@ -101,7 +101,9 @@ impl Tells {
             .registered(target.index())
             .is_some_and(|registered| registered.backlog().is_some());
         let account = AccountId::of(header.target);
-        let is_allowed = holds_back && from.peer.receiving().may_defer(account, size as u64);
+        let is_allowed = holds_back
+            && self.charges.has_room(&self.core)
+            && from.peer.receiving().may_defer(account, size as u64);
         Ok(is_allowed.then_some(key))
     }
 

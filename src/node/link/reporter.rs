@@ -23,7 +23,9 @@ impl Reporter<'_> {
     /// learns that there was no handshake, also if the peer has never said a word.
     pub(super) fn state(&self, state: AssociationState, last_why: &str) {
         let before = std::mem::replace(&mut self.peer.view().state, state);
-        if (before, state) == (AssociationState::Handshaking, AssociationState::Backoff) {
+        let has_no_link =
+            matches!(state, AssociationState::Backoff | AssociationState::Quarantined);
+        if before == AssociationState::Handshaking && has_no_link {
             self.failed(last_why);
         }
     }

@@ -192,10 +192,10 @@ fn offer_batch(observers: &Observers, registered: &Registered, backlog: &Backlog
         match parked.offer() {
             Ok(()) => {
                 delivered += 1;
-                return_credit(&peer, &ticket);
+                return_credit(observers, &peer, &ticket);
             }
             Err(Leftover::Rejected(rejected)) => {
-                return_credit(&peer, &ticket);
+                return_credit(observers, &peer, &ticket);
                 report(observers, &peer, registered.rejected(codec.wire_name(), rejected));
             }
             Err(Leftover::Waits(parked)) => {
@@ -224,7 +224,7 @@ pub(crate) fn abandon(
 ) {
     for ParkedMessage { parked, peer, ticket } in left {
         let codec = parked.codec();
-        return_credit(&peer, &ticket);
+        return_credit(observers, &peer, &ticket);
         let rejected = parked.reject(Reason::ActorStopped);
         report(observers, &peer, registered.rejected(codec.wire_name(), rejected));
     }
@@ -239,7 +239,8 @@ fn report(observers: &Observers, peer: &Peer, mut tell: RejectedTell) {
 }
 
 /// Returns the credit of a message to its sender, which may then send another.
-fn return_credit(peer: &Peer, ticket: &Ticket) {
+fn return_credit(observers: &Observers, peer: &Peer, ticket: &Ticket) {
+    observers.counters.held.fetch_sub(ticket.cost(), Ordering::Relaxed);
     let mut receiving = peer.receiving();
     receiving.leave(ticket);
     let is_due = receiving.is_due();

@@ -66,6 +66,8 @@ pub(crate) struct Counters {
     pub(crate) unknown_frames: AtomicU64,
     pub(crate) fenced_links: AtomicU64,
     pub(crate) handshakes_refused: AtomicU64,
+    /// Bytes that wait in front of mailboxes at the moment, of all peers.
+    pub(crate) held: AtomicU64,
     /// Tells and replies to peers that became dead letters here, or may be lost, and that somebody
     /// may miss.
     pub(crate) unsent: AtomicU64,

@@ -74,6 +74,13 @@ pub(crate) struct Ticket {
     bytes: u64,
 }
 
+impl Ticket {
+    /// Returns the bytes that its message counts as.
+    pub(crate) fn cost(&self) -> u64 {
+        self.bytes + WAITING_COST
+    }
+}
+
 impl RecvWindow {
     pub(crate) fn new(settings: &InboundSettings) -> Self {
         Self {
@@ -128,7 +135,7 @@ impl RecvWindow {
 
     /// Records that a message has left its backlog.
     pub(crate) fn leave(&mut self, ticket: &Ticket) {
-        self.held = self.held.saturating_sub(ticket.bytes + WAITING_COST);
+        self.held = self.held.saturating_sub(ticket.cost());
         if ticket.epoch != self.epoch {
             return;
         }
@@ -140,7 +147,7 @@ impl RecvWindow {
 
     /// Undoes `wait` for a message that ended at once; the caller counts it as freed later.
     pub(crate) fn forget(&mut self, ticket: &Ticket) {
-        self.held = self.held.saturating_sub(ticket.bytes + WAITING_COST);
+        self.held = self.held.saturating_sub(ticket.cost());
         let account = self.account(ticket.id);
         account.waiting = account.waiting.minus(Amount::one(ticket.bytes));
     }

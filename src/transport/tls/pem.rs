@@ -1,7 +1,7 @@
 //! Certificates and keys as people have them in files.
 //!
-//! Text may have a byte order mark, any line ends, white space around lines, and words between the
-//! blocks; it may be UTF-16. Binary (DER) files are taken as well.
+//! Text may have a byte order mark, any line ends or none, white space around lines, and words
+//! between the blocks; it may be UTF-16. Binary (DER) files are taken as well.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -159,14 +159,15 @@ impl Blocks {
     pub(super) fn read(contents: &Contents) -> Result<Self, IdentityError> {
         let bytes = contents.bytes.as_slice();
         let text = text(bytes);
-        if bytes.first() == Some(&DER_SEQUENCE) && !text.contains("-----BEGIN ") {
+        if bytes.first() == Some(&DER_SEQUENCE) && !text.contains(BEGIN) {
             return Ok(Self::from_der(bytes));
         }
         if text.contains("Proc-Type: 4,ENCRYPTED") || text.contains("BEGIN ENCRYPTED PRIVATE KEY") {
             return Err(IdentityError::Encrypted { file: contents.name.clone() });
         }
         let mut blocks = Self::default();
-        blocks.found.extend(text.lines().filter_map(label).map(|label| format!("a {label}")));
+        let labels = text.lines().filter_map(|line| line.strip_prefix(BEGIN)).map(label);
+        blocks.found.extend(labels.map(|label| format!("a {label}")));
         for block in <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes()) {
             let (kind, der) = block.map_err(|error| contents.damaged(&in_words(&error)))?;
             match kind {
@@ -204,11 +205,9 @@ impl Blocks {
 
 /// Says what is wrong with a block, whose lines the error has as numbers.
 fn in_words(error: &pem::Error) -> String {
-    let line = |line: &[u8]| String::from_utf8_lossy(line).chars().take(LONGEST_LINE).collect();
     match error {
         pem::Error::MissingSectionEnd { end_marker } => {
-            let label: String = line(end_marker);
-            let label = label.trim_start_matches("-----END ").trim_matches('-');
+            let label = label(String::from_utf8_lossy(end_marker).trim_start_matches(END));
             format!("it ends in the middle, before the line `-----END {label}-----`")
         }
         pem::Error::IllegalSectionStart { .. } => {
@@ -218,9 +217,25 @@ fn in_words(error: &pem::Error) -> String {
     }
 }
 
-/// Returns the label of a block that begins on this line.
-fn label(line: &str) -> Option<&str> {
-    line.strip_prefix("-----BEGIN ")?.split("--").next()
+/// Returns the label that a text begins with, and nothing of a key that follows on its line.
+fn label(text: &str) -> String {
+    let is_of_label = |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit();
+    let words = text.split('-').next().unwrap_or_default().split(' ');
+    let words =
+        words.take_while(|word| word.len() <= LONGEST_WORD && word.chars().all(is_of_label));
+    words.collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the lines of blocks that stand on one, as after `echo $KEY`; any other line as it is.
+fn lines_of(line: &str) -> String {
+    if !line.starts_with(BEGIN) || line.matches(DASHES).count() % 2 == 1 {
+        return format!("{line}\n");
+    }
+    let as_line = |(place, part): (usize, &str)| match place % 2 {
+        0 => format!("{}\n", part.trim()),
+        _ => format!("{DASHES}{part}{DASHES}\n"),
+    };
+    line.split(DASHES).enumerate().map(as_line).collect()
 }
 
 /// Returns the text with lines as they ought to be.
@@ -232,7 +247,7 @@ fn text(bytes: &[u8]) -> String {
     };
     // Variables of the environment often hold line ends in this form.
     let text = text.trim_start_matches('\u{feff}').replace("\\n", "\n");
-    text.lines().flat_map(|line| [line.trim(), "\n"]).collect()
+    text.lines().map(|line| lines_of(line.trim())).collect()
 }
 
 fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
@@ -242,9 +257,45 @@ fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
         .collect()
 }
 
-/// The most characters of a line that an error shows.
-const LONGEST_LINE: usize = 60;
+const BEGIN: &str = "-----BEGIN ";
+const END: &str = "-----END ";
+const DASHES: &str = "-----";
+/// Letters of a word in a label, as in `CERTIFICATE`.
+const LONGEST_WORD: usize = 11;
 /// How certificates and keys begin in binary.
 const DER_SEQUENCE: u8 = 0x30;
 /// The version of the archives that Windows and Java make (`.p12`, `.pfx`); keys have lower ones.
 const PKCS_12: &[u8] = &[2, 1, 3];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> Result<usize, String> {
+        let contents = Contents { name: "node.key".to_owned(), bytes: text.into() };
+        let blocks = Blocks::read(&contents).map_err(|error| error.to_string())?;
+        match blocks.keys.len() {
+            0 => Err(blocks.missing(&contents, PRIVATE_KEY).to_string()),
+            keys => Ok(keys),
+        }
+    }
+
+    #[test]
+    fn a_key_that_has_lost_its_line_ends_is_taken_and_no_error_shows_a_part_of_one() {
+        let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let begin = &key.lines().nth(1).unwrap()[..12];
+        for between in [" ", ""] {
+            let line = key.replace('\n', between);
+            assert_eq!(read(&line), Ok(1));
+            assert_eq!(read(&line.repeat(2)), Ok(2));
+            assert!(read(&format!("# {line}")).is_err(), "it is a comment");
+            let cut = &line[..line.len() / 2];
+            for damaged in
+                [cut, &line.replacen("KEY-----", "KEY", 1), &line.replace("Y-----", "Y--")]
+            {
+                let said = read(damaged).unwrap_err();
+                assert!(!said.contains(begin), "{said}");
+            }
+        }
+    }
+}

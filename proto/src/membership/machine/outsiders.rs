@@ -63,8 +63,8 @@ impl Membership {
     }
 
     /// Returns the seeds that may be in another cluster: those that were never members with this
-    /// node, as far as it knows. Of a node that is a member alone, all others but those that have
-    /// left it in order.
+    /// node, as far as it knows, and that not only an order has named. Of a node that is a member
+    /// alone, all others but those that have left it in order.
     #[must_use]
     pub fn seeds_elsewhere(&self) -> Vec<Address> {
         if !self.is_member() {
@@ -77,7 +77,7 @@ impl Membership {
         // Of one that was removed before this node came, nobody may be left who knows why.
         let is_known = |seed: &Address| match is_alone {
             true => !self.lost.contains(seed) && self.has_met(seed) && was_removed(seed),
-            false => self.has_met(seed),
+            false => self.has_met(seed) || self.joiner.is_only_told(seed),
         };
         self.joiner.other_seeds().filter(|seed| !is_known(seed)).cloned().collect()
     }

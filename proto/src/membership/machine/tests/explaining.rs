@@ -208,6 +208,17 @@ fn a_seed_that_does_not_answer_and_never_was_a_member_may_be_in_another_cluster(
 }
 
 #[test]
+fn a_seed_that_a_mistyped_order_has_named_is_not_missed_once_the_node_is_in() {
+    let mut world = World::new();
+    world.start(2, &[1]);
+    world.with(2, |node, now| node.handle_join(now, seeds(&[9]))).unwrap();
+    world.start(1, &[1]);
+    world.run(30);
+    world.assert_agreed(&[1, 2]);
+    assert_eq!(world.nodes[&2].seeds_elsewhere(), []);
+}
+
+#[test]
 fn a_member_that_is_listed_by_another_scheme_too_is_no_seed_elsewhere() {
     let mut world = World::formed(&[1, 2, 3]);
     let by_both = |n: u16| [address(n), Address::new("tls", "Test", "node", n).unwrap()];
