@@ -264,6 +264,8 @@ struct Guests(Mutex<HashMap<Box<str>, Arc<Guest>>>);
 /// A registered actor of another framework.
 struct Guest {
     bridge: LocalActor,
+    /// Cancelled when its start has succeeded.
+    started: CancellationToken,
     /// Cancelled when it has ended, or is registered no more.
     ended: CancellationToken,
     /// Whether it runs as a singleton, and so must have ended before another one starts.
@@ -281,7 +283,7 @@ impl Guests {
     fn admit(&self, bridge: LocalActor) -> Arc<Guest> {
         let local = bridge.path().local().into();
         let (ended, is_single) = (CancellationToken::new(), AtomicBool::new(false));
-        let guest = Arc::new(Guest { bridge, ended, is_single });
+        let guest = Arc::new(Guest { bridge, started: CancellationToken::new(), ended, is_single });
         self.0.lock().insert(local, Arc::clone(&guest));
         guest
     }
@@ -298,6 +300,13 @@ impl Guest {
     /// Waits for the end of the actor or of its registration, and has the one follow the other.
     async fn attend(&self, to: &impl Behind, node: &Core) {
         let _ended = self.ended.clone().drop_guard();
+        let start = async {
+            to.started().await;
+            if !to.is_gone() {
+                self.started.cancel();
+            }
+            std::future::pending().await
+        };
         tokio::select! { biased;
             has_panicked = to.ended() => {
                 match has_panicked {
@@ -311,7 +320,8 @@ impl Guest {
                     () = self.bridge.told_to_stop() => to.kill().await,
                     () = to.finish() => {}
                 }
-            }
+            },
+            () = start => {}
         }
         report(node, self.bridge.path(), to.failure());
     }
@@ -354,6 +364,6 @@ impl SingletonActor for ActorPath {
         let guest = guests.and_then(|guests| guests.0.lock().get(self.local()).cloned());
         let guest = guest.ok_or(RegisterError::Ended)?;
         guest.is_single.store(true, Ordering::Release);
-        Ok(guest.bridge.until(guest.ended.clone()))
+        Ok(guest.bridge.between(guest.started.clone(), guest.ended.clone()))
     }
 }

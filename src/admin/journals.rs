@@ -17,7 +17,7 @@ pub(super) async fn problems(node: &Node) -> Vec<String> {
     // One that names another cause too is not said yet.
     let is_new = |line: &String| !stores.iter().any(|why| line.contains(&format!("`: {why} (")));
     let others = all.iter().filter_map(|outflow| outflow.problem()).filter(is_new);
-    let others = others.chain(all.iter().filter_map(|outflow| outflow.failing_member()));
+    let others = others.chain(all.iter().flat_map(|outflow| outflow.failing_members()));
     let others = others.chain(slow_actors(node.core()));
     let line = |why| format!("a store of {} cannot be written: {why}", node.address());
     let mut problems: Vec<_> = stores.iter().map(line).chain(others).take(MOST_LISTED).collect();

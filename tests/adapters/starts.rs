@@ -1,5 +1,7 @@
 //! Actors of other frameworks that do not start: the log says so, and `explain` of a singleton.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kameo::actor::{ActorRef, Spawn};
@@ -10,8 +12,10 @@ use tellwire::node::RegisterError;
 use tellwire::service::journal::Store;
 use tellwire::{Node, adapter};
 
+use crate::kameo_till::KameoTill;
 use crate::log::Log;
-use crate::{Add, start, until, within};
+use crate::singletons::Books;
+use crate::{Add, Rest, start, until, within};
 
 /// Finds no database, and panics then if so.
 #[derive(Clone)]
@@ -124,6 +128,34 @@ async fn explain_says_why_a_kameo_singleton_does_not_start() {
     });
     singleton.start().unwrap();
     explains(&node, &["`till`", "does not start here", "on_start", "no database"]).await;
+}
+
+#[tokio::test]
+async fn tells_wait_for_a_singleton_whose_starts_fail_and_explain_says_why_all_the_time() {
+    let (node, is_mended) = (start().await, Arc::new(AtomicBool::new(false)));
+    node.cluster().join([node.address()]).await.unwrap();
+    let (books, may_start) = (Books::default(), Arc::clone(&is_mended));
+    let of_runs = books.clone();
+    let singleton = node.singleton_with("till", move |node, run| {
+        if may_start.load(Ordering::SeqCst) {
+            let (till, (links, _)) = (of_runs.till(), tokio::sync::mpsc::unbounded_channel());
+            let actor = <KameoTill as Spawn>::spawn(KameoTill { till, links });
+            return adapter::kameo(&actor).accept::<Rest>().register(node, run.path);
+        }
+        let actor = <Broken as Spawn>::spawn(Broken(false));
+        adapter::kameo(&actor).accept::<Add>().register(node, run.path)
+    });
+    singleton.start().unwrap();
+    explains(&node, &["no database"]).await;
+    (0..5).for_each(|_| node.group("till").tell_any(&Rest(1)).unwrap());
+    // For more than one start.
+    for _ in 0..75 {
+        let said = node.cluster().explain().await.unwrap().to_string();
+        assert!(said.contains("no database"), "{said}");
+        tokio::time::sleep(TO_FAIL / 5).await;
+    }
+    is_mended.store(true, Ordering::SeqCst);
+    until(|| books.rests.load(Ordering::SeqCst) == 5).await;
 }
 
 #[tokio::test]

@@ -162,16 +162,19 @@ async fn a_member_that_fails_with_all_records_while_another_handles_them() {
     let fail =
         async |order: u32, _: &mut Context| if order < 100 { Err("no paper") } else { Ok(()) };
     node.spawn("/user/sick", fail).unwrap();
+    node.spawn("/user/sick-too", fail).unwrap();
     node.spawn("/user/well", async |_: u32, _: &mut Context| {}).unwrap();
     let tills = node.group("tills");
     tills.join("/user/sick").unwrap();
+    tills.join("/user/sick-too").unwrap();
     tills.join("/user/well").unwrap();
     let orders = node.journal::<u32>("orders", &Store::in_memory()).unwrap();
     let shared = orders.share(&tills).start().unwrap();
-    for order in 0..30 {
+    for order in 0..60 {
         assert!(shared.when_confirmed(orders.append(&order).await.unwrap()).await);
     }
-    let words = ["/user/sick", "fails with all records", "`orders`", "no paper"];
+    let words =
+        ["/user/sick of", "/user/sick-too of", "fails with all records", "`orders`", "no paper"];
     explains(&["-n", &at, "explain"], &words).await;
     while text(&tellwire(&["-n", &at, "explain"]).await.stdout).contains("/user/sick") {
         orders.append(&100).await.unwrap();

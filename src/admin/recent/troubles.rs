@@ -172,7 +172,8 @@ impl Troubles {
         });
         let counts = |trouble: &Trouble| match (trouble.of_node(), explanation) {
             (Some(lost), Some(known)) => !known.is_outside() && !known.is_turned_away(lost),
-            _ => true,
+            (None, Some(known)) => !trouble.is_failed_start(known),
+            (_, None) => true,
         };
         let lately = lately.iter().filter(|(_, trouble)| counts(trouble));
         Wrong::together(lately.map(|(at, trouble)| trouble.wrong(*at, node, explanation)))
@@ -186,6 +187,15 @@ impl Trouble {
             Self::Lost { member, .. } => Some(member.node().address()),
             Self::Panicked(_) => None,
         }
+    }
+
+    /// Returns whether it is the end of a singleton that does not start, which has a line that says
+    /// why.
+    fn is_failed_start(&self, known: &Explanation) -> bool {
+        let Self::Panicked(path) = self else { return false };
+        let Some(name) = path.local().strip_prefix("/singleton/") else { return false };
+        let said = format!("singleton `{name}`: it does not start here");
+        known.remarks.iter().any(|remark| remark.starts_with(&said))
     }
 
     /// Returns whether a later one says the same.

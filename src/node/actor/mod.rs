@@ -62,6 +62,8 @@ pub struct LocalActor {
     path: ActorPath,
     stop: Arc<Stop>,
     stopped: CancellationToken,
+    /// Cancelled when an actor behind this one has started; none if there is no such one.
+    started: Option<CancellationToken>,
 }
 
 /// Asks an actor to stop; looking at it costs no lock.
@@ -122,10 +124,17 @@ impl LocalActor {
         }
     }
 
-    /// Returns a handle to the same actor that counts it as stopped when `stopped` is cancelled.
+    /// Returns what is cancelled when the actor has started, unless it has by now.
+    pub(crate) fn starting(&self) -> Option<CancellationToken> {
+        self.started.clone().filter(|started| !started.is_cancelled())
+    }
+
+    /// Returns a handle to the same actor that counts it as started, and as stopped, when these are
+    /// cancelled.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
-    pub(crate) fn until(&self, stopped: CancellationToken) -> Self {
-        Self { path: self.path.clone(), stop: Arc::clone(&self.stop), stopped }
+    pub(crate) fn between(&self, started: CancellationToken, stopped: CancellationToken) -> Self {
+        let (path, stop) = (self.path.clone(), Arc::clone(&self.stop));
+        Self { path, stop, stopped, started: Some(started) }
     }
 }
 
@@ -188,7 +197,7 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
             life,
         };
         core.tasks.spawn_actor(task.run());
-        Ok(LocalActor { path, stop, stopped })
+        Ok(LocalActor { path, stop, stopped, started: None })
     }
 }
 

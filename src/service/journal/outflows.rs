@@ -34,8 +34,8 @@ pub(crate) struct Outflow {
     /// How many the last sync has found to be gone at the ends of their parts.
     gone: AtomicU64,
     obstacle: Mutex<Option<Obstacle>>,
-    /// A member of the group that fails with all records, while the others get on.
-    failing: Mutex<Option<Failing>>,
+    /// The members of the group that fail with all records, while the others get on.
+    failing: Mutex<Vec<Failing>>,
 }
 
 /// A member of a group that fails with all records.
@@ -43,7 +43,6 @@ struct Failing {
     member: ActorPath,
     #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the operator"))]
     why: String,
-    #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the operator"))]
     latest: Instant,
     logged: Instant,
 }
@@ -210,30 +209,36 @@ impl Outflow {
         })
     }
 
-    /// Says which member of a group has lately failed with all records.
+    /// Says which members of a group have lately failed with all records.
     #[cfg(feature = "admin")]
-    pub(crate) fn failing_member(&self) -> Option<String> {
+    pub(crate) fn failing_members(&self) -> Vec<String> {
         let (failing, journal, to) = (self.failing.lock(), &self.journal, &self.to);
-        let Failing { member, why, .. } =
-            failing.as_ref().filter(|it| now() < it.latest + LATELY)?;
-        Some(format!(
-            "{member} of {to} fails with all records of the journal `{journal}`, and others \
-             handle them: {why}"
-        ))
+        let line = |Failing { member, why, .. }: &Failing| {
+            format!(
+                "{member} of {to} fails with all records of the journal `{journal}`, and others \
+                 handle them: {why}"
+            )
+        };
+        failing.iter().filter(|it| now() < it.latest + LATELY).map(line).collect()
     }
 
-    /// Notes a member that fails with all records. Returns whether none was logged for a while.
+    /// Notes a member that fails with all records. Returns whether it was not logged for a while.
     pub(super) fn note_failing(&self, member: &ActorPath, why: &str) -> bool {
         let (mut failing, now) = (self.failing.lock(), now());
-        let recent = failing.take().map(|it| it.logged).filter(|at| now < *at + LOG_EVERY);
+        let logged = failing.iter().find(|it| it.member == *member).map(|it| it.logged);
+        let recent = logged.filter(|at| now < *at + LOG_EVERY);
+        failing.retain(|it| it.member != *member && now < it.latest + LATELY);
+        if failing.len() >= MOST_FAILING {
+            return false;
+        }
         let (member, why, logged) = (member.clone(), why.to_owned(), recent.unwrap_or(now));
-        *failing = Some(Failing { member, why, latest: now, logged });
+        failing.push(Failing { member, why, latest: now, logged });
         recent.is_none()
     }
 
     /// Forgets that a member fails with all records.
     pub(super) fn clear_failing(&self, member: &ActorPath) {
-        self.failing.lock().take_if(|it| it.member == *member);
+        self.failing.lock().retain(|it| it.member != *member);
     }
 
     /// Returns what keeps a follower from the next record.
@@ -279,8 +284,9 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 #[cfg(feature = "admin")]
 const FORGOTTEN: Duration = Duration::from_secs(86_400);
 /// How long it is said that a member fails with all records, if it gets no more.
-#[cfg(feature = "admin")]
 const LATELY: Duration = Duration::from_secs(60);
+/// Such members of one group that are named.
+const MOST_FAILING: usize = 8;
 /// Followers that are named to who has asked for another one.
 #[cfg(feature = "admin")]
 const MOST_NAMED: usize = 100;

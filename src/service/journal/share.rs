@@ -65,6 +65,8 @@ struct Member {
     failures: u32,
     /// Whether others have handled a record since it [fails with all](Self::fails_with_all).
     is_overtaken: bool,
+    /// The records that it has failed with and others have handled, since it has handled one.
+    made_up: u32,
     rests_until: Option<Instant>,
     pause: Duration,
 }
@@ -299,7 +301,13 @@ impl Shared {
     fn learn(&mut self, source: &Source, path: &ActorPath, handled: &Handled) {
         if handled.through > 0 {
             source.outflow.clear_failing(path);
-            self.members.values_mut().for_each(|it| it.is_overtaken = it.fails_with_all());
+            // One that was tried before comes alone.
+            let first = self.members.get(path).and_then(|member| member.has.first());
+            let failed = first.map_or(0, |(_, tries)| tries.by);
+            for member in self.members.values_mut() {
+                member.is_overtaken = member.fails_with_all();
+                member.made_up = member.made_up.saturating_add(u32::from(member.bit & failed != 0));
+            }
         }
         let Some(member) = self.members.get_mut(path) else { return };
         member.learn(handled);
@@ -310,9 +318,8 @@ impl Shared {
             self.queue.spent(member.repeats(), member.since.elapsed() + start);
         }
         // A bad record says nothing of the member.
-        let Some(fault) = fault.filter(|_| member.is_overtaken && !member.repeats()) else {
-            return;
-        };
+        let is_sick = member.is_overtaken && !member.repeats() || member.made_up >= MOST_FAILURES;
+        let Some(fault) = fault.filter(|_| is_sick) else { return };
         let (journal, follower, why) = (&*source.journal, &*source.follower, fault.to_string());
         if source.outflow.note_failing(path, &why) {
             tracing::warn!(
@@ -364,8 +371,20 @@ impl Shared {
 impl Member {
     fn new(bit: u64) -> Self {
         let (has, since, size, pause) = (Vec::new(), Instant::now(), 1, SHORTEST_PAUSE);
-        let (is_again, failures, is_overtaken, rests_until) = (false, 0, false, None);
-        Self { bit, has, since, is_again, size, failures, is_overtaken, rests_until, pause }
+        let (is_again, failures, is_overtaken, made_up) = (false, 0, false, 0);
+        let rests_until = None;
+        Self {
+            bit,
+            has,
+            since,
+            is_again,
+            size,
+            failures,
+            is_overtaken,
+            made_up,
+            rests_until,
+            pause,
+        }
     }
 
     fn is_free(&self) -> bool {
@@ -390,7 +409,8 @@ impl Member {
     /// Takes its answer for the records that it has.
     fn learn(&mut self, Handled { through, trouble, took }: &Handled) {
         if *through > 0 {
-            (self.pause, self.failures, self.is_overtaken) = (SHORTEST_PAUSE, 0, false);
+            (self.pause, self.failures) = (SHORTEST_PAUSE, 0);
+            (self.is_overtaken, self.made_up) = (false, 0);
         }
         if !self.repeats() && trouble.as_ref().is_none_or(Trouble::is_its_fault) {
             self.failures = self.failures.saturating_add(u32::from(trouble.is_some()));

@@ -95,6 +95,9 @@ struct Task {
     candidate: Candidate,
     /// What runs here.
     actor: Option<LocalActor>,
+    /// The number that this is told, and what tells that it has started, until that is so: tells
+    /// wait meanwhile, or a start that fails would take them along.
+    starting: Option<(u64, CancellationToken)>,
     /// When the last run here has begun.
     begun: Instant,
     /// Members that have asked for it and are answered when it has stopped.
@@ -162,6 +165,7 @@ impl Singletons {
             is_standing_down: false,
             plan,
             actor: None,
+            starting: None,
             begun: now(),
             askers: HashMap::new(),
             failure: None,
@@ -231,10 +235,18 @@ impl Task {
                     None => std::future::pending().await,
                 }
             };
+            let started = async {
+                let Some((number, started)) = &self.starting else {
+                    return std::future::pending().await;
+                };
+                started.cancelled().await;
+                *number
+            };
             tokio::select! {
                 () = self.plan.stop.cancelled() => break,
                 news = Right::news(&mut self.right) => self.heard_of_lease(news).await,
                 () = stopped => self.stopped(),
+                number = started => self.started(number),
                 Some(claimed) = claims.recv() => self.rule(claimed, &mut steps),
                 Some(Ok((from, round, answer))) = self.answers.join_next() => {
                     if let Some(answer) = answer {
@@ -359,30 +371,38 @@ impl Task {
             return;
         };
         self.begun = now();
-        let begun = self.begin(&node, shown);
-        let name = &self.plan.name;
-        let joined = match begun {
+        match self.begin(&node, shown) {
             Ok(actor) => {
-                let joined = self.seat(&actor);
-                self.actor = Some(actor);
-                joined
-            }
-            Err(error) => Err(error),
-        };
-        match joined {
-            Ok(()) => {
-                tracing::info!(singleton = name, number = shown, "it runs here");
                 self.note_number(number);
-                self.plan.runs.send_replace(Some(shown));
-                self.failure = None;
-            }
-            Err(error) => {
-                self.note_failure(self.singletons.take_failure(name).unwrap_or(error));
-                match &self.actor {
-                    Some(actor) => actor.stop(),
-                    None => self.stopped(),
+                self.starting = actor.starting().map(|started| (shown, started));
+                self.actor = Some(actor);
+                if self.starting.is_none() {
+                    self.started(shown);
                 }
             }
+            Err(error) => self.give_up_start(error),
+        }
+    }
+
+    /// Lets the members find the run with this number.
+    fn started(&mut self, number: u64) {
+        self.starting = None;
+        let Some(actor) = &self.actor else { return };
+        // What peers hold back for it goes nowhere else.
+        self.core.directory.keep_open(actor.path().local());
+        if let Err(error) = self.groups.seat(&self.plan.name, actor.path().clone()) {
+            return self.give_up_start(error.to_string());
+        }
+        tracing::info!(singleton = self.plan.name, number, "it runs here");
+        self.plan.runs.send_replace(Some(number));
+        self.failure = None;
+    }
+
+    fn give_up_start(&mut self, error: String) {
+        self.note_failure(self.singletons.take_failure(&self.plan.name).unwrap_or(error));
+        match &self.actor {
+            Some(actor) => actor.stop(),
+            None => self.stopped(),
         }
     }
 
@@ -404,17 +424,10 @@ impl Task {
         begun.map_err(|error| error.to_string())
     }
 
-    /// Lets the members find what runs here.
-    fn seat(&self, actor: &LocalActor) -> Result<(), String> {
-        // What peers hold back for it goes nowhere else.
-        self.core.directory.keep_open(actor.path().local());
-        let joined = self.groups.seat(&self.plan.name, actor.path().clone());
-        joined.map(drop).map_err(|error| error.to_string())
-    }
-
     /// Ends what runs here, after what it has to do unless that has no time, and waits for its end.
     async fn stop_run(&mut self, at_once: bool) {
         let Some(actor) = self.actor.take() else { return };
+        self.starting = None;
         self.plan.runs.send_replace(None);
         // Nobody tells the singleton of a service anything that would wait.
         if !at_once && !self.plan.name.starts_with(OF_SERVICES) {
@@ -485,10 +498,11 @@ impl Task {
 
     /// Notes that it has ended here, and lets others have it.
     fn stopped(&mut self) {
+        let was_starting = self.starting.take().is_some();
         if self.actor.take().is_some() {
             tracing::info!(singleton = self.plan.name, "it has ended by itself");
             let is_news = self.failure.is_none() && !self.core.directory.is_closing();
-            let is_early = is_news && now() < self.begun + AT_ITS_START;
+            let is_early = is_news && (was_starting || now() < self.begun + AT_ITS_START);
             if let Some(why) = self.singletons.take_failure(&self.plan.name) {
                 self.note_failure(why);
             } else if is_early {
@@ -561,7 +575,7 @@ impl Task {
         let name = &self.plan.name;
         let state = self.singletons.cluster.state();
         let fits = |member: &Member| self.plan.selector.includes(member.profile());
-        let remark = if self.actor.is_some() {
+        let remark = if self.actor.is_some() && self.starting.is_none() {
             None
         } else if self.groups.has_member(name) {
             // What kept it from running here is not why it may run nowhere later.
@@ -572,6 +586,8 @@ impl Task {
         } else if let Some(failure) = &self.failure {
             let start = if failure == ENDS_EARLY { "" } else { "it does not start here: " };
             Some(format!("{start}{failure}"))
+        } else if self.starting.is_some() {
+            Some("it is starting here, and tells wait".to_owned())
         } else if facts.incarnation.is_none() {
             // It may be about to be declared dead by the other side of a partition.
             let is_member = self.singletons.cluster.phase() == Phase::Member;
