@@ -12,7 +12,7 @@ use super::record::{Found, Record};
 use super::report::{Recent, RecentEntry, label};
 use super::silence::{Awaited, LOOK_EVERY};
 use super::taps::Recorders;
-use crate::event::{DeadLetter, NodeEvent, OneLine};
+use crate::event::{DeadLetter, NodeEvent, OneLine, cause};
 use crate::membership::event::ClusterEvent;
 use crate::node::clock::{WallClock, now};
 use crate::node::cluster::ClusterUpdate;
@@ -98,9 +98,8 @@ impl Records {
     }
 
     fn take(&self, event: &NodeEvent) {
-        // Each use of the command line is a client, and a node that is gone is looked for again and
-        // again.
-        if is_of_client(event) || self.has_given_up(event) {
+        // Each use of the command line is a client.
+        if is_of_client(event) || self.is_known(event) {
             return;
         }
         if let NodeEvent::ActorPanicked { path } = event {
@@ -119,14 +118,26 @@ impl Records {
         record.add(0, |number| RecentEntry { number, time_ms, ..entry });
     }
 
-    /// Returns whether that is known of a peer which nobody reaches.
-    fn has_given_up(&self, event: &NodeEvent) -> bool {
-        let NodeEvent::GaveUp { .. } = event else { return false };
+    /// Returns whether enough is known of what would push all else out: a node that is gone is
+    /// looked for again and again, and anybody can have handshakes refused.
+    fn is_known(&self, event: &NodeEvent) -> bool {
+        if !matches!(event, NodeEvent::GaveUp { .. } | NodeEvent::HandshakeRefused { .. }) {
+            return false;
+        }
         let (new, now) = (happened(event), self.clock.ms());
         // What is from later was noted while the clock was wrong.
         let lately = now.saturating_sub(LATELY.as_secs() * 1_000)..=now;
-        let is_same = |known: &RecentEntry| (&known.kind, &known.peer) == (&new.kind, &new.peer);
-        self.events.has(|known| is_same(known) && lately.contains(&known.time_ms))
+        let count = |is_alike: &dyn Fn(&RecentEntry) -> bool| {
+            self.events
+                .count(|it| it.kind == new.kind && lately.contains(&it.time_ms) && is_alike(it))
+        };
+        match event {
+            NodeEvent::GaveUp { .. } => count(&|it| it.peer == new.peer) > 0,
+            _ => {
+                count(&|it| cause(&it.text) == cause(&new.text)) > 0
+                    || count(&|_| true) >= MOST_REFUSALS
+            }
+        }
     }
 }
 
@@ -175,5 +186,7 @@ fn entry(variant: &str, mut text: String) -> RecentEntry {
 const MOST_ORDERS: u32 = 100;
 /// Entries of one kind that a node remembers.
 const MOST_ENTRIES: usize = 1_000;
+/// Refused handshakes among the events of a quarter of an hour.
+const MOST_REFUSALS: usize = 100;
 /// Letters of one entry.
 const LONGEST_TEXT: usize = 1_000;

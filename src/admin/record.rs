@@ -64,9 +64,9 @@ impl<T: Clone> Record<T> {
         self.added.notify_waiters();
     }
 
-    /// Returns whether there is such an entry.
-    pub(super) fn has(&self, is: impl Fn(&T) -> bool) -> bool {
-        self.entries.lock().latest.iter().any(|entry| is(&entry.content))
+    /// Counts such entries.
+    pub(super) fn count(&self, is: impl Fn(&T) -> bool) -> usize {
+        self.entries.lock().latest.iter().filter(|entry| is(&entry.content)).count()
     }
 
     /// Counts entries that came too fast.

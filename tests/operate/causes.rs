@@ -785,6 +785,8 @@ async fn who_was_given_the_address_of_a_member_stays_out_while_that_one_does_not
     door.handle().blackhole();
     let copy = with_seed(format!("{at} {}", seed.address())).advertise(&at).start().await.unwrap();
     says_that(&copy, has("forms no cluster".to_owned())).await;
+    let said = copy.cluster().explain().await.unwrap().to_string();
+    assert!(!said.contains("forms a cluster in"), "{said}");
     door.handle().pass();
     says_that(&seed, has(format!("it advertises {at}, where another node answers"))).await;
     // As a network does that loses it.
@@ -794,11 +796,33 @@ async fn who_was_given_the_address_of_a_member_stays_out_while_that_one_does_not
     assert!(copy.cluster().members().is_empty());
     assert!(seed.cluster().members().iter().any(|it| *it.node() == first));
 
+    // Nor is it a restart of that one, when that is gone.
     member.shutdown(LONG).await;
+    until("it to be removed", || seed.cluster().members().len() == 1).await;
+    let before = seed.stats().handshakes_refused;
+    until("more attempts", || seed.stats().handshakes_refused >= before + 2).await;
     door.handle().pass();
     lead(&door, &copy);
     let copy_is_up = |it: &Member| *it.node() == copy.unique_address();
     until("its turn", || seed.cluster().members().iter().any(copy_is_up)).await;
+}
+
+#[tokio::test]
+async fn a_stranger_who_is_refused_again_and_again_pushes_no_events_out() {
+    let host = node().await;
+    let admin = Admin::new(&host, &host.address()).unwrap();
+    host.cluster().join([host.address()]).await.unwrap();
+    for number in 0..1_200_u32 {
+        let mut link = TcpStream::connect(("127.0.0.1", host.address().port())).await.unwrap();
+        // Half of them for another reason each: a frame of that length.
+        let length = if number % 2 == 0 { 1 << 30 } else { (1 << 30) + (number << 8) };
+        link.write_all(&[u32::to_be_bytes(length | 0x40), [0; 4]].concat()).await.unwrap();
+        drop(link.read_to_end(&mut Vec::new()).await);
+    }
+    let events = admin.events(Some(0), Duration::ZERO).await.unwrap().entries;
+    let refusals = events.iter().filter(|it| it.text.contains("handshake")).count();
+    assert!(events.iter().any(|it| it.text.ends_with("is up")), "{refusals}");
+    assert!((1..=100).contains(&refusals), "{refusals}");
 }
 
 #[tokio::test]

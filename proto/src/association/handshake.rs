@@ -28,11 +28,7 @@ impl Association {
         let uid = welcome.from.uid();
         if self.quarantine.contains(uid) {
             if !self.is_known(uid) {
-                return self.violation(
-                    now,
-                    link,
-                    "a node answered that another one has replaced at its address",
-                );
+                return self.violation(now, link, REPLACED);
             }
             self.close(link, QUARANTINED);
             self.outgoing_failed(now, QUARANTINED.to_owned());
@@ -175,7 +171,7 @@ impl Association {
     /// is quarantined.
     fn note_peer(&mut self, now: Instant, uid: Uid) {
         if let Some(known) = self.peer.filter(|known| known.uid != uid) {
-            self.quarantine.fence(known.uid, FenceCause::Final);
+            self.quarantine.fence(known.uid, FenceCause::Replaced);
             self.fence(now, "the peer restarted");
             self.close_links_of_others(uid);
             self.actions.push_back(Action::Incarnation {
@@ -282,6 +278,9 @@ impl Association {
 /// Why the links of a quarantined incarnation are closed.
 pub(super) const QUARANTINED: &str =
     "the peer is quarantined until it begins anew, or is started again";
+/// Why the link to one is closed that still answers, though another one has taken its place.
+const REPLACED: &str = "a node answered that another one has replaced at its address: if that was \
+                        one with a copy of the address, stop it, and start this one again";
 /// Nonce of the Ping that asks for a proof of life on a waiting link; those of `liveness` start at
 /// 1.
 pub const PROOF_NONCE: u64 = 0;

@@ -382,7 +382,7 @@ impl Association {
     /// links are closed, and what waits goes out on the next one.
     pub fn handle_renewal(&mut self, now: Instant, identity: Identity) {
         self.identity = identity;
-        self.quarantine.forget_removed();
+        self.quarantine.keep_final();
         if self.is_stopping {
             return;
         }

@@ -16,7 +16,10 @@ pub enum FenceCause {
     /// The cluster that this node is in has removed it. That ends with this node's membership: the
     /// next cluster may have it as a member.
     Removed,
-    /// It was replaced by a later one, or a user has asked for it.
+    /// Another one has taken its place. That ends with this node's membership too: the other one
+    /// may have been a node with a copy of its address, and this one may still run.
+    Replaced,
+    /// A user has asked for it.
     Final,
 }
 
@@ -33,9 +36,9 @@ impl Quarantine {
         self.fenced.push_back((uid, cause));
     }
 
-    /// Lifts the quarantine of those that a cluster has removed.
-    pub fn forget_removed(&mut self) {
-        self.fenced.retain(|(_, cause)| *cause != FenceCause::Removed);
+    /// Lifts each quarantine that is not final.
+    pub fn keep_final(&mut self) {
+        self.fenced.retain(|(_, cause)| *cause == FenceCause::Final);
     }
 
     /// Tells whether `uid` is quarantined.
@@ -62,13 +65,13 @@ mod tests {
     }
 
     #[test]
-    fn only_those_that_a_cluster_has_removed_are_forgotten() {
+    fn a_quarantine_that_is_final_is_not_lifted() {
         let mut quarantine = Quarantine::default();
         let fences = [(1, FenceCause::Removed), (2, FenceCause::Final), (1, FenceCause::Removed)];
         fences.into_iter().for_each(|(uid, cause)| quarantine.fence(Uid::new(uid), cause));
         quarantine.fence(Uid::new(3), FenceCause::Removed);
         quarantine.fence(Uid::new(3), FenceCause::Final);
-        quarantine.forget_removed();
+        quarantine.keep_final();
         assert_eq!([1, 2, 3].map(|uid| quarantine.contains(Uid::new(uid))), [false, true, true]);
     }
 }

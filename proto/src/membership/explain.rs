@@ -353,7 +353,7 @@ impl fmt::Display for JoinProgress {
                     (_, [_, ..]) => {
                         write!(f, "joins once it reaches {} too", list(out_of_reach))
                     }
-                    ([], _) => f.write_str("none of them has answered"),
+                    ([], _) => f.write_str("none of them has said whether it is in a cluster"),
                     (free, _) => write_company(f, free, asked),
                 }
             }

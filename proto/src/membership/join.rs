@@ -97,6 +97,8 @@ pub(super) struct Joiner {
     invited: Option<Instant>,
     /// Whether a cluster has other settings, and was not seen to end.
     is_unlike: bool,
+    /// Whether the seeds that run, and this node, cannot prove to each other who they are.
+    is_unproven: bool,
     /// Seeds that are in no cluster, and have other settings.
     unlike: BTreeSet<Address>,
     attempts: u32,
@@ -136,6 +138,7 @@ impl Joiner {
             heard: None,
             invited: None,
             is_unlike: false,
+            is_unproven: false,
             unlike: BTreeSet::new(),
             attempts: 0,
             steps: VecDeque::new(),
@@ -342,6 +345,21 @@ impl Joiner {
         } else if self.seeds.contains(of) {
             self.unlike.insert(of.clone());
         }
+    }
+
+    /// Takes note of whether no seed that runs would answer, member or not, so that silence proves
+    /// nothing. Once that is mended, they have their time anew.
+    pub(super) fn handle_unproven(&mut self, now: Instant, is_unproven: bool) {
+        let was_unproven = std::mem::replace(&mut self.is_unproven, is_unproven);
+        if let (Stage::Asking { since, .. }, true) = (&mut self.stage, was_unproven && !is_unproven)
+        {
+            *since = now;
+        }
+    }
+
+    /// Returns whether that keeps this node from forming a cluster.
+    pub(super) fn waits_for_proof(&self) -> bool {
+        self.is_unproven && self.is_first() && !self.goes_ahead
     }
 
     /// Takes the word of a seed that it is no member.
@@ -589,7 +607,7 @@ impl Joiner {
         let since = self.invited.map_or(since, |at| at.max(since));
         let silent = since + self.settings.seed_timeout;
         let forgotten = self.heard.map(|at| at + self.settings.seed_timeout * HEARD_HOLDS);
-        let may_form = self.is_first() && !self.is_unlike;
+        let may_form = self.is_first() && !self.is_unlike && !self.waits_for_proof();
         may_form.then(|| forgotten.map_or(silent, |at| at.max(silent)))
     }
 

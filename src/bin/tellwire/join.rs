@@ -36,7 +36,8 @@ pub(crate) async fn join(
     line(&format!("{state}, and goes on trying:"))?;
     obstacles.iter().try_for_each(|why| line(&format!("- {why}")))?;
     let is_to_form = seeds.first().is_some_and(|seed| is_meant(seed, before.address()));
-    if is_to_form && before.cluster.is_none() { line(FORMS) } else { Ok(()) }
+    let may_form = !obstacles.iter().any(|why| why.contains("forms no cluster"));
+    if is_to_form && may_form && before.cluster.is_none() { line(FORMS) } else { Ok(()) }
 }
 
 const FORMS: &str = "unless a member would let it in, it forms a cluster of its own within \

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use crate::address::{Address, UniqueAddress};
 use crate::event::NodeEvent;
 use crate::membership::event::{ClusterEvent, StopCause};
-use crate::membership::explain::Explanation;
+use crate::membership::explain::{Explanation, JoinProgress};
 use crate::membership::machine::{JoinError, Membership, Phase, RequestError, Transmit};
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::pdu::{self, MembershipPdu};
@@ -27,7 +27,8 @@ use crate::node::cluster::one_way::OneWay;
 use crate::node::cluster::redial::Redial;
 use crate::node::cluster::removed::PendingQuarantines;
 use crate::node::cluster::search::{
-    SearchWatch, by_weight, concerns, explain_silence, hopeless, unheard, unproven, unsaid,
+    SearchWatch, UNPROVEN, by_weight, concerns, explain_silence, hopeless, is_unproven, unheard,
+    unproven, unsaid,
 };
 use crate::node::cluster::view::{EventSummary, OwnMembership};
 use crate::node::cluster::{ClusterCommand, HandleEnds};
@@ -331,10 +332,15 @@ impl Gossiper {
         explanation.unheard =
             unheard(&self.core, explanation.members, self.machine.seeds_elsewhere());
         explanation.remarks.extend(self.halves.remark());
-        explanation.remarks.extend(self.one_cluster.remark(&self.machine));
+        let obstacle = self.one_cluster.remark(&self.machine);
+        if let Some(JoinProgress::Asking { forms_in, .. }) = &mut explanation.joining {
+            forms_in.take_if(|_| obstacle.is_some());
+        }
+        explanation.remarks.extend(obstacle);
         explanation.remarks.extend(self.one_way.remarks(&self.core));
         explanation.remarks.extend(advice(&self.core, explanation.joining.as_ref()));
         explanation.remarks.extend(concerns(&self.core, &explanation));
+        explanation.remarks.extend(self.machine.waits_for_proof().then(|| UNPROVEN.to_owned()));
         let state = self.machine.state();
         let members = state.members().iter().map(|member| member.node().address());
         let known: Vec<_> = members.chain(self.machine.known_elsewhere()).collect();
@@ -424,6 +430,10 @@ impl Gossiper {
         let now = now();
         if self.machine.poll_timeout().is_some_and(|due| due <= now) {
             self.note_traffic();
+            if self.machine.phase() == Phase::Joining {
+                let is_unproven = is_unproven(&self.core, self.machine.known_elsewhere());
+                self.machine.handle_unproven(now, is_unproven);
+            }
             self.machine.handle_timeout(now);
         }
         if self.search.is_due(now, self.machine.phase() == Phase::Joining) {

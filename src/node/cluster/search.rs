@@ -88,6 +88,23 @@ fn undialled(core: &Core, address: &Address) -> Option<String> {
         .then(|| DialError::UnknownScheme(scheme.to_owned()).to_string())
 }
 
+/// Returns whether a certificate or a secret keeps this node from all of these seeds that run, and
+/// one does.
+pub(crate) fn is_unproven<'a>(core: &Core, seeds: impl Iterator<Item = &'a Address>) -> bool {
+    // To a client they do not listen, though there is a link.
+    let is_client = core.why_no_member(core.address()).is_some();
+    let is_refused = |peer: &Peer| {
+        let view = peer.view();
+        let is_about_proof = |why: &String| why.contains("certificate") || why.contains("secret");
+        match view.up_since {
+            Some(_) => Some(is_client),
+            None => view.last_why.as_ref().is_some_and(is_about_proof).then_some(true),
+        }
+    };
+    let running: Vec<_> = seeds.filter_map(|it| core.peers.view(it, is_refused)?).collect();
+    !running.is_empty() && !running.contains(&false)
+}
+
 /// The last link with a peer.
 struct LastLink {
     peer: Address,
@@ -246,6 +263,9 @@ pub(crate) fn hopeless(core: &Core, progress: Option<&JoinProgress>) -> Option<(
     all?.into_iter().next()
 }
 
+/// What is said of a first seed that [is unproven](is_unproven).
+pub(crate) const UNPROVEN: &str = "it forms no cluster, as its seeds may be in one: mend the \
+    certificates or secrets, or tell it to `join` with its own address";
 /// What the transports call the certificate that they show.
 const CERTIFICATE: &str = "the certificate of this node";
 /// Time after which a search that does not get on is reported.

@@ -47,15 +47,12 @@ impl Core {
         self.is_taken(dialler).await.then_some(Refusal::StaleIncarnation)
     }
 
-    /// Returns whether another incarnation has the address of a node, and has not ended.
+    /// Returns whether another incarnation has the address of a node, as far as can be told.
     async fn is_taken(&self, dialler: &UniqueAddress) -> bool {
         let (at, is_rival) = (dialler.address(), self.is_rival(dialler));
         let known = self.peers.view(at, |peer| peer.view().peer.clone()).flatten();
         let Some(known) = known.filter(|known| known != dialler) else { return false };
-        let may_run = || {
-            self.live_incarnation(at).as_ref() == Some(&known)
-                || is_rival && self.gossip.is_member(&known)
-        };
+        let may_run = || is_rival || self.live_incarnation(at).as_ref() == Some(&known);
         if !may_run() {
             return false;
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use rcgen::ExtendedKeyUsagePurpose;
 use tellwire::event::{NodeEvent, Reason};
+use tellwire::membership::ClusterSettings;
 use tellwire::membership::card::{Card, Stance};
 use tellwire::membership::cluster_id::ClusterId;
 use tellwire::membership::gossip::{Gossip, OwnMark};
@@ -89,13 +90,50 @@ async fn a_certificate_for_clients_does_not_take_the_place_of_a_member_that_is_a
     let mut events = ada.events();
     laptop.resolve(double(&ada)).unwrap().tell(&Double(4)).unwrap();
     let is_let_in = event(&mut events, |event| match event {
-        NodeEvent::HandshakeRefused { uid, .. } if uid == Some(laptop.unique_address().uid()) => {
+        NodeEvent::HandshakeRefused { uid, why, .. }
+            if uid == Some(laptop.unique_address().uid()) =>
+        {
+            assert!(why.contains("for clients alone"), "{why}");
             Some(false)
         }
         NodeEvent::AssociationUp { peer, .. } if peer == laptop.unique_address() => Some(true),
         _ => None,
     });
     assert!(!is_let_in.await);
+}
+
+#[tokio::test]
+async fn a_first_seed_that_cannot_prove_who_it_is_forms_no_second_cluster() {
+    let authority = Authority::new("the shop");
+    let ada = member(&authority, &[]).await;
+    let _bob = member(&authority, &[&ada]).await;
+    let of_client = authority.issue_with(&["127.0.0.1"], |params| {
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    });
+    let unfit = [
+        builder(authority.identity_of(&of_client)),
+        builder(authority.identity(&["elsewhere"])),
+        builder(Authority::new("another shop").identity(&["127.0.0.1"])),
+        builder(authority.identity(&["127.0.0.1"]))
+            .shared_secret("6f1ed002ab5595859014ebf0951522d9"),
+    ];
+    let mut nodes = Vec::new();
+    for first in unfit {
+        let first = first.cluster_settings(ClusterSettings::local()).start().await.unwrap();
+        first.cluster().join([first.address(), ada.address()]).await.unwrap();
+        nodes.push(first);
+    }
+    tokio::time::sleep(3 * ClusterSettings::local().join.seed_timeout).await;
+    for first in &nodes {
+        let said = first.cluster().explain().await.unwrap().to_string();
+        assert!(
+            first.cluster().members().is_empty() && said.contains("forms no cluster"),
+            "{said}"
+        );
+    }
+    // Its operator may know better.
+    nodes[3].cluster().join([nodes[3].address()]).await.unwrap();
+    within("a cluster", nodes[3].cluster().when_up()).await.unwrap();
 }
 
 #[tokio::test]

@@ -82,6 +82,21 @@ fn a_node_that_begins_anew_talks_to_all_again_and_what_waited_goes_out() {
     }
 }
 
+/// The one that has replaced it was no restart, but a node with a copy of its address.
+#[test]
+fn a_node_that_begins_anew_talks_again_to_one_that_it_took_for_replaced() {
+    let mut pair = Pair::up(ADA);
+    let first = pair.shells[BOB].uid().get();
+    pair.renew(BOB, 9);
+    pair.tell(BOB);
+    pair.run_for(2 * SECOND);
+    pair.renew(BOB, first);
+    pair.renew(ADA, 10);
+    pair.tell(ADA);
+    pair.run_for(2 * SECOND);
+    assert_eq!(pair.states(), [AssociationState::Up; 2]);
+}
+
 #[test]
 fn a_stranger_is_quarantined_before_it_is_met() {
     let mut pair = Pair::new(1);

@@ -185,8 +185,14 @@ impl Missing {
     pub(super) fn said(&self) -> [String; 2] {
         let minutes = self.over_in.as_secs().div_ceil(60);
         let words = [
-            ("was a member", "is not back: start it again, or wait if it is"),
-            ("were members", "are not back: start them again, or wait if they are"),
+            (
+                "was a member",
+                "is not back: start it again, mend the network if it runs, or wait if it is",
+            ),
+            (
+                "were members",
+                "are not back: start them again, mend the network if they run, or wait if they are",
+            ),
         ];
         words.map(|(was, advice)| {
             format!(

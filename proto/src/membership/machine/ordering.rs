@@ -84,6 +84,18 @@ impl Membership {
         self.settle(now);
     }
 
+    /// Notes whether the seeds that run, and this node, cannot prove to each other who they are.
+    /// They may be in a cluster, so it forms none then, unless it is told to.
+    pub fn handle_unproven(&mut self, now: Instant, is_unproven: bool) {
+        self.joiner.handle_unproven(now, is_unproven);
+    }
+
+    /// Returns whether that keeps this node from forming a cluster.
+    #[must_use]
+    pub fn waits_for_proof(&self) -> bool {
+        self.phase == Phase::Joining && self.joiner.waits_for_proof()
+    }
+
     pub(super) fn check_seeds(&self, seeds: &[Address]) -> Result<(), JoinError> {
         if !(1..=MAX_SEEDS).contains(&seeds.len()) {
             return Err(JoinError::SeedCount { count: seeds.len() });
