@@ -5,7 +5,7 @@ use tellwire::node::{Context, NodeBuilder};
 use tellwire::service::journal::Store;
 
 use crate::browser::{self, Browser};
-use crate::common::{Net, until};
+use crate::common::{Net, until, within};
 use crate::{Shop, tellwire, text};
 
 /// Runs `tellwire explain` until it names the cause.
@@ -176,7 +176,10 @@ async fn a_member_that_fails_with_all_records_while_another_handles_them() {
     let words =
         ["/user/sick of", "/user/sick-too of", "fails with all records", "`orders`", "no paper"];
     explains(&["-n", &at, "explain"], &words).await;
-    while text(&tellwire(&["-n", &at, "explain"]).await.stdout).contains("/user/sick") {
+    let names = async |words| text(&tellwire(&["-n", &at, "explain"]).await.stdout).contains(words);
+    tills.leave("/user/sick-too").unwrap();
+    within("who has left not to be named", async { while names("/user/sick-too").await {} }).await;
+    while names("/user/sick").await {
         orders.append(&100).await.unwrap();
     }
 }

@@ -9,7 +9,7 @@ use tellwire::Node;
 use tellwire::node::Context;
 use tellwire::service::journal::{Follower, Journal, Store};
 use tellwire::testkit::Network;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// Records from these numbers on take half a second, fail, or panic.
 const SLOW: u64 = 1_000_000;
@@ -207,9 +207,10 @@ async fn a_group_that_gets_on_is_not_said_to_be_stuck_at_a_later_record() {
 #[tokio::test(start_paused = true)]
 async fn of_a_member_that_hangs_with_one_of_many_records_the_first_is_not_blamed() {
     let (_network, node, jobs) = start().await;
-    let hangs = async |job: u64, _: &mut Context| match job {
-        SLOW => std::future::pending().await,
-        _ => (),
+    let hangs = async |job: u64, _: &mut Context| {
+        if job == SLOW {
+            std::future::pending::<()>().await;
+        }
     };
     node.spawn("/user/stuck", hangs).unwrap();
     node.group("workers").join("/user/stuck").unwrap();
@@ -218,4 +219,25 @@ async fn of_a_member_that_hangs_with_one_of_many_records_the_first_is_not_blamed
     sleep(Duration::from_secs(15)).await;
     let trouble = follower.trouble().unwrap();
     assert!(trouble.contains("10 s, and may hang with it, or with any of the"), "{trouble}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_a_member_has_failed_with_for_a_while_does_not_wait_for_a_slow_one() {
+    let (_network, node, jobs) = start().await;
+    let slow = async |_: u64, _: &mut Context| sleep(Duration::from_secs(30)).await;
+    let mended = Instant::now() + Duration::from_secs(5);
+    let away = async |mended: &mut Instant, _: u64, _: &mut Context| match Instant::now() < *mended
+    {
+        true => Err("no database"),
+        false => Ok(()),
+    };
+    node.spawn("/user/slow", slow).unwrap();
+    node.spawn_with("/user/away", mended, away).unwrap();
+    for member in ["/user/slow", "/user/away"] {
+        node.group("workers").join(member).unwrap();
+    }
+    let follower = share(&node, &jobs);
+    append(&jobs, 0..20).await;
+    sleep(Duration::from_secs(65)).await;
+    assert_eq!(follower.confirmed(), 20);
 }

@@ -227,7 +227,7 @@ impl Outflow {
         let (mut failing, now) = (self.failing.lock(), now());
         let logged = failing.iter().find(|it| it.member == *member).map(|it| it.logged);
         let recent = logged.filter(|at| now < *at + LOG_EVERY);
-        failing.retain(|it| it.member != *member && now < it.latest + LATELY);
+        failing.retain(|it| it.member != *member);
         if failing.len() >= MOST_FAILING {
             return false;
         }
@@ -236,9 +236,14 @@ impl Outflow {
         recent.is_none()
     }
 
-    /// Forgets that a member fails with all records.
-    pub(super) fn clear_failing(&self, member: &ActorPath) {
-        self.failing.lock().retain(|it| it.member != *member);
+    /// Forgets that members fail with all records, but for some that have done so lately.
+    pub(super) fn keep_failing(&self, is_kept: impl Fn(&ActorPath) -> bool) {
+        self.failing.lock().retain(|it| is_kept(&it.member) && now() < it.latest + LATELY);
+    }
+
+    /// Returns whether that is said of any.
+    pub(super) fn has_failing(&self) -> bool {
+        !self.failing.lock().is_empty()
     }
 
     /// Returns what keeps a follower from the next record.

@@ -2,8 +2,9 @@
 //! failed rest meanwhile. While both wait, untried records and repeated ones have the time of the
 //! members in equal parts: a try may cost a thousand times what a good record does.
 //!
-//! Who fails fast is free most often. So that it does not use up the tries of good records, none
-//! comes to a member again before the others have had it.
+//! Who fails fast is free most often, and would use up the tries of good records. So it does not
+//! get the last try of one before the others have had that. No other try waits for anybody: the
+//! others may be slow, and it may be well again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,6 +43,15 @@ pub(super) struct Taker {
     pub(super) all: u64,
     /// Whether its failures are too many to be the fault of the records.
     pub(super) fails_with_all: bool,
+    /// The number of the last try of a record, if the member has just failed with something.
+    pub(super) last_try: Option<u32>,
+}
+
+impl Taker {
+    fn may_repeat(self, tries: Tries) -> bool {
+        let is_last = self.last_try.is_some_and(|last| tries.count + 1 >= last);
+        !is_last || tries.by & self.bit == 0 || tries.by & self.all == self.all
+    }
 }
 
 struct Waiting {
@@ -115,12 +125,11 @@ impl Queue {
     /// A member that fails with all gets the newest: the next ones may be a row of bad ones, as
     /// after a restart, when those that have failed before count as untried.
     pub(super) fn take(&mut self, most: usize, repeats: bool, who: Taker) -> Vec<(Record, Tries)> {
-        let is_its_turn = |tries: Tries| tries.by & who.bit == 0 || tries.by & who.all == who.all;
         let untried = || match who.fails_with_all {
             true => self.records.values().rev().find(|it| it.tries.count == 0),
             false => self.untried(),
         };
-        let due = repeats.then(|| self.due(is_its_turn)).flatten();
+        let due = repeats.then(|| self.due(|tries| who.may_repeat(tries))).flatten();
         let Some(first) = due.or_else(untried) else { return Vec::new() };
         let (number, mut bytes) = (first.record.number, 0);
         let most = if first.tries.count > 0 { 1 } else { most.max(1) };

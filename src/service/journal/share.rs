@@ -67,6 +67,7 @@ struct Member {
     is_overtaken: bool,
     /// The records that it has failed with and others have handled, since it has handled one.
     made_up: u32,
+    /// None unless its last answer was a failure.
     rests_until: Option<Instant>,
     pause: Duration,
 }
@@ -111,7 +112,7 @@ impl Feed for Shared {
                 }
                 changed = commits.changed() => if changed.is_err() { return },
                 // Members may have come or gone, or somebody has rested.
-                () = sleep(rest), if !is_done => {}
+                () = sleep(rest), if !is_done || source.outflow.has_failing() => {}
                 () = sleep_until(source.asked_rests) => {}
             }
         }
@@ -185,6 +186,7 @@ impl Shared {
             self.again = source.asked().await;
         }
         let there = self.group.members();
+        source.outflow.keep_failing(|member| there.contains(member));
         self.members.retain(|path, member| !member.has.is_empty() || there.contains(path));
         if let Some(first) = self.queue.first().filter(|_| there.is_empty()) {
             match &self.fatal {
@@ -201,7 +203,9 @@ impl Shared {
             let Some(member) = self.members.get_mut(&path).filter(|it| it.is_free()) else {
                 continue;
             };
-            let who = Taker { bit: member.bit, all, fails_with_all: member.fails_with_all() };
+            let last_try = member.rests_until.map(|_| source.tries);
+            let who =
+                Taker { bit: member.bit, all, fails_with_all: member.fails_with_all(), last_try };
             let repeats = self.queue.repeats_next(self.again.is_some(), who.fails_with_all);
             let again = self.again.take_if(|_| repeats);
             member.is_again = again.is_some();
@@ -300,7 +304,7 @@ impl Shared {
     /// Notes what an answer says of a member, and what the batch has cost.
     fn learn(&mut self, source: &Source, path: &ActorPath, handled: &Handled) {
         if handled.through > 0 {
-            source.outflow.clear_failing(path);
+            source.outflow.keep_failing(|member| member != path);
             // One that was tried before comes alone.
             let first = self.members.get(path).and_then(|member| member.has.first());
             let failed = first.map_or(0, |(_, tries)| tries.by);
