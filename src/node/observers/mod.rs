@@ -7,7 +7,8 @@ mod counters;
 mod log_limit;
 mod streams;
 
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -179,10 +180,15 @@ impl Observers {
         let caller = caller(event);
         let alike = || logged.values().filter(|it| it.caller.is_some() == caller.is_some());
         let own = alike().filter(|it| caller.is_some() && it.caller.as_deref() == caller);
-        if alike().count() < MOST_LOGGED && own.count() < MOST_OF_ONE {
-            let caller = caller.map(str::to_owned);
-            logged.insert(cause(&text).to_owned(), Logged { at: now, last: now, alarm, caller });
+        if own.count() >= MOST_OF_ONE {
+            return false;
         }
+        if alike().count() >= MOST_LOGGED {
+            let Some(commonest) = caller.and_then(|_| commonest(&logged)) else { return false };
+            logged.remove(&commonest);
+        }
+        let caller = caller.map(str::to_owned);
+        logged.insert(cause(&text).to_owned(), Logged { at: now, last: now, alarm, caller });
         false
     }
 
@@ -224,6 +230,19 @@ impl Observers {
     }
 }
 
+/// Returns a failure of a caller whose reason most of them have, and of these one that was not
+/// seen for long: it says least.
+fn commonest(logged: &HashMap<String, Logged>) -> Option<String> {
+    fn reason(text: &str) -> &str {
+        text.rsplit(": ").next().unwrap_or(text)
+    }
+    let of_callers = || logged.iter().filter(|(_, it)| it.caller.is_some());
+    let mut counts = BTreeMap::<&str, usize>::new();
+    of_callers().for_each(|(text, _)| *counts.entry(reason(text)).or_default() += 1);
+    let commonest = of_callers().max_by_key(|(text, it)| (counts[reason(text)], Reverse(it.last)));
+    commonest.map(|(text, _)| text.clone())
+}
+
 /// Returns who was refused: the address that it has named, or else its IP address.
 /// None if this node has dialled it, and not heard who it is.
 pub(crate) fn caller(event: &NodeEvent) -> Option<&str> {
@@ -251,6 +270,22 @@ mod tests {
         assert!(is_kept(refused(None, "10.0.0.2: it has expired".to_owned())));
         (0..1_000).for_each(|n| observers.alarm(refused(None, format!("host-{n}: no"))));
         assert!(is_kept(refused("mem://Test@seed:1".parse().ok(), "it has expired".to_owned())));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_who_are_refused_for_one_reason_give_way_to_one_for_another() {
+        let observers =
+            Observers::new("mem://Test@here:1".parse().unwrap(), &ObserveSettings::default());
+        let refused = |why: String| NodeEvent::HandshakeRefused { peer: None, uid: None, why };
+        let scan = |hosts: std::ops::Range<u32>| {
+            hosts.for_each(|n| observers.alarm(refused(format!("host-{n}: it speaks plain text"))));
+        };
+        let expired = refused("10.0.0.2: it has expired".to_owned());
+        scan(0..300);
+        observers.alarm(expired.clone());
+        scan(300..900);
+        let alarms = observers.alarms();
+        assert!(alarms.len() <= MOST_LOGGED && alarms.iter().any(|(_, it)| *it == expired));
     }
 
     #[tokio::test(start_paused = true)]
