@@ -66,10 +66,15 @@ pub(super) async fn answer(
             json(&journals::forget(&here()?, &journal, &follower).await?)
         }
         Question::Join { seeds } => json(&joining::join(node, seeds).await?),
-        Question::Leave => json_or_why(cluster()?.leave().await.map(|cause| match cause {
-            StopCause::Left => cause.to_string(),
-            _ => format!("{cause}; it stays out until it is started again"),
-        })),
+        Question::Leave => {
+            let cluster = cluster()?;
+            let was_outside = cluster.phase() == Phase::Joining;
+            json_or_why(cluster.leave().await.map(|cause| match cause {
+                _ if was_outside => format!("this node was in no cluster; {STAYS_OUT}"),
+                StopCause::Left => cause.to_string(),
+                _ => format!("{cause}; {STAYS_OUT}"),
+            }))
+        }
         Question::Down { node, warn } => {
             let address = node.parse().map_err(|error| format!("`{node}`: {error}"))?;
             let warnings = cluster()?.down_with_warnings(&address).await;
@@ -307,3 +312,5 @@ const MOST_GROUPS: usize = 1_000;
 const MOST_OF_GROUP: usize = 100;
 /// Letters of an order that are logged.
 const LONGEST_ORDER: usize = 300;
+/// What is said of a node that was told to leave, and has not been let go in order.
+const STAYS_OUT: &str = "it stays out until it is started again";

@@ -826,6 +826,23 @@ async fn a_stranger_who_is_refused_again_and_again_pushes_no_events_out() {
 }
 
 #[tokio::test]
+async fn a_question_of_a_node_that_is_no_member_yet_is_refused_and_no_dead_letter() {
+    let host = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Members);
+    let host = host.start().await.unwrap();
+    let newcomer = node().await;
+    Admin::new(&newcomer, &host.address()).unwrap().ping().await.unwrap_err();
+    assert_eq!((host.stats().dead_letters_total(), newcomer.stats().dead_letters_total()), (0, 0));
+}
+
+#[tokio::test]
+async fn a_node_that_waits_for_a_cluster_and_is_told_to_leave_does_not_say_that_it_has_left_one() {
+    let nobody = Net::Tcp.nobody();
+    let node = with_seed(nobody.address.endpoint()).start().await.unwrap();
+    let said = Admin::new(&node, &node.address()).unwrap().leave().await.unwrap();
+    assert!(said.contains("was in no cluster") && said.contains("started again"), "{said}");
+}
+
+#[tokio::test]
 async fn the_log_says_from_where_a_client_comes_that_is_refused() {
     let (log, _guard) = Log::start();
     let host = with_seed("").shared_secret("6f1ed002ab5595859014ebf0951522d9");

@@ -242,6 +242,16 @@ impl Tells {
                 tell.answer();
                 continue;
             }
+            let is_of_node = !peer.address.is_nowhere();
+            if tell.reason() == Reason::NotAccepted && tell.asks_a_service() && is_of_node {
+                // So may a question come that it passes on. Whoever has asked is told.
+                if let Some(held_back) = self.core.log.admit() {
+                    let (peer, target) = (&peer.address, &tell.target);
+                    tracing::info!(%peer, target, held_back, "a node may not ask this one, or not yet");
+                }
+                tell.answer();
+                continue;
+            }
             if tell.reason() == Reason::UnknownPath && tell.asks_a_service() {
                 // Whoever wants to know whether this node has the service asks it.
                 tracing::debug!(peer = %peer.address, target = tell.target, "no such service");

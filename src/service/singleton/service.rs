@@ -621,6 +621,9 @@ impl Task {
                  declared dead, which may still run it until it knows"
                     .to_owned()
             }
+            None if state.self_member().is_some_and(|own| own.status().is_entering()) => {
+                "this node has only just joined, and has not heard where it runs".to_owned()
+            }
             None => "it runs nowhere at the moment".to_owned(),
         }
     }
