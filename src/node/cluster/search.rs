@@ -95,14 +95,19 @@ pub(crate) fn is_unproven<'a>(core: &Core, seeds: impl Iterator<Item = &'a Addre
     let is_client = core.why_no_member(core.address()).is_some();
     let is_refused = |peer: &Peer| {
         let view = peer.view();
-        let is_about_proof = |why: &String| why.contains("certificate") || why.contains("secret");
         match view.up_since {
             Some(_) => Some(is_client),
-            None => view.last_why.as_ref().is_some_and(is_about_proof).then_some(true),
+            None => view.last_why.as_deref().is_some_and(is_about_proof).then_some(true),
         }
     };
     let running: Vec<_> = seeds.filter_map(|it| core.peers.view(it, is_refused)?).collect();
     !running.is_empty() && !running.contains(&false)
+}
+
+/// Returns whether a link has failed over a certificate or a secret. Transports say that in words
+/// alone, among which may be the names of hosts, systems and folders.
+fn is_about_proof(why: &str) -> bool {
+    why.contains("shared secret") || why.split([' ', ',']).any(|word| word == "certificate")
 }
 
 /// The last link with a peer.
@@ -318,5 +323,17 @@ mod tests {
         let due: Vec<_> = (0..100).filter(|second| at(*second, true)).collect();
         assert_eq!(due, [10, 30, 70]);
         assert!(!at(100, false) && !at(101, true) && !at(110, true) && at(111, true));
+    }
+
+    #[test]
+    fn a_name_is_not_taken_for_a_failed_proof() {
+        use crate::association::control::Refusal;
+
+        for refusal in [Refusal::NoSecret, Refusal::OtherSecret] {
+            assert!(is_about_proof(&refusal.to_string()), "{refusal}");
+        }
+        assert!(is_about_proof("the peer wants a certificate, and this node has none"));
+        assert!(!is_about_proof("there is no /run/secrets/certificate-1.sock"));
+        assert!(!is_about_proof(&Refusal::System { system: "secrets".to_owned() }.to_string()));
     }
 }
