@@ -135,9 +135,15 @@ impl Guard {
         TRIED.is_on(&*self.file)
     }
 
-    /// Keeps the database from reading and writing anything more.
+    /// Keeps the database from reading and writing anything more of a file that is damaged.
     pub(super) fn stop(&self) {
         drop(self.failure.set(ErrorKind::InvalidData.into()));
+    }
+
+    /// The same for one that the store has left. A backup may still read it, and must not take that
+    /// for damage.
+    pub(super) fn retire(&self) {
+        drop(self.failure.set(io::Error::other("the store has moved into another file")));
     }
 
     /// Fails if the path leads to another file or to nothing: what is written to one without a name
