@@ -420,7 +420,7 @@ impl Driver {
             self.peer.outbox.activate(link, handle.writer(), is_first);
         }
         self.core.peers.claim_uid(&peer);
-        self.core.observers.event(NodeEvent::AssociationUp { peer });
+        self.reporter().up(peer);
     }
 
     /// Sends what this node takes, before any tell.

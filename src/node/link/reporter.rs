@@ -1,5 +1,7 @@
 //! What others learn of an association: events, counters, and the view that snapshots show.
 
+use std::time::Duration;
+
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::association::AssociationState;
 use crate::association::control::Refusal;
@@ -11,6 +13,11 @@ use crate::node::observers::Counters;
 use crate::node::peer::input::DialError;
 use crate::node::peer::{Peer, REFUSES};
 use crate::transport::{CUT_SHORT, Privacy};
+
+/// A link that ends within this time was of no use, also on a busy machine.
+const BRIEF: Duration = Duration::from_secs(1);
+/// Such links in a row that are logged.
+const MOST_BRIEF_LINKS: u8 = 3;
 
 /// Tells how the association with one peer fares.
 pub(super) struct Reporter<'a> {
@@ -40,7 +47,9 @@ impl Reporter<'_> {
         view.is_only_dialled = link.is_some_and(|link| link.is_dialled)
             && is_open(node.address().scheme())
             && !self.core.bound.iter().any(|at| is_open(at.scheme()));
-        view.peer = Some(node.clone());
+        if view.peer.replace(node.clone()).as_ref() != Some(node) {
+            view.brief_links = 0;
+        }
         if link.is_some_and(|link| link.is_dialled) {
             view.note_answer(node);
         }
@@ -53,13 +62,38 @@ impl Reporter<'_> {
         self.peer.linked.notify_waiters();
     }
 
+    pub(super) fn up(&self, peer: UniqueAddress) {
+        let brief_links = self.peer.view().brief_links;
+        self.up_or_down(NodeEvent::AssociationUp { peer }, brief_links >= MOST_BRIEF_LINKS);
+    }
+
     pub(super) fn down(&self, why: String) {
-        {
+        let brief_links = {
             let mut view = self.peer.view();
-            (view.up_since, view.down_since) = (None, Some(now()));
-            view.last_why = Some(why.clone());
+            let is_brief = view.up_since.take().is_some_and(|since| now() < since + BRIEF);
+            view.brief_links = if is_brief { view.brief_links.saturating_add(1) } else { 0 };
+            (view.down_since, view.last_why) = (Some(now()), Some(why.clone()));
+            view.brief_links
+        };
+        let peer = &self.peer.address;
+        let event = NodeEvent::AssociationDown { peer: peer.clone(), why };
+        self.up_or_down(event, brief_links > MOST_BRIEF_LINKS);
+        if brief_links == MOST_BRIEF_LINKS
+            && let Some(held_back) = self.core.log.admit()
+        {
+            tracing::info!(%peer, held_back, "its links end at once; the next ones are not logged");
         }
-        self.event(|peer| NodeEvent::AssociationDown { peer, why });
+    }
+
+    /// Members dial a seed that they have removed again and again, to see whether another
+    /// incarnation is there. That is one cause, and not a line each time.
+    fn up_or_down(&self, event: NodeEvent, is_repeated: bool) {
+        if is_repeated {
+            tracing::debug!("{event}, once more");
+            self.core.observers.publish_event(event);
+        } else {
+            self.core.observers.event(event);
+        }
     }
 
     pub(super) fn gave_up(&self, reason: Reason, why: String) {

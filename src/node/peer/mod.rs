@@ -118,6 +118,8 @@ pub(crate) struct AssociationView {
     /// When the last link broke.
     pub(crate) down_since: Option<Instant>,
     pub(crate) activations: u64,
+    /// The last links in a row with this incarnation that have ended at once.
+    pub(crate) brief_links: u8,
     pub(crate) round_trip: Option<Duration>,
     /// The nonce of the last Ping, and when it was sent.
     pub(crate) pinged: Option<(u64, Instant)>,
@@ -495,6 +497,7 @@ impl Default for AssociationView {
             linked_at: None,
             down_since: None,
             activations: 0,
+            brief_links: 0,
             round_trip: None,
             pinged: None,
             last_why: None,

@@ -4,7 +4,9 @@ use tellwire::node::EventStream;
 
 use super::*;
 use crate::common::letter;
+use crate::common::log::Log;
 use tellwire::event::Reason;
+use tellwire::transport::InProcessNetwork;
 
 pub(crate) async fn a_removed_incarnation_delivers_nothing_any_more(net: Net) {
     let mut settings = Settings::local();
@@ -59,6 +61,22 @@ pub(crate) async fn who_has_left_is_quarantined_after_a_grace(net: Net) {
     let bob = restart(&net, &address, &[ada.address()]).await;
     bob.cluster().when_up().await.unwrap();
     all_up(&[&ada, &bob]).await;
+}
+
+/// Its members dial a seed again and again, as another incarnation may be there.
+#[tokio::test(start_paused = true)]
+async fn a_seed_that_has_left_and_runs_on_fills_no_log() {
+    let net = Net::Mem(InProcessNetwork::new());
+    let nodes = idle_nodes(&net, 3).await;
+    for node in &nodes {
+        node.cluster().join([nodes[0].address(), nodes[1].address()]).await.unwrap();
+    }
+    all_up(&nodes.iter().collect::<Vec<_>>()).await;
+    assert_eq!(nodes[0].cluster().leave().await, Ok(StopCause::Left));
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let log = Log::down_to(tracing::Level::INFO);
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    assert!(!log.text().contains("the association"), "{}", log.text());
 }
 
 /// Waits until a node is quarantined.
