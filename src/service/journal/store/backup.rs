@@ -86,8 +86,16 @@ impl Tables {
             }
             Err(copy.error_of("nobody waits for it any more"))
         };
-        // The store may have moved into another file.
-        copy_all().or_else(|_| copy_all())
+        let file = || self.with_file(|_, guard| Ok(Arc::downgrade(guard)));
+        for _ in 0..MOST_MOVES {
+            let before = file()?;
+            match copy_all() {
+                // The store has moved into another file, or has opened its own anew.
+                Err(_) if file().is_ok_and(|now| !now.ptr_eq(&before)) => {}
+                copied => return copied,
+            }
+        }
+        copy_all()
     }
 
     /// Copies the next records, and with the last ones all the rest. Returns whether that was all.
@@ -112,6 +120,9 @@ impl Tables {
         guard.failure().map_or(Ok(()), |error| Err(self.failed(error)))
     }
 }
+
+/// How often a backup goes on in another file.
+const MOST_MOVES: usize = 16;
 
 /// Makes an empty file, also where a crash has left a part of one; but not where another copy is
 /// being written.

@@ -75,26 +75,3 @@ impl Tables {
 const FAILED: &str = "its disk has failed to write, so it has to move into a new file";
 /// Bytes that the first changes to a copy may take.
 const ROOM: u64 = 1 << 20;
-
-#[cfg(test)]
-mod tests {
-    use std::collections::HashMap;
-
-    use super::super::checking::Image;
-    use super::super::copying::{add, lacking};
-    use super::*;
-
-    #[test]
-    fn who_checks_a_store_while_it_moves_finds_no_damage() {
-        let folder = tempfile::tempdir().unwrap();
-        let tables = Tables::open(&folder.path().join("store")).unwrap();
-        let image = tables.with_file(|_, guard| Ok(Image::of(guard)?)).unwrap();
-        let (old, beside) = (tables.read_checked().unwrap(), tables.beside().unwrap());
-        let (records, _) = lacking(&old, &HashMap::new()).map_err(|it| tables.error(it)).unwrap();
-        add(&beside, &records, Some(&old)).unwrap();
-        tables.go_on_in(beside).unwrap();
-        assert!(image.has_whole_head());
-        let found = image.has_whole_pages().map_err(|error| tables.error(error));
-        assert!(matches!(found, Err(StoreError::File { .. })), "{found:?}");
-    }
-}

@@ -1,11 +1,16 @@
 //! Copies of a store that is in use.
 
+use std::cell::Cell;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::{fs, thread};
 
 use super::{Desk, Double};
 use crate::service::journal::Keep;
 use crate::service::journal::pdu::{Bytes, Record};
+use crate::service::journal::store::checking::Image;
+use crate::service::journal::store::copying::{add, lacking};
+use crate::service::journal::store::tables::Tables;
 use crate::service::journal::store::{Step, Store, StoreError};
 
 fn back_up(desk: &Desk, to: &std::path::Path) -> Result<(), StoreError> {
@@ -149,4 +154,46 @@ fn backups_of_earlier_versions_say_which_records_followers_went_past() {
         let position = Store::open(&path).unwrap().tables().handled().remove(&key).unwrap();
         assert_eq!((position.last, &position.gaps), ((8, 9), &gaps));
     }
+}
+
+/// Has a store move into a new file with what one has.
+fn move_on(tables: &Tables, from: &Tables) {
+    let (old, beside) = (from.read_checked().unwrap(), tables.beside().unwrap());
+    let (records, _) = lacking(&old, &HashMap::new()).map_err(|it| tables.error(it)).unwrap();
+    add(&beside, &records, Some(&old)).unwrap();
+    tables.go_on_in(beside).unwrap();
+}
+
+#[test]
+fn a_backup_goes_on_however_often_the_store_moves() {
+    let folder = tempfile::tempdir().unwrap();
+    let (file, journal) = (folder.path().join("store"), "journal".into());
+    Desk { disk: Double::new(0), store: Store::open(&file).unwrap(), journal }
+        .append_each(20, 20_000);
+    // Else the move would read into memory what the backup is to miss.
+    let twin = folder.path().join("twin");
+    fs::copy(&file, &twin).unwrap();
+    let (tables, twin) = (Tables::open(&file).unwrap(), Tables::open(&twin).unwrap());
+    let moves = Cell::new(0);
+    let is_wanted = || {
+        if moves.replace(moves.get() + 1) < 3 {
+            move_on(&tables, &twin);
+        }
+        true
+    };
+    let copy = folder.path().join("copy");
+    tables.back_up(&copy, &is_wanted).unwrap();
+    assert!(moves.get() > 3, "it has begun anew after each move");
+    assert_eq!(Tables::open(&copy).unwrap().last("journal"), 20);
+}
+
+#[test]
+fn who_checks_a_store_while_it_moves_finds_no_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let tables = Tables::open(&folder.path().join("store")).unwrap();
+    let image = tables.with_file(|_, guard| Ok(Image::of(guard)?)).unwrap();
+    move_on(&tables, &tables);
+    assert!(image.has_whole_head());
+    let found = image.has_whole_pages().map_err(|error| tables.error(error));
+    assert!(matches!(found, Err(StoreError::File { .. })), "{found:?}");
 }
