@@ -788,7 +788,7 @@ async fn journals_work_in_paused_time() {
     }
 }
 
-/// An hour is in order for one record, as long as no others wait.
+/// Minutes are in order for one record, as long as no others wait.
 #[tokio::test(start_paused = true)]
 async fn an_actor_that_keeps_others_waiting_with_one_record_is_named_within_half_a_minute() {
     let (log, node) = (Log::start(), node().await);
@@ -801,7 +801,7 @@ async fn an_actor_that_keeps_others_waiting_with_one_record_is_named_within_half
     let numbers = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
     numbers.append_all(&(1..=100).collect::<Vec<_>>()).await.unwrap();
     let follower = numbers.follow(&node.resolve("/user/printer").unwrap()).start().unwrap();
-    tokio::time::sleep(Duration::from_secs(300)).await;
+    tokio::time::sleep(Duration::from_secs(240)).await;
     assert_eq!(follower.trouble(), None);
     numbers.append(&101).await.unwrap();
     tokio::time::sleep(Duration::from_secs(30)).await;
@@ -809,6 +809,31 @@ async fn an_actor_that_keeps_others_waiting_with_one_record_is_named_within_half
     assert_eq!(follower.trouble(), Some(format!("record 100: {why}")));
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert!(log.text().contains(why), "{}", log.text());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_actor_that_hangs_with_the_only_record_is_named_after_some_minutes() {
+    let node = node().await;
+    let hang = async |_: u64, _: &mut Context| std::future::pending::<()>().await;
+    let (printer, worker) = (node.spawn("/user/printer", hang), node.spawn("/user/worker", hang));
+    node.group("workers").join(worker.unwrap().path().clone()).unwrap();
+    let numbers = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
+    numbers.append(&1).await.unwrap();
+    let followers = [
+        numbers.follow(&node.resolve(printer.unwrap().path().clone()).unwrap()).start().unwrap(),
+        numbers.share(&node.group("workers")).start().unwrap(),
+    ];
+    tokio::time::sleep(Duration::from_secs(240)).await;
+    assert!(followers.iter().all(|follower| follower.trouble().is_none()));
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    // Also after the journal has asked anew.
+    for minute in 6..30 {
+        for follower in &followers {
+            let trouble = follower.trouble().unwrap_or_default();
+            assert!(trouble.starts_with("record 1: "), "minute {minute}: {trouble}");
+        }
+        tokio::time::sleep(Duration::from_secs(60)).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

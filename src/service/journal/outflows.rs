@@ -200,12 +200,14 @@ impl Outflow {
         let (obstacle, now) = (self.obstacle.lock(), now());
         let lasts = |it: &&Obstacle| now >= it.since + LASTING && now < it.latest + FORGOTTEN;
         let Obstacle { number, why, .. } = obstacle.as_ref().filter(lasts)?;
-        let (journal, to, waiting) = (&self.journal, &self.to, self.waiting());
+        let (journal, to) = (&self.journal, &self.to);
+        let waiting = match self.waiting() {
+            1 => "1 record waits".to_owned(),
+            waiting => format!("{waiting} records wait"),
+        };
         Some(match self.by {
-            Passing::Sync => {
-                format!("the last sync of the journal `{journal}`: {why} ({waiting} records wait)")
-            }
-            _ => not_past(to, (*number, journal), why, &format!("{waiting} records wait")),
+            Passing::Sync => format!("the last sync of the journal `{journal}`: {why} ({waiting})"),
+            _ => not_past(to, (*number, journal), why, &waiting),
         })
     }
 
@@ -258,7 +260,8 @@ impl Outflow {
         let before = obstacle.take();
         let since = before.as_ref().map_or(now, |before| before.since);
         let logged = before.and_then(|before| before.logged);
-        let is_due = now >= since + lasting && logged.is_none_or(|at| now >= at + LOG_EVERY);
+        let pause = |at: Instant| (at - since).clamp(LOG_EVERY, LOG_AT_LEAST_EVERY);
+        let is_due = now >= since + lasting && logged.is_none_or(|at| now >= at + pause(at));
         let logged = if is_due { Some(now) } else { logged };
         *obstacle = Some(Obstacle { number, why: why.to_owned(), since, latest: now, logged });
         is_due
@@ -283,8 +286,10 @@ pub(super) fn not_past(to: &str, (number, of): (u64, &str), why: &str, waiting: 
 
 /// How long something is in the way before anybody is told.
 pub(super) const LASTING: Duration = Duration::from_secs(1);
-/// The time between two lines in the log about the same receiver.
+/// The time between the first two lines in the log about the same receiver.
 const LOG_EVERY: Duration = Duration::from_secs(10);
+/// What that time grows to while the receiver does not get on.
+const LOG_AT_LEAST_EVERY: Duration = Duration::from_secs(600);
 /// How long it is said that a sync has failed, if nobody begins another one.
 #[cfg(feature = "admin")]
 const FORGOTTEN: Duration = Duration::from_secs(86_400);

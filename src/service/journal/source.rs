@@ -373,8 +373,8 @@ impl Source {
     }
 
     /// Notes that nothing is heard of the node of somebody who has a record, or that he has had it
-    /// for longer than a time, while others wait. That may be in order, so the log says it later
-    /// than who looks. It may be any of so many `more` behind it that takes so long.
+    /// for longer than a time while others wait, or for minutes. That may be in order, so the log
+    /// says it later than who looks. It may be any of so many `more` behind it that takes so long.
     pub(super) fn note_wait(
         &self,
         (number, more): (u64, usize),
@@ -385,7 +385,8 @@ impl Source {
             return self.note(number, SILENT.to_owned());
         }
         self.outflow.clear_why(SILENT);
-        if wait >= longest && self.has_others_waiting() {
+        let longest = if self.has_others_waiting() { longest } else { SLOW_WITH_THE_ONLY };
+        if wait >= longest {
             let mut why = still_has(who, longest);
             if more > 0 {
                 why +=
@@ -572,6 +573,9 @@ impl Drop for Following {
 
 /// Says that a node may stand still, or be cut off.
 const SILENT: &str = "nothing is heard of its node";
+/// How long somebody may have the only record that waits before that is said: long jobs are usual,
+/// but in a quiet journal nothing else would show an actor that hangs.
+const SLOW_WITH_THE_ONLY: Duration = Duration::from_secs(300);
 /// How long it is said that somebody has a record before the log says so too.
 const SLOW_LASTING: Duration = Duration::from_secs(20);
 /// Bytes in a batch, unless one record has more.
