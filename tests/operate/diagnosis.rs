@@ -48,7 +48,8 @@ async fn a_wrong_seed() {
     let output = text(&tellwire(&["-n", &first, "explain"]).await.stdout);
     assert!(output.contains("4 of 4") && !output.contains(hint), "{output}");
     let missing = shop.address(4);
-    let words = [&*missing, "is in no cluster yet", &wrong, "refused"];
+    let words =
+        [&*missing, "is in no cluster yet", &wrong, "refused", "`join` with its own address"];
     explains(&["-n", missing.rsplit('@').next().unwrap(), "explain"], &words).await;
     explains(&["-n", &first, "explain", &missing], &words).await;
     let words = ["5 members are expected", "and 4 are", hint];

@@ -341,9 +341,10 @@ impl fmt::Display for JoinProgress {
                     Some(time) => {
                         write!(f, "forms a cluster in {} unless a member answers", seconds(*time))
                     }
-                    None => f.write_str(
+                    None => write!(
+                        f,
                         "waits for one that is a member, or for the first seed, which forms a cluster \
-                         if no other seed is in one",
+                         if no other seed is in one; {WAY_OUT}",
                     ),
                 }
             }
@@ -353,7 +354,9 @@ impl fmt::Display for JoinProgress {
                     (_, [_, ..]) => {
                         write!(f, "joins once it reaches {} too", list(out_of_reach))
                     }
-                    ([], _) => f.write_str("none of them has said whether it is in a cluster"),
+                    ([], _) => {
+                        write!(f, "none of them has said whether it is in a cluster; {WAY_OUT}")
+                    }
                     (free, _) => write_company(f, free, asked),
                 }
             }
@@ -379,9 +382,13 @@ fn write_company(f: &mut fmt::Formatter<'_>, free: &[Address], asked: &[Address]
     let missing: Vec<_> = asked.iter().filter(|it| !free.contains(it)).collect();
     match missing.len() {
         0 => Ok(()),
-        count => write!(f, "; missing: {count} ({})", list(&missing)),
+        count => write!(f, "; missing: {count} ({}); {WAY_OUT}", list(&missing)),
     }
 }
+
+/// What helps a node that waits for others.
+const WAY_OUT: &str =
+    "only if these are gone for good, tell one node to `join` with its own address";
 
 impl fmt::Display for Island {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -507,7 +514,7 @@ mod tests {
         };
         let one = said(&[3]);
         assert!(one.contains("node:3 is in no cluster either"), "{one}");
-        assert!(one.contains("missing: 3 (mem://Test@node:2, "), "{one}");
+        assert!(one.contains("missing: 3 (mem://Test@node:2, ") && one.contains("`join`"), "{one}");
         let all = said(&[2, 3, 4, 5]);
         assert!(all.contains("node:5 are in no") && !all.contains("missing"), "{all}");
     }
