@@ -16,7 +16,7 @@ use crate::event::{DeadLetter, NodeEvent, OneLine, cause};
 use crate::membership::event::ClusterEvent;
 use crate::node::clock::{WallClock, now};
 use crate::node::cluster::ClusterUpdate;
-use crate::node::observers::LogLimit;
+use crate::node::observers::{LogLimit, MOST_OF_ONE, caller};
 use crate::node::{Node, Observed, WeakNode};
 
 /// What is remembered of one node.
@@ -135,6 +135,7 @@ impl Records {
             NodeEvent::GaveUp { .. } => count(&|it| it.peer == new.peer) > 0,
             _ => {
                 count(&|it| cause(&it.text) == cause(&new.text)) > 0
+                    || new.peer.is_some() && count(&|it| it.peer == new.peer) >= MOST_OF_ONE
                     || count(&|_| true) >= MOST_REFUSALS
             }
         }
@@ -160,7 +161,7 @@ fn is_of_client(event: &NodeEvent) -> bool {
 fn happened(event: &NodeEvent) -> RecentEntry {
     let peer = match event {
         NodeEvent::GaveUp { peer, .. } => Some(peer.to_string()),
-        _ => None,
+        _ => caller(event).map(str::to_owned),
     };
     RecentEntry { peer, ..entry(&format!("{event:?}"), event.to_string()) }
 }

@@ -1,8 +1,11 @@
 //! The connections that a node listens to before it knows whose they are: [`Seats`].
 //!
 //! Each takes a seat. Once all are taken, the one that has been silent for longest gives way:
-//! silence costs its sender nothing, and would keep everybody else out.
+//! silence costs its sender nothing, and would keep everybody else out. If one host has most of
+//! them, it is one of these, or a host that dials fast enough would leave nobody the time to speak.
 
+use std::fs;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -19,16 +22,24 @@ pub(crate) struct Seats {
     /// What bounds the number, for the log.
     limit: &'static str,
     taken: Mutex<Taken>,
+    hasher: RandomState,
     log: LogLimit,
 }
 
 #[derive(Debug, Default)]
 struct Taken {
     /// The silent ones, in the order in which they fell silent.
-    silent: LiteMap<u64, CancellationToken>,
+    silent: LiteMap<u64, Silent>,
     busy: usize,
     /// The number that was given last.
     last: u64,
+}
+
+/// A connection that may have to give way.
+#[derive(Debug)]
+struct Silent {
+    host: u64,
+    lost: CancellationToken,
 }
 
 /// The seat of one connection, which is free again when this is dropped.
@@ -37,44 +48,58 @@ pub(crate) struct Seat {
     seats: Arc<Seats>,
     /// Its number among the silent ones; [`BUSY`] if it is none of them.
     number: AtomicU64,
+    /// The hash of the host that it comes from.
+    host: u64,
     lost: CancellationToken,
+}
+
+/// Lowers a number of seats, with what it is called, to a quarter of the files that this process
+/// may open, where the system tells: they would run out before anybody gives way.
+pub(crate) fn within_open_files(limit: (usize, &'static str)) -> (usize, &'static str) {
+    let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
+    let files = limits
+        .split_once("Max open files")
+        .and_then(|(_, rest)| rest.trim_start().split_once(' ')?.0.parse::<usize>().ok());
+    match files.map(|files| files.div_ceil(4)) {
+        Some(most) if most < limit.0 => (most, "a quarter of the open files (`ulimit -n`)"),
+        _ => limit,
+    }
 }
 
 impl Seats {
     /// Makes them for a node that logs so many lines of one kind per second.
     pub(crate) fn new(most: usize, limit: &'static str, log_lines: u32) -> Arc<Self> {
         let log = LogLimit::each_minute(log_lines);
-        Arc::new(Self { most, limit, taken: Mutex::default(), log })
+        Arc::new(Self { most, limit, taken: Mutex::default(), hasher: RandomState::new(), log })
     }
 
-    /// Takes a seat for a connection that has said nothing yet; none if all others are busy.
-    pub(crate) fn take(self: &Arc<Self>) -> Option<Seat> {
-        self.take_until(CancellationToken::new())
+    /// Takes a seat for a connection from a host that has said nothing yet; none if all others are
+    /// busy.
+    pub(crate) fn take(self: &Arc<Self>, host: &str) -> Option<Seat> {
+        self.take_until(self.hasher.hash_one(host), CancellationToken::new())
     }
 
     /// Takes one for a connection that has a seat elsewhere too, and loses both at once.
     #[cfg(feature = "page")]
     pub(crate) fn take_beside(self: &Arc<Self>, other: &Seat) -> Option<Seat> {
-        self.take_until(other.lost.clone())
+        self.take_until(other.host, other.lost.clone())
     }
 
-    fn take_until(self: &Arc<Self>, lost: CancellationToken) -> Option<Seat> {
+    fn take_until(self: &Arc<Self>, host: u64, lost: CancellationToken) -> Option<Seat> {
         let (number, gives_way) = {
             let mut taken = self.taken.lock();
             let is_full = taken.silent.len() + taken.busy >= self.most;
-            let oldest = taken.silent.first().filter(|_| is_full).map(|(number, _)| *number);
-            let oldest = oldest.and_then(|number| taken.silent.remove(&number));
+            let oldest = if is_full { taken.give_way() } else { None };
             let has_room = !is_full || oldest.is_some();
-            (has_room.then(|| taken.seat(&lost)), oldest)
+            (has_room.then(|| taken.seat(host, &lost)), oldest)
         };
         if let Some(silent) = gives_way {
             self.warn("the one that was silent for longest gives way");
-            silent.cancel();
+            silent.lost.cancel();
         } else if number.is_none() {
             self.warn("none of them is silent, so the next one is refused");
         }
-        let seat = |number| Seat { seats: Arc::clone(self), number: AtomicU64::new(number), lost };
-        number.map(seat)
+        Some(Seat { seats: Arc::clone(self), number: AtomicU64::new(number?), host, lost })
     }
 
     fn warn(&self, outcome: &str) {
@@ -86,10 +111,25 @@ impl Seats {
 }
 
 impl Taken {
-    fn seat(&mut self, lost: &CancellationToken) -> u64 {
+    fn seat(&mut self, host: u64, lost: &CancellationToken) -> u64 {
         self.last += 1;
-        self.silent.insert(self.last, lost.clone());
+        self.silent.insert(self.last, Silent { host, lost: lost.clone() });
         self.last
+    }
+
+    /// Frees the seat of the one that has been silent for longest, of the host that has more than
+    /// half of them if there is one.
+    fn give_way(&mut self) -> Option<Silent> {
+        let silent = self.silent.as_slice();
+        // Where each of another host cancels one of this, only a host with more than half is left.
+        let (mut host, mut lead) = (0, 0_usize);
+        for (_, it) in silent {
+            host = if lead == 0 { it.host } else { host };
+            lead = if it.host == host { lead + 1 } else { lead - 1 };
+        }
+        let has_most = 2 * silent.iter().filter(|(_, it)| it.host == host).count() > silent.len();
+        let oldest = silent.iter().find(|(_, it)| !has_most || it.host == host)?.0;
+        self.silent.remove(&oldest)
     }
 }
 
@@ -115,7 +155,7 @@ impl Seat {
         let mut taken = self.seats.taken.lock();
         if self.number.load(Ordering::Relaxed) == BUSY {
             taken.busy -= 1;
-            self.number.store(taken.seat(&self.lost), Ordering::Relaxed);
+            self.number.store(taken.seat(self.host, &self.lost), Ordering::Relaxed);
         }
     }
 }
@@ -140,7 +180,7 @@ mod tests {
     #[test]
     fn the_longest_silent_one_gives_way_and_a_busy_one_never_does() {
         let seats = Seats::new(3, "a test", 0);
-        let take = || seats.take();
+        let take = || seats.take("host");
         let [first, second, third] = [(); 3].map(|()| take().unwrap());
         first.keep();
         let fourth = take().unwrap();
@@ -156,14 +196,24 @@ mod tests {
         assert!(take().is_some());
     }
 
+    #[test]
+    fn a_host_that_has_most_seats_gives_way_before_others_however_old() {
+        let seats = Seats::new(7, "a test", 0);
+        let slow = ["ada", "bob"].map(|host| seats.take(host).unwrap());
+        let crowd: Vec<_> = (0..100).map(|_| seats.take("scanner").unwrap()).collect();
+        let _next = seats.take("cy").unwrap();
+        assert!(slow.iter().all(|seat| !seat.lost.is_cancelled()));
+        assert_eq!(crowd.iter().position(|seat| !seat.lost.is_cancelled()), Some(96));
+    }
+
     #[cfg(feature = "page")]
     #[test]
     fn who_falls_silent_again_is_the_last_to_give_way() {
         let seats = Seats::new(2, "a test", 0);
-        let [first, second] = [(); 2].map(|()| seats.take().unwrap());
+        let [first, second] = [(); 2].map(|()| seats.take("host").unwrap());
         first.keep();
         first.fall_silent();
-        drop(seats.take().unwrap());
+        drop(seats.take("host").unwrap());
         assert!(second.lost.is_cancelled() && !first.lost.is_cancelled());
     }
 
@@ -171,13 +221,13 @@ mod tests {
     #[test]
     fn who_gives_way_in_one_place_does_so_in_both() {
         let [seats, others] = [2, 1].map(|most| Seats::new(most, "a test", 0));
-        let [first, second] = [(); 2].map(|()| seats.take().unwrap());
+        let [first, second] = [(); 2].map(|()| seats.take("host").unwrap());
         first.keep();
         let beside = others.take_beside(&first).unwrap();
         let _next = others.take_beside(&second).unwrap();
         assert!(first.lost.is_cancelled() && !second.lost.is_cancelled());
         drop((first, beside));
-        let _third = seats.take().unwrap();
+        let _third = seats.take("host").unwrap();
         assert!(!second.lost.is_cancelled(), "the seat of the first one is free");
     }
 }

@@ -76,7 +76,12 @@ impl UnixSockets {
                     return Ok(acceptor);
                 }
                 Err(error) if error.kind() == ErrorKind::AddrInUse => taken = error,
-                Err(error) => return Err(error),
+                Err(error) => {
+                    return Err(io::Error::new(
+                        error.kind(),
+                        format!("{}: {error}", path.display()),
+                    ));
+                }
             }
         }
         Err(taken)

@@ -1,5 +1,6 @@
 //! A node that runs out of descriptors goes on accepting once there are some again.
 
+use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
@@ -12,7 +13,7 @@ use crate::{Healthy, Target};
 #[cfg(unix)]
 #[tokio::test]
 async fn a_node_without_descriptors_serves_again_when_there_are_some() {
-    let mut child = Starved::start();
+    let mut child = Starved::start(8);
     let address: tellwire::Address = child.address.parse().expect("an address");
     let mut dials = Vec::new();
     for _ in 0..500 {
@@ -30,6 +31,24 @@ async fn a_node_without_descriptors_serves_again_when_there_are_some() {
     child.end();
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn silent_links_leave_a_node_its_descriptors() {
+    let mut child = Starved::start(64);
+    let address: tellwire::Address = child.address.parse().expect("an address");
+    let mut dials = Vec::new();
+    for _ in 0..500 {
+        let dial = TcpStream::connect((address.host(), address.port()));
+        dials.push(soon(dial).await.expect("a dial"));
+    }
+    let healthy = Healthy::start().await;
+    let echo = healthy.0.resolve(format!("{address}/user/echo")).expect("a path");
+    let note = crate::Note { text: "are you there?".to_owned() };
+    // Long before the silent ones before it would have run out of time, fifty after fifty.
+    assert_eq!(echo.ask_if_up(&note, PATIENCE).await, Ok(note));
+    child.end();
+}
+
 /// A node in a process of its own that may open 64 descriptors.
 struct Starved {
     process: Child,
@@ -39,13 +58,14 @@ struct Starved {
 }
 
 impl Starved {
-    fn start() -> Self {
+    /// Starts one whose program leaves it so many of them at most.
+    fn start(left: usize) -> Self {
         let test = std::env::current_exe().expect("this test");
         let mut process = Command::new("sh")
             .args(["-c", "ulimit -n 64 && exec \"$0\" \"$@\""])
             .arg(test)
             .args(["--ignored", "--exact", "descriptors::starved_node", "--nocapture"])
-            .env(CHILD, "yes")
+            .env(CHILD, left.to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -71,10 +91,10 @@ impl Starved {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "runs in a process of its own, started by its parent"]
 async fn starved_node() {
-    if std::env::var_os(CHILD).is_none() {
-        return;
-    }
+    let Ok(left) = std::env::var(CHILD) else { return };
     let target = Target::start().await;
+    let mut taken: Vec<_> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
+    taken.truncate(taken.len().saturating_sub(left.parse().expect("a number")));
     announce(&target.node);
     let wait = tokio::task::spawn_blocking(|| std::io::stdin().read(&mut [0]));
     wait.await.expect("a thread").expect("a pipe");
@@ -86,5 +106,5 @@ fn announce(node: &Node) {
 }
 
 const MARK: &str = "node at ";
-/// The environment variable that marks the child process.
+/// The environment variable that marks the child process, with the descriptors that are left.
 const CHILD: &str = "TELLWIRE_STARVED_NODE";

@@ -81,11 +81,14 @@ async fn garbage_in_place_of_a_hello_closes_the_link() {
         bytes[0] = bytes[0].max(1);
         bytes
     }));
+    let log = Log::start();
     for bytes in garbage {
         let mut raw = Raw::connect(&target.node, chooser(1)).await;
         raw.try_send(&bytes).await;
         assert_eq!(raw.next().await, None, "{bytes:02x?}");
     }
+    let log = log.text();
+    assert!(log.matches("another protocol").count() == 1 && !log.contains("frame of"), "{log}");
     target.serves_a_healthy_peer().await;
 }
 

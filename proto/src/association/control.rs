@@ -294,6 +294,10 @@ impl Refusal {
             Self::OwnAddress => format!(
                 "the address of {peer} leads back to this node, or to another one that is {own}, too"
             ),
+            // "This node" would be the wrong one.
+            Self::Version { min, max } => format!("no common version: it speaks {min} to {max}"),
+            Self::System { system } => format!("another system: it belongs to `{system}`"),
+            Self::WrongTarget { address } => format!("wrong target: it is {address}"),
             _ => self.to_string(),
         }
     }

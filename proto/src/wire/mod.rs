@@ -329,19 +329,26 @@ pub enum FrameError {
 }
 
 fn too_large(length: usize, limit: usize) -> String {
-    // What comes in place of a length: the first four bytes of another protocol.
-    match u32::try_from(length).unwrap_or_default().to_be_bytes() {
+    let otherwise = || format!("frame of {length} bytes exceeds the limit of {limit}");
+    other_protocol(length).map_or_else(otherwise, str::to_owned)
+}
+
+/// Says which other protocol begins with the four bytes that came in place of a length, if that is
+/// known.
+#[doc(hidden)]
+#[must_use]
+pub fn other_protocol(length: usize) -> Option<&'static str> {
+    Some(match u32::try_from(length).unwrap_or_default().to_be_bytes() {
         // A TLS record, an alert or a handshake, of any version.
-        [0x15 | 0x16, 0x03, ..] => "the peer speaks TLS, and this side plain text".to_owned(),
+        [0x15 | 0x16, 0x03, ..] => "the peer speaks TLS, and this side plain text",
         first if HTTP.contains(&&first) => {
-            "the peer speaks HTTP, and this side the protocol of nodes".to_owned()
+            "the peer speaks HTTP, and this side the protocol of nodes"
         }
         first if PROXY.contains(&&first) => {
             "a proxy in between begins with the PROXY protocol, which has to be turned off there"
-                .to_owned()
         }
-        _ => format!("frame of {length} bytes exceeds the limit of {limit}"),
-    }
+        _ => return None,
+    })
 }
 
 /// How requests of HTTP begin, and answers.

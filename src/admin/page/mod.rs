@@ -35,7 +35,7 @@ use self::overview::Shown;
 use super::answer::{is_ready, why_not_ready};
 use super::figures::{figures, prometheus};
 use crate::node::observers::LogLimit;
-use crate::node::seats::{Seat, Seats};
+use crate::node::seats::{Seat, Seats, within_open_files};
 use crate::node::{Node, NodeBuilder, StartError, WeakNode};
 
 impl NodeBuilder {
@@ -128,7 +128,8 @@ fn serve(node: &Node, at: &str) -> std::io::Result<()> {
 
 /// Serves each browser in a task of the node, which ends with it.
 async fn accept(node: &WeakNode, listener: &TcpListener, router: &Router, log_lines: u32) {
-    let seats = Seats::new(MOST_BROWSERS, "connections to the page", log_lines);
+    let (most, limit) = within_open_files((MOST_BROWSERS, "connections to the page"));
+    let seats = Seats::new(most, limit, log_lines);
     let log = LogLimit::each_minute(log_lines);
     let Ok(page) = listener.local_addr() else { return };
     loop {
@@ -145,7 +146,7 @@ async fn accept(node: &WeakNode, listener: &TcpListener, router: &Router, log_li
                 continue;
             }
         };
-        let Some(seat) = seats.take().map(Arc::new) else { continue };
+        let Some(seat) = seats.take(&from.ip().to_string()).map(Arc::new) else { continue };
         let to = stream.local_addr().ok().map(|to| to.ip());
         let visitor = Visitor::new(from.ip(), to, page);
         let router = router.clone().layer(Extension(visitor)).layer(Extension(Arc::clone(&seat)));

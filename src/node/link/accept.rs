@@ -21,14 +21,15 @@ use crate::node::error::ResolveError;
 use crate::node::link::{HANDSHAKE_LIMIT, proof};
 use crate::node::observers::{Counters, LogLimit};
 use crate::node::peer::input::{AcceptedLink, Input, LinkReader, LinkWriter, NewLink, check_names};
-use crate::node::seats::{Seat, Seats};
+use crate::node::seats::{Seat, Seats, within_open_files};
 use crate::transport::{Link, Listener, PeerNames, TransportError, with_causes};
-use crate::wire::{FrameDecoder, HelloPrefix};
+use crate::wire::{FrameDecoder, FrameError, HelloPrefix, other_protocol};
 
 /// Returns the seats for handshakes, which all listeners of a node share.
 pub(crate) fn handshakes(core: &Core) -> Arc<Seats> {
     let (inbound, observe) = (&core.settings.inbound, &core.settings.observe);
-    Seats::new(inbound.max_handshakes, "inbound.max_handshakes", observe.log_lines_per_second)
+    let limit = within_open_files((inbound.max_handshakes, "inbound.max_handshakes"));
+    Seats::new(limit.0, limit.1, observe.log_lines_per_second)
 }
 
 /// Accepts links until the node closes.
@@ -46,6 +47,8 @@ pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: B
             Ok(link) => {
                 pause = SHORTEST_PAUSE;
                 admit(&core, &handshakes, link);
+                // Who has given way has to close its link before ever more are accepted.
+                tokio::task::yield_now().await;
             }
             Err(TransportError::Closed) => return,
             Err(error) => {
@@ -62,7 +65,7 @@ pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: B
 
 /// Starts the handshake of a link, unless too many are in progress.
 fn admit(core: &Arc<Core>, handshakes: &Arc<Seats>, link: Link) {
-    let Some(seat) = handshakes.take() else {
+    let Some(seat) = handshakes.take(host_of(link.remote())) else {
         Counters::add(&core.observers.counters.handshakes_refused, 1);
         return;
     };
@@ -148,7 +151,10 @@ async fn greet(
 /// Counts and reports a link that has brought no Hello.
 fn note_unheard(core: &Core, remote: &str, error: &HelloError) {
     Counters::add(&core.observers.counters.handshakes_refused, 1);
-    if error.is_about_the_peer() {
+    if let HelloError::Fault(FrameFault::Frame(FrameError::TooLarge { length, .. })) = error {
+        // Without the length, which would make a new cause of all that a scanner tries.
+        alarm(core, remote, &other_protocol(*length).unwrap_or(UNKNOWN_PROTOCOL));
+    } else if error.is_about_the_peer() {
         alarm(core, remote, error);
     } else if let Some(held_back) = core.log.admit() {
         let why = error.to_string();
@@ -345,6 +351,8 @@ impl HelloError {
     }
 }
 
+/// What is said of a dialler whose first frame is larger than any Hello.
+const UNKNOWN_PROTOCOL: &str = "the peer speaks another protocol than that of nodes";
 /// The wait after the first accept error; it doubles with each further one.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
 /// The longest wait after an accept error.

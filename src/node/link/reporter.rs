@@ -78,9 +78,8 @@ impl Reporter<'_> {
         let peer = &self.peer.address;
         let event = NodeEvent::AssociationDown { peer: peer.clone(), why };
         self.up_or_down(event, brief_links > MOST_BRIEF_LINKS);
-        if brief_links == MOST_BRIEF_LINKS
-            && let Some(held_back) = self.core.log.admit()
-        {
+        let is_last_logged = brief_links == MOST_BRIEF_LINKS;
+        if let Some(held_back) = is_last_logged.then(|| self.core.log.admit()).flatten() {
             tracing::info!(%peer, held_back, "its links end at once; the next ones are not logged");
         }
     }

@@ -44,8 +44,8 @@ pub(crate) struct Observers {
 /// A failure that was logged.
 #[derive(Debug)]
 struct Logged {
-    /// When it was logged last.
-    at: Instant,
+    /// When it was logged last; none if its line was held back.
+    at: Option<Instant>,
     /// When it happened last.
     last: Instant,
     /// The event, if somebody has to see to it.
@@ -59,8 +59,8 @@ struct Logged {
 const REPEATED_WITHIN: Duration = Duration::from_secs(60);
 /// Failures that are remembered for that: so many of callers, and as many others.
 const MOST_LOGGED: usize = 256;
-/// Those of one caller among them.
-const MOST_OF_ONE: usize = 8;
+/// Those of one caller among them. No others of it are logged meanwhile.
+pub(crate) const MOST_OF_ONE: usize = 8;
 
 impl Observers {
     pub(crate) fn new(local: Address, settings: &ObserveSettings) -> Self {
@@ -146,6 +146,11 @@ impl Observers {
                 true => tracing::warn!(held_back, "{event}"),
                 false => tracing::info!(held_back, "{event}"),
             }
+        } else if is_failure(&event) {
+            self.logged()
+                .get_mut(cause(&event.to_string()))
+                .into_iter()
+                .for_each(|it| it.at = None);
         }
         self.events.publish(event);
     }
@@ -157,22 +162,15 @@ impl Observers {
             // A peer may have refused it already, and why is the same.
             return self.logged().keys().any(|logged| logged.contains(cause(why)));
         }
-        let is_failure = matches!(
-            event,
-            NodeEvent::HandshakeRefused { .. }
-                | NodeEvent::Introduced { .. }
-                | NodeEvent::GaveUp { .. }
-                | NodeEvent::QuarantinedBy { .. }
-        );
-        if !is_failure {
+        if !is_failure(event) {
             return false;
         }
         let (now, text) = (now(), event.to_string());
         let mut logged = self.logged();
         let alarm = is_alarm.then(|| event.clone());
         if let Some(known) = logged.get_mut(cause(&text)) {
-            let is_recent = now < known.at + REPEATED_WITHIN;
-            let at = if is_recent { known.at } else { now };
+            let is_recent = known.at.is_some_and(|at| now < at + REPEATED_WITHIN);
+            let at = if is_recent { known.at } else { Some(now) };
             (known.at, known.last, known.alarm) = (at, now, alarm);
             return is_recent;
         }
@@ -181,14 +179,14 @@ impl Observers {
         let alike = || logged.values().filter(|it| it.caller.is_some() == caller.is_some());
         let own = alike().filter(|it| caller.is_some() && it.caller.as_deref() == caller);
         if own.count() >= MOST_OF_ONE {
-            return false;
+            return true;
         }
         if alike().count() >= MOST_LOGGED {
             let Some(commonest) = caller.and_then(|_| commonest(&logged)) else { return false };
             logged.remove(&commonest);
         }
         let caller = caller.map(str::to_owned);
-        logged.insert(cause(&text).to_owned(), Logged { at: now, last: now, alarm, caller });
+        logged.insert(cause(&text).to_owned(), Logged { at: Some(now), last: now, alarm, caller });
         false
     }
 
@@ -228,6 +226,17 @@ impl Observers {
     pub(crate) fn refused_by_peers(&self) -> Vec<(Reason, u64)> {
         self.refused_by_peers.non_zero()
     }
+}
+
+/// Returns whether an event may come again and again for one cause.
+fn is_failure(event: &NodeEvent) -> bool {
+    matches!(
+        event,
+        NodeEvent::HandshakeRefused { .. }
+            | NodeEvent::Introduced { .. }
+            | NodeEvent::GaveUp { .. }
+            | NodeEvent::QuarantinedBy { .. }
+    )
 }
 
 /// Returns a failure of a caller whose reason most of them have, and of these one that was not
@@ -286,6 +295,19 @@ mod tests {
         scan(300..900);
         let alarms = observers.alarms();
         assert!(alarms.len() <= MOST_LOGGED && alarms.iter().any(|(_, it)| *it == expired));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_caller_leaves_others_their_lines_and_what_was_held_back_is_logged_the_next_time() {
+        let observers =
+            Observers::new("mem://Test@here:1".parse().unwrap(), &ObserveSettings::default());
+        let refused = |why: String| NodeEvent::HandshakeRefused { peer: None, uid: None, why };
+        (0..1_000).for_each(|n| observers.alarm(refused(format!("10.0.0.4: reason {n}"))));
+        assert_eq!(observers.log.admit(), Some(None));
+        while observers.log.admit().is_some() {}
+        let expired = refused("10.0.0.2: it has expired".to_owned());
+        observers.alarm(expired.clone());
+        assert!(!observers.repeats(&expired, true));
     }
 
     #[tokio::test(start_paused = true)]

@@ -41,7 +41,7 @@ struct State {
     looked_at: Instant,
     /// What the files hold, if peers would refuse it now: it may only become valid later.
     later: Option<Arc<Keys>>,
-    /// Why what the files hold is not in use, if so.
+    /// Says why what the files hold is not in use, if so.
     refused: Option<String>,
     /// The addresses of the nodes whose identity it is, one for each host.
     nodes: Vec<Address>,
@@ -181,12 +181,7 @@ impl Identity {
     pub(crate) fn concerns(&self, own: &Address) -> Vec<String> {
         self.0.state.lock().note(own);
         let keys = self.keys();
-        let refused = self.0.state.lock().refused.clone().map(|why| {
-            format!(
-                "the changed certificate is of no use, and the former one stays, as do the former \
-                 authorities: {why}"
-            )
-        });
+        let refused = self.0.state.lock().refused.clone();
         let weak = keys.weak_authorities().iter().map(|authority| {
             format!(
                 "this node takes no certificate of the authority {}: its RSA key has fewer than 2048 \
@@ -246,7 +241,15 @@ impl Shared {
 
     fn reload(&self, state: &mut State) -> Result<(), IdentityError> {
         let outcome = self.read(state);
-        state.refused = outcome.as_ref().err().map(ToString::to_string);
+        state.refused = outcome.as_ref().err().map(|why| {
+            let what = match why {
+                IdentityError::Unreadable { .. } => {
+                    "nobody can tell whether the certificate has changed"
+                }
+                _ => "the changed certificate is of no use",
+            };
+            format!("{what}, and the former one stays, as do the former authorities: {why}")
+        });
         outcome
     }
 
