@@ -566,11 +566,10 @@ impl Joiner {
     /// Joins a cluster, or forms one as a node that was a member before, if enough has been heard.
     fn join_if_possible(&mut self, now: Instant) {
         let Stage::Asking { .. } = self.stage else { return };
+        let returning = self.returning.as_ref().filter(|it| !it.awaits(now, &self.seeds));
         if let Some((of, cluster)) = self.answers().door(now) {
             self.request(now, of, cluster);
-        } else if let Some((company, before)) =
-            self.returning.as_ref().and_then(|it| it.company(now))
-        {
+        } else if let Some((company, before)) = returning.and_then(|it| it.company(now)) {
             self.steps.push_back(JoinStep::FormAgain(company, before));
         }
     }

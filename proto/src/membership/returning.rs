@@ -62,6 +62,13 @@ impl Returning {
         self.former.iter().filter(|address| **address != self.own)
     }
 
+    /// Returns whether a seed before this node may yet answer. It may remember an earlier cluster, as
+    /// when all were stopped one after the other, and form one with this node at this very moment.
+    pub(super) fn awaits(&self, now: Instant, seeds: &[Address]) -> bool {
+        let is_awaited = |seed: &Address| *seed < self.own && !self.answers.has_answered(seed);
+        now < self.since + self.patience && seeds.iter().any(is_awaited)
+    }
+
     /// Returns who is in no cluster, this node among them, if there is none; with the number of
     /// those that form one before this node does, if they can.
     pub(super) fn company(&self, now: Instant) -> Option<(BTreeSet<Address>, u32)> {

@@ -631,3 +631,21 @@ fn members_that_could_not_finish_leaving_count_for_who_forms_a_cluster_again() {
         world.assert_agreed(&[1, 2, 3, 4, 5]);
     }
 }
+
+#[test]
+fn nodes_that_were_stopped_one_after_the_other_form_one_cluster_whoever_answers_first() {
+    let mut world = World::formed(&[1, 2, 3]);
+    let cluster = world.nodes[&1].cluster().unwrap();
+    (1..=3).for_each(|n| world.crash(n));
+    world.cut_off(&[1], &[2, 3]);
+    for (n, former) in [(3, &[2, 3][..]), (2, &[2, 3]), (1, &[1, 2, 3])] {
+        world.launch(n, settings(), Profile::default(), Box::new(KeepMajority::default()));
+        let (seed, former) = (seeds(&[1, 2, 3]), seeds(former));
+        world.with(n, |node, now| node.handle_remembered(now, seed, cluster, former)).unwrap();
+    }
+    world.run(1);
+    assert_eq!(world.phase(2), Phase::Joining, "the first one may count on it");
+    world.heal();
+    world.run(20);
+    world.assert_agreed(&[1, 2, 3]);
+}
