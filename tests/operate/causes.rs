@@ -459,6 +459,9 @@ async fn a_node_that_ends_in_order_is_not_wrong() {
 
     let said = tellwire(&["-n", &at, "explain"]).await;
     assert_eq!(said.status.code(), Some(0), "{}", text(&said.stdout));
+    let refused = || async { tellwire(&["-n", &shop.address(1), "explain"]).await.stderr };
+    within("its refusal", async { while !text(&refused().await).contains("shutting down") {} })
+        .await;
     GATE.notify_one();
     ended.await.unwrap();
 }

@@ -56,6 +56,14 @@ impl Trouble {
 impl From<AdminError> for Trouble {
     fn from(error: AdminError) -> Self {
         match error {
+            AdminError::Ask { node, why: AskError::Unreached { why } }
+                if why.starts_with(Reason::NodeStopped.text()) =>
+            {
+                Self::Silent(format!(
+                    "{node} is shutting down, and takes no more questions; if that takes long, \
+                     another member knows whom it waits for"
+                ))
+            }
             AdminError::Ask { .. } => Self::Silent(error.to_string()),
             AdminError::Unknown { .. } => Self::Unknown(error.to_string()),
             _ => Self::Refused(error.to_string()),

@@ -51,7 +51,11 @@ impl Explanation {
         let centres = self.unreachable_data_centres.iter().map(LostDataCentre::to_string);
         add(centres.map(Wrong::from).collect());
         add(self.missing.iter().filter(is_away).map(Missing::wrong).collect());
-        add(self.turned_away.iter().map(|(who, why)| kept_out(who, why)).collect());
+        // Who has formed a cluster of its own meanwhile has that line.
+        let is_apart =
+            |who: &Address| self.islands.iter().filter(lasts).any(|it| it.member.address() == who);
+        let kept = self.turned_away.iter().filter(|(who, _)| !is_apart(who));
+        add(kept.map(|(who, why)| kept_out(who, why)).collect());
         add(self.islands.iter().filter(lasts).map(Island::wrong).collect());
         add(self.waiting.iter().filter(waits).map(Waiting::wrong).collect());
         let remarks = self.remarks.iter().filter(|it| !self.is_of_unreachable(it));

@@ -109,6 +109,9 @@ impl Membership {
                 self.note_removed_seed(member.node().address());
                 if previous == MemberStatus::Down {
                     self.note_lost(member.node().address());
+                } else if previous == MemberStatus::Exiting {
+                    // It was back, if it was ever lost, and has left in order.
+                    self.lost.retain(|lost| lost != member.node().address());
                 }
                 self.events.push_back(ClusterEvent::Removed { member, previous });
             }

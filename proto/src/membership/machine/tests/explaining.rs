@@ -282,3 +282,27 @@ fn a_seed_that_has_left_is_not_missed_by_a_node_that_has_begun_anew_since() {
     world.assert_agreed(&[2, 3, 4]);
     assert_eq!(world.nodes[&4].seeds_elsewhere(), []);
 }
+
+#[test]
+fn a_seed_that_has_left_is_not_missed_by_a_node_that_was_started_again_before() {
+    let mut world = super::joining::lost_and_formed_anew(&[1, 2], &[1, 2]);
+    world.with(2, |node, now| node.handle_leave(now, &address(2))).unwrap();
+    world.run(4);
+    world.end_duties();
+    world.run(10);
+    world.assert_agreed(&[1]);
+    assert_eq!(world.nodes[&1].seeds_elsewhere(), []);
+}
+
+#[test]
+fn a_node_that_is_not_let_in_and_forms_a_cluster_of_its_own_is_one_line() {
+    let mut world = World::formed(&[1, 2]);
+    let mut other = settings();
+    other.detector = DetectorSettings::Deadline { acceptable_pause: 5 * SECOND };
+    world.start_with(3, &[1, 2], other, Profile::default());
+    world.run(10);
+    world.join(3, &[3]).unwrap();
+    world.run(20);
+    let said = world.nodes[&1].explain(world.now).problems();
+    assert!(said.len() == 1 && said[0].contains("belongs to another cluster"), "{said:?}");
+}
