@@ -222,6 +222,11 @@ impl Shutdown {
         }
         core.tasks.drivers.close();
         let in_time = timeout_at(until, core.tasks.drivers.wait()).await.is_ok() && is_over;
+        core.tasks.last_writes.close();
+        drop(
+            timeout_at(until.min(Instant::now() + LAST_WRITES), core.tasks.last_writes.wait())
+                .await,
+        );
         core.tasks.cancel.cancel();
         // A link whose peer takes nothing more goes on trying for a second, without this.
         drop(timeout_at(until.max(Instant::now() + SHORT), core.tasks.ended()).await);
@@ -253,6 +258,8 @@ fn unsent(core: &Core) -> u64 {
 pub(crate) const LONGEST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// The time between two looks at what the actors still have.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// How long a store may take for the last writes. Without them, a lease runs out by itself.
+const LAST_WRITES: Duration = Duration::from_secs(2);
 /// What tasks that were told to end get for it.
 const SHORT: Duration = Duration::from_millis(100);
 

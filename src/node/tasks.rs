@@ -23,6 +23,8 @@ pub(crate) struct Tasks {
     pub(crate) cancel: CancellationToken,
     pub(crate) actors: TaskTracker,
     pub(crate) drivers: TaskTracker,
+    /// What has something to write once the node closes, such as a lease that it gives back.
+    pub(crate) last_writes: TaskTracker,
     others: TaskTracker,
     decoders: Arc<Decoders>,
     pub(crate) runtime: Handle,
@@ -38,6 +40,7 @@ impl Tasks {
             cancel,
             actors: TaskTracker::new(),
             drivers: TaskTracker::new(),
+            last_writes: TaskTracker::new(),
             others: TaskTracker::new(),
             decoders: Arc::new(Decoders::new()),
             runtime,

@@ -1,12 +1,15 @@
 //! Journals and their followers, when the node of one of them stands still or crashes.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tellwire::Node;
 use tellwire::node::Context;
 use tellwire::service::journal::{Follower, Journal, Store};
 use tellwire::testkit::Network;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Has the printer on another node follow the orders of this one.
@@ -42,6 +45,80 @@ async fn a_follower_whose_node_stands_still_is_named_before_the_link_is_given_up
     network.recover();
     assert!(follower.when_confirmed(2).await);
     assert_eq!(follower.trouble(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_that_ends_the_process_of_its_actor_is_set_aside_and_no_other_one() {
+    for is_shared in [false, true] {
+        // Two stay, so that the cluster does.
+        let network = Network::builder(3).seed(1).seeds([0]).start().await.unwrap();
+        network.members().all_up(3).await;
+        let (here, (fatal, mut ends)) = (network.node(0).unwrap(), mpsc::unbounded_channel());
+        let work = |node: &Node| {
+            let work =
+                async |fatal: &mut mpsc::UnboundedSender<()>, order: u64, _: &mut Context| {
+                    if order == 50 {
+                        fatal.send(()).unwrap();
+                        std::future::pending::<()>().await;
+                    }
+                };
+            let printer = node.spawn_with("/user/printer", fatal.clone(), work).unwrap();
+            node.group("printers").join(printer.path().clone()).unwrap();
+        };
+        work(&network.node(2).unwrap());
+        let orders = here.journal::<u64>("orders", &Store::in_memory()).unwrap();
+        orders.append_all(&(1..=100).collect::<Vec<_>>()).await.unwrap();
+        let printer = format!("{}/user/printer", network.address(2).unwrap());
+        let follow = match is_shared {
+            true => orders.share(&here.group("printers")),
+            false => orders.follow(&here.resolve(printer).unwrap()),
+        };
+        let follower = follow.tries(2).start().unwrap();
+        // The last one comes of trying it again.
+        for crash in 1..=5 {
+            timeout(Duration::from_secs(600), ends.recv()).await.unwrap();
+            network.crash(2).await.unwrap();
+            work(&network.restart(2).await.unwrap());
+            if crash >= 4 {
+                sleep(Duration::from_secs(120)).await;
+                let aside = orders.set_aside().await.unwrap();
+                let aside: Vec<_> = aside.iter().map(|it| it.number).collect();
+                assert_eq!((follower.confirmed(), aside, ends.len()), (100, vec![50], 0));
+                orders.try_again(follower.name(), ..).await.unwrap();
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_that_hangs_when_it_is_tried_again_holds_up_no_others_and_is_named() {
+    let network = Network::pair().await.unwrap();
+    let (node, is_mended) = (network.node(0).unwrap(), Arc::new(AtomicBool::new(false)));
+    for worker in ["/user/a", "/user/b"] {
+        let work = async |is_mended: &mut Arc<AtomicBool>, order: u64, _: &mut Context| {
+            if order <= 6 && !is_mended.load(Ordering::SeqCst) {
+                return Err("no paper");
+            }
+            if order == 1 {
+                std::future::pending::<()>().await;
+            }
+            Ok(())
+        };
+        let worker = node.spawn_with(worker, Arc::clone(&is_mended), work).unwrap();
+        node.group("printers").join(worker.path().clone()).unwrap();
+    }
+    let orders = node.journal::<u64>("orders", &Store::in_memory()).unwrap();
+    orders.append_all(&[1, 2, 3, 4, 5, 6]).await.unwrap();
+    let follower = orders.share(&node.group("printers")).tries(1).start().unwrap();
+    assert!(follower.when_confirmed(6).await);
+    is_mended.store(true, Ordering::SeqCst);
+    orders.try_again(follower.name(), ..).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(orders.set_aside().await.unwrap().len(), 1);
+    sleep(Duration::from_secs(330)).await;
+    assert!(follower.when_confirmed(orders.append(&7).await.unwrap()).await);
+    let trouble = follower.trouble().unwrap_or_default();
+    assert!(trouble.starts_with("record 1: ") && trouble.contains("has had it"), "{trouble}");
 }
 
 /// The answer to the last records is lost, and nobody needs it any more.

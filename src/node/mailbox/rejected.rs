@@ -78,7 +78,7 @@ impl RejectedTell {
         let (reason, reply) = (self.reason(), self.rejected.envelope.reply.take());
         let is_ask = reply.is_some();
         if let Some(reply) = reply {
-            reply.fail(reason);
+            reply.refuse(reason, self.rejected.why.detail.as_deref());
         }
         is_ask
     }

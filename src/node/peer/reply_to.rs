@@ -293,6 +293,17 @@ impl ReplyTo {
         self.send_failure(reason);
     }
 
+    /// The same for what has not reached its actor. A journal also learns where a record cannot be
+    /// read.
+    pub(crate) fn refuse(mut self, reason: Reason, detail: Option<&str>) {
+        match detail.filter(|_| reason == Reason::Undecodable && self.is_of_record()) {
+            Some(detail) => {
+                self.end(Err(Unhandled { reason, why: Some(format!("{reason}: {detail}")) }));
+            }
+            None => self.fail(reason),
+        }
+    }
+
     /// Encodes a reply as the asker takes it, to be sent later.
     #[cfg(feature = "entities")]
     pub(crate) fn encode<R: RemoteMessage>(

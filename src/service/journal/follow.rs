@@ -27,6 +27,7 @@ use super::reach::{is_up, reach, unreached};
 use super::share::Shared;
 use super::source::{Feed, Source};
 use super::store::{Store, StoreError};
+use crate::address::UniqueAddress;
 use crate::event::Reason;
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
@@ -93,6 +94,8 @@ struct Single {
     doubts: u32,
     /// That it has said so, until it is known which ones: it does not say that for ever.
     lack: Option<Handled>,
+    /// The last record of those with which the actor's process has ended, and how often it has.
+    crashes: (u64, u32),
     /// The last [beginning](Source::begun) after which it has got records.
     begun: Option<u64>,
     pause: Duration,
@@ -131,6 +134,7 @@ impl Follow {
             size: FIRST,
             given: 0,
             failed: (0, 0),
+            crashes: (0, 0),
             doubts: 0,
             lack: None,
             begun: None,
@@ -194,11 +198,14 @@ impl Feed for Single {
             }
             if let Some(record) = source.asked().await {
                 if !self.reaches(source).await {
+                    source.put_back(record.number);
                     continue;
                 }
                 self.give_again(source, record).await;
             }
-            let read = source.read(source.confirmed(), self.size).await;
+            let is_suspect = source.confirmed() < self.crashes.0 && self.crashes.1 >= ALONE_AFTER;
+            let read =
+                source.read(source.confirmed(), if is_suspect { 1 } else { self.size }).await;
             match read.map(|records| source.of_one_term(records)) {
                 Ok(records) if records.is_empty() => {
                     source.save();
@@ -323,6 +330,7 @@ impl Single {
             Err(error) => return self.rest(source, first, error.to_string()).await,
         };
         self.given = records.last().map_or(0, |record| record.number);
+        let node = self.service.peer().view().peer.clone();
         let answer = self.ask(source, &batch).await;
         if records.len() > 1 && answer.as_ref().is_err_and(is_too_large) {
             // Some that the peer takes one by one.
@@ -347,6 +355,9 @@ impl Single {
                 self.failed = (0, 0);
                 self.size = paced(self.size, took);
             }
+            (Some(trouble), Some(next)) if trouble.is_link_lost() => {
+                self.link_lost(source, next, node).await;
+            }
             (Some(trouble), Some(next)) => self.failed(source, next, &trouble).await,
             // It is still busy with the rest.
             (None, Some(_)) if through > 0 => {
@@ -369,6 +380,27 @@ impl Single {
                 self.rest(source, source.confirmed() + 1, why).await;
                 true
             }
+        }
+    }
+
+    /// Waits until the node is back that had some records from `first` on. If it is another
+    /// incarnation again and again, one of them may be what ends it.
+    async fn link_lost(
+        &mut self,
+        source: &mut Source,
+        first: &Record,
+        node: Option<UniqueAddress>,
+    ) {
+        let last = std::mem::take(&mut self.given);
+        self.rest(source, first.number, LINK_LOST.to_owned()).await;
+        self.reaches(source).await;
+        if self.service.peer().view().peer == node {
+            return;
+        }
+        let before = if first.number <= self.crashes.0 { self.crashes } else { (last, 0) };
+        self.crashes = (before.0, before.1.saturating_add(1));
+        if before.1 >= ALONE_AFTER {
+            self.failed(source, first, &Trouble::fatal()).await;
         }
     }
 
@@ -414,13 +446,17 @@ impl Trouble {
             (_, Some(why)) => why.to_owned(),
             (AskError::Unreached { why }, _) => why.clone(),
             (AskError::Failed(Reason::LinkLost | Reason::NewIncarnation), _) => {
-                "the link to its node has ended".to_owned()
+                LINK_LOST.to_owned()
             }
             (AskError::Failed(reason), _) => reason.to_string(),
             (AskError::Timeout(_), _) => "its node does not say what has become of it".to_owned(),
             _ => error.to_string(),
         };
-        let reason = if is_too_large(error) { Reason::TooLarge } else { Reason::Unreachable };
+        let reason = match error {
+            AskError::Failed(Reason::LinkLost | Reason::NewIncarnation) => Reason::LinkLost,
+            _ if is_too_large(error) => Reason::TooLarge,
+            _ => Reason::Unreachable,
+        };
         Self { reason, why: Some(why) }
     }
 }
@@ -477,6 +513,10 @@ debug_by!(Follow, |it| journal: it.journal);
 
 /// The path of this service on each node.
 pub(super) const SERVICE_PATH: &str = "/system/journal";
+/// How often a process may end with a record before that comes alone. Each later time counts as a
+/// try of it; one crash says nothing of the records.
+pub(super) const ALONE_AFTER: u32 = 2;
+const LINK_LOST: &str = "the link to its node has ended";
 /// How often a follower may say in a row that it lacks records, before it is given a pause.
 const MOST_DOUBTS: u32 = 8;
 /// Records in the first batch, and in the largest one.

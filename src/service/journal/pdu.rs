@@ -82,9 +82,20 @@ impl Trouble {
         self.reason == Reason::MailboxFull
     }
 
-    /// Returns whether nobody has taken the batch.
+    /// Says that a record may be what ends the process of its actor.
+    pub(super) fn fatal() -> Self {
+        let why = "the node of its actor has ended, or was cut off, while that had it";
+        Self { reason: Reason::NoReply, why: Some(why.to_owned()) }
+    }
+
+    /// Returns whether nobody has answered for the batch.
     pub(super) fn is_unreached(&self) -> bool {
-        self.reason == Reason::Unreachable
+        self.reason == Reason::Unreachable || self.is_link_lost()
+    }
+
+    /// Returns whether the link has ended while its node had the batch.
+    pub(super) fn is_link_lost(&self) -> bool {
+        self.reason == Reason::LinkLost
     }
 
     /// Returns whether the actor has had the record, and may fail with it for ever.
@@ -116,6 +127,9 @@ impl fmt::Display for Trouble {
             // Not each framework tells of a panic.
             Reason::NoReply => "the actor has given no reply, and may have panicked",
             Reason::UnknownPath => "there is no actor at this path",
+            Reason::UnknownManifest => {
+                "unknown manifest: its program lacks this type, or this version"
+            }
             Reason::NodeStopped => "its node is about to stop",
             _ => self.reason.text(),
         };

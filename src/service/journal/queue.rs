@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::follow::{LONGEST_PAUSE, SHORTEST_PAUSE};
+use super::follow::{ALONE_AFTER, LONGEST_PAUSE, SHORTEST_PAUSE};
 use super::pdu::Record;
 use super::source::MOST_BYTES;
 
@@ -32,6 +32,15 @@ pub(super) struct Tries {
     pub(super) count: u32,
     /// The bits of these members.
     pub(super) by: u64,
+    /// How often the link to a member has ended while that had it.
+    pub(super) crashes: u32,
+}
+
+impl Tries {
+    /// Returns whether the record comes alone, in the time that repeated ones have.
+    pub(super) fn is_repeated(self) -> bool {
+        self.count > 0 || self.crashes >= ALONE_AFTER
+    }
 }
 
 /// A member that takes records.
@@ -70,6 +79,7 @@ impl Queue {
     pub(super) fn add_failed(&mut self, record: Record, tries: Tries) {
         let pause =
             SHORTEST_PAUSE * 2_u32.saturating_pow(tries.count.saturating_sub(1).min(MOST_DOUBLED));
+        let pause = if tries.crashes > ALONE_AFTER { LONGEST_PAUSE } else { pause };
         let rests_until = Some(Instant::now() + pause.min(LONGEST_PAUSE));
         self.put(Waiting { record, tries, rests_until });
     }
@@ -107,14 +117,16 @@ impl Queue {
     }
 
     fn untried(&self) -> Option<&Waiting> {
-        self.records.values().find(|it| it.tries.count == 0)
+        self.records.values().find(|it| !it.tries.is_repeated())
     }
 
     /// Returns the one that has waited longest for its next try, of those that are meant.
     fn due(&self, is_meant: impl Fn(Tries) -> bool) -> Option<&Waiting> {
         let now = Instant::now();
         let is_due = |it: &&Waiting| {
-            it.tries.count > 0 && it.rests_until.is_none_or(|at| at <= now) && is_meant(it.tries)
+            it.tries.is_repeated()
+                && it.rests_until.is_none_or(|at| at <= now)
+                && is_meant(it.tries)
         };
         self.records.values().filter(is_due).min_by_key(|it| it.rests_until)
     }
@@ -126,16 +138,18 @@ impl Queue {
     /// after a restart, when those that have failed before count as untried.
     pub(super) fn take(&mut self, most: usize, repeats: bool, who: Taker) -> Vec<(Record, Tries)> {
         let untried = || match who.fails_with_all {
-            true => self.records.values().rev().find(|it| it.tries.count == 0),
+            true => self.records.values().rev().find(|it| !it.tries.is_repeated()),
             false => self.untried(),
         };
         let due = repeats.then(|| self.due(|tries| who.may_repeat(tries))).flatten();
         let Some(first) = due.or_else(untried) else { return Vec::new() };
         let (number, mut bytes) = (first.record.number, 0);
-        let most = if first.tries.count > 0 { 1 } else { most.max(1) };
+        let most = if first.tries.is_repeated() { 1 } else { most.max(1) };
         let behind = self.records.range(number..).map(|(_, it)| it);
-        let alike =
-            behind.filter(|it| it.tries.count == first.tries.count).take(most).take_while(|it| {
+        let alike = behind
+            .filter(|it| it.tries.is_repeated() == first.tries.is_repeated())
+            .take(most)
+            .take_while(|it| {
                 bytes += it.record.size();
                 it.record.number == number || bytes <= MOST_BYTES
             });

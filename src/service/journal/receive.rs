@@ -522,9 +522,9 @@ impl Subscription {
                 Leftover::Waits(parked) => parked.reject(Reason::MailboxFull),
             });
         });
-        let reply = rejected.and_then(|it| Some((it.envelope.reply?, it.why.reason)));
-        let Some((reply, reason)) = reply else { return Some(way) };
-        reply.fail(reason);
+        let reply = rejected.and_then(|it| Some((it.envelope.reply?, it.why)));
+        let Some((reply, why)) = reply else { return Some(way) };
+        reply.refuse(why.reason, why.detail.as_deref());
         None
     }
 
@@ -815,6 +815,17 @@ mod tests {
             is_new.push(taken.load(Ordering::Relaxed) > before);
         }
         assert_eq!(is_new, [true, true, false, false, true, true, false]);
+    }
+
+    #[tokio::test]
+    async fn the_journal_learns_where_a_record_cannot_be_read() {
+        let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
+        node.spawn("/user/open", async |_: String, _: &mut Context| {}).unwrap();
+        let service = RemoteRef::to_service(node.core(), "/system/journal", &node.address());
+        let cut_short = batch("j", "/user/open", "bincode:tellwire.v1.String");
+        let answer: Handled = service.unwrap().ask(&cut_short, TIME).await.unwrap();
+        let why = answer.trouble.unwrap().to_string();
+        assert!(why.starts_with("undecodable payload: "), "{why}");
     }
 
     /// Such as were on their way when the following ended, or wait for an actor without a store.

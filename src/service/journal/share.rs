@@ -14,7 +14,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::follow::{
-    LONGEST_PAUSE, PATIENCE, SERVICE_PATH, SHORTEST_PAUSE, SLOW, not_set_aside, outcome, paced,
+    ALONE_AFTER, LONGEST_PAUSE, PATIENCE, SERVICE_PATH, SHORTEST_PAUSE, SLOW, not_set_aside,
+    outcome, paced,
 };
 use super::outflows::Passing;
 use super::pdu::{Handled, Record, Trouble};
@@ -182,9 +183,6 @@ impl Shared {
 
     /// Gives records to the members that have none.
     async fn give(&mut self, source: &mut Source) {
-        if self.again.is_none() && !self.members.values().any(|member| member.is_again) {
-            self.again = source.asked().await;
-        }
         let there = self.group.members();
         source.outflow.keep_failing(|member| there.contains(member));
         self.members.retain(|path, member| !member.has.is_empty() || there.contains(path));
@@ -203,6 +201,9 @@ impl Shared {
             let Some(member) = self.members.get_mut(&path).filter(|it| it.is_free()) else {
                 continue;
             };
+            if self.again.is_none() {
+                self.again = source.asked().await;
+            }
             let last_try = member.rests_until.map(|_| source.tries);
             let who =
                 Taker { bit: member.bit, all, fails_with_all: member.fails_with_all(), last_try };
@@ -282,6 +283,7 @@ impl Shared {
         let Handled { through, trouble, .. } = handled;
         let (bit, handled) = (member.bit, has.partition_point(|(it, _)| it.number <= through));
         has.drain(..handled).for_each(|(record, _)| drop(self.failures.remove(&record.number)));
+        let trouble = trouble.map(|it| self.blame(&mut has, it));
         let mut left = has.into_iter();
         // The first one that is left is the one that it has failed with.
         if let Some((trouble, (record, tries))) = trouble.and_then(|it| Some((it, left.next()?))) {
@@ -299,6 +301,20 @@ impl Shared {
         let (done, left_before) = &self.done;
         left.extend(left_before.iter().filter(|number| **number > self.read));
         source.note_done(self.read.max(*done), left);
+    }
+
+    /// Notes that a link has ended while a member had these records. Returns what the first one has
+    /// failed with: it is its own fault if that was so before, and it came alone.
+    fn blame(&mut self, has: &mut [(Record, Tries)], trouble: Trouble) -> Trouble {
+        if !trouble.is_link_lost() {
+            return trouble;
+        }
+        has.iter_mut().for_each(|(_, tries)| tries.crashes = tries.crashes.saturating_add(1));
+        if !matches!(has, [(_, tries)] if tries.crashes > ALONE_AFTER) {
+            return trouble;
+        }
+        self.queue.spent(true, RESTART);
+        Trouble::fatal()
     }
 
     /// Notes what an answer says of a member, and what the batch has cost.
@@ -364,7 +380,7 @@ impl Shared {
             self.fatal = Some((record.number, why.clone()));
         }
         self.failures.insert(record.number, why);
-        let one_more = Tries { count: tries.count + 1, by: tries.by | bit };
+        let one_more = Tries { count: tries.count + 1, by: tries.by | bit, ..tries };
         match trouble.is_its_fault() {
             true => self.queue.add_failed(record, one_more),
             false => self.queue.add(record, tries),
@@ -402,7 +418,7 @@ impl Member {
 
     /// Returns whether what it has was tried before.
     fn repeats(&self) -> bool {
-        self.is_again || self.has.first().is_some_and(|(_, tries)| tries.count > 0)
+        self.is_again || self.has.first().is_some_and(|(_, tries)| tries.is_repeated())
     }
 
     /// Returns whether its failures are too many to be the fault of the records.
@@ -448,6 +464,8 @@ const NOBODY: &str = "nobody is in the group";
 const MOST_FAILURES: u32 = 8;
 /// What it is taken to cost that a member is started again: a singleton is after a second.
 const START: Duration = Duration::from_secs(1);
+/// And that its process is: a singleton is back after some 20 s.
+const RESTART: Duration = Duration::from_secs(20);
 /// How long a member may have one record before that is said, if others wait: longer than a single
 /// actor, since it holds up none of them.
 const SLOW_ALONE: Duration = Duration::from_secs(60);

@@ -59,6 +59,8 @@ pub(super) struct Source {
     saved_done: Option<Instant>,
     /// When it was last looked what is to be tried again, as the store counts that.
     asked_times: Option<u64>,
+    /// The records that are being tried again.
+    again: Vec<u64>,
     /// Until when nothing is tried again, since nobody was there for it.
     pub(super) asked_rests: Option<std::time::Instant>,
     /// Has the node wait with its end, as for its actors, while somebody has records.
@@ -100,8 +102,9 @@ impl Source {
         let seen = source.confirmed.subscribe();
         let handle = Follower::new(seen, Arc::clone(&source.outflow), stop.clone());
         let core = Arc::clone(&source.core);
+        let last_writes = core.tasks.last_writes.token();
         core.tasks.spawn(async move {
-            let (_following, _hold) = (following, hold);
+            let (_last_writes, _following, _hold) = (last_writes, following, hold);
             source.run(feed, stop).await;
         });
         Ok(handle)
@@ -134,6 +137,7 @@ impl Source {
             done: None,
             saved_done: None,
             asked_times: None,
+            again: Vec::new(),
             asked_rests: None,
             in_hand: None,
         }
@@ -164,7 +168,8 @@ impl Source {
     pub(super) fn begin_behind(&mut self, number: u64) {
         self.begun += 1;
         self.times.clear();
-        (self.done, self.stands_by) = (None, false);
+        self.again.clear();
+        (self.done, self.stands_by, self.asked_times) = (None, false, None);
         self.saved = Some((number, Instant::now()));
         self.outflow.pass(number);
         self.confirmed.send_if_modified(|confirmed| std::mem::replace(confirmed, number) != number);
@@ -317,7 +322,8 @@ impl Source {
         self.store.write(vec![step]).await
     }
 
-    /// Returns the next record that was set aside and is to be tried again.
+    /// Returns the next record that was set aside and is to be tried again. It comes no second time
+    /// before it [was](Self::tried_again), or is [put back](Self::put_back).
     pub(super) async fn asked(&mut self) -> Option<Record> {
         if self.asked_rests.is_some_and(|until| until > now()) {
             return None;
@@ -328,10 +334,12 @@ impl Source {
             return None;
         }
         let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
-        let follower = Arc::clone(&self.follower);
-        let read = self.core.tasks.block(move || store.tables().asked(&journal, &follower)).await;
-        match read {
-            Some(Ok(Some(record))) => return Some(record),
+        let (follower, but) = (Arc::clone(&self.follower), self.again.clone());
+        match self.core.tasks.block(move || store.tables().asked(&journal, &follower, &but)).await {
+            Some(Ok(Some(record))) => {
+                self.again.push(record.number);
+                return Some(record);
+            }
             Some(Ok(None)) => self.asked_times = Some(times),
             _ => self.rest_asked(),
         }
@@ -343,6 +351,9 @@ impl Source {
     pub(super) async fn tried_again(&mut self, record: Option<Record>, handled: Handled) {
         let Some(record) = record else { return };
         let (number, Handled { through, trouble, .. }) = (record.number, handled);
+        self.put_back(number);
+        // Else one that ends each process would go on with that for ever.
+        let trouble = trouble.map(|it| if it.is_link_lost() { Trouble::fatal() } else { it });
         let written = match trouble {
             None if through == number => {
                 let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
@@ -355,6 +366,13 @@ impl Source {
         if written.is_err() {
             self.rest_asked();
         }
+    }
+
+    /// Notes that nobody has a record that was to be tried again.
+    pub(super) fn put_back(&mut self, number: u64) {
+        self.again.retain(|other| *other != number);
+        self.outflow.clear(|other| other == number);
+        self.asked_times = None;
     }
 
     fn rest_asked(&mut self) {
@@ -435,7 +453,7 @@ impl Source {
         }
         self.confirmed.send_if_modified(|confirmed| std::mem::replace(confirmed, number) != number);
         self.outflow.pass(number);
-        self.outflow.clear(|other| other <= number);
+        self.outflow.clear(|other| other <= number && !self.again.contains(&other));
         if self.saved.is_none_or(|(_, at)| at.elapsed() >= SAVE_EVERY) {
             self.save();
         }

@@ -143,8 +143,10 @@ impl Right {
         let holder = std::mem::replace(&mut self.holder, next);
         if !matches!(self.phase, Phase::Idle | Phase::Resting(_)) {
             self.phase = Phase::Idle;
+            let last_write = self.core.tasks.last_writes.token();
             self.core.tasks.spawn(async move {
                 holder.give_back().await;
+                drop(last_write);
             });
         }
     }

@@ -183,9 +183,11 @@ mod paused {
         assert_eq!(hear(&mut second, "sums ").await, ["2"; 20].join(" "));
         first.resume().await.unwrap();
         // It adds to the states that it has in memory, which nobody keeps.
-        let late = hear(&mut first, "sums ").await;
-        assert!(late.split(' ').all(|sum| ["0", "3"].contains(&sum)), "{late}");
-        assert_eq!(hear(&mut first, "runs ").await, "0");
+        let mut lines = [hear(&mut first, "").await, hear(&mut first, "").await];
+        lines.sort();
+        let [runs, late] = lines;
+        assert!(late.split(' ').all(|sum| ["sums", "0", "3"].contains(&sum)), "{late}");
+        assert_eq!(runs, "runs 0");
     }
 
     const SEED: &str = "MEMBER_SEED";

@@ -190,6 +190,7 @@ impl Tables {
         &self,
         journal: &str,
         follower: &str,
+        but: &[u64],
     ) -> Result<Option<Record>, StoreError> {
         let record = self.with(|database| {
             let read = database.begin_read()?;
@@ -197,8 +198,9 @@ impl Tables {
             let (aside, asked) = (optional(&read, ASIDE)?, optional(&read, ASKED)?);
             let Some((aside, asked)) = aside.zip(asked) else { return Ok(None) };
             let places = (journal, follower, 0)..=(journal, follower, u64::MAX);
-            let Some(place) = asked.range(places)?.next().transpose()? else { return Ok(None) };
-            let (_, _, number) = place.0.value();
+            let mut numbers = asked.range(places)?.map(|place| place.map(|it| it.0.value().2));
+            let next = numbers.find(|number| !number.as_ref().is_ok_and(|it| but.contains(it)));
+            let Some(number) = next.transpose()? else { return Ok(None) };
             Ok(aside.get((journal, follower, number))?.map(|value| {
                 let (_, _, format, time, message) = value.value();
                 Record { number, time, format, message: Bytes(message.to_vec()) }

@@ -82,8 +82,13 @@ pub(crate) trait Backend: fmt::Display + Send + Sync + 'static {
     /// Counts the records that were set aside for a follower, but no more than `most`.
     #[cfg(feature = "admin")]
     fn count_aside(&self, journal: &str, follower: &str, most: usize) -> Result<usize, StoreError>;
-    /// Returns the next record that a follower is to try again.
-    fn asked(&self, journal: &str, follower: &str) -> Result<Option<Record>, StoreError>;
+    /// Returns the next record that a follower is to try again, but for some.
+    fn asked(
+        &self,
+        journal: &str,
+        follower: &str,
+        but: &[u64],
+    ) -> Result<Option<Record>, StoreError>;
     /// Returns the record up to which a receiver has all, and those that it lacks all the same.
     fn done(&self, journal: &str, receiver: &str) -> Result<(u64, Vec<u64>), StoreError>;
 
@@ -245,8 +250,13 @@ impl Backend for Tables {
         Tables::count_aside(self, journal, follower, most)
     }
 
-    fn asked(&self, journal: &str, follower: &str) -> Result<Option<Record>, StoreError> {
-        Tables::asked(self, journal, follower)
+    fn asked(
+        &self,
+        journal: &str,
+        follower: &str,
+        but: &[u64],
+    ) -> Result<Option<Record>, StoreError> {
+        Tables::asked(self, journal, follower, but)
     }
 
     fn done(&self, journal: &str, receiver: &str) -> Result<(u64, Vec<u64>), StoreError> {

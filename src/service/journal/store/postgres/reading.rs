@@ -202,8 +202,14 @@ impl Backend for Arc<Shared> {
         Ok(usize::try_from(count).unwrap_or(usize::MAX))
     }
 
-    fn asked(&self, journal: &str, follower: &str) -> Result<Option<Record>, StoreError> {
-        let args = vec![Arg::text(text(journal)), Arg::text(text(follower))];
+    fn asked(
+        &self,
+        journal: &str,
+        follower: &str,
+        but: &[u64],
+    ) -> Result<Option<Record>, StoreError> {
+        let args =
+            vec![Arg::text(text(journal)), Arg::text(text(follower)), Arg::numbers(but.to_vec())];
         let record = self.ask(ASKED, args)?.first().map(|row| record(row, 0));
         self.know_formats(record.iter().map(|record| record.format))?;
         Ok(record)
@@ -424,7 +430,7 @@ const COUNT_ASIDE: &str = "SELECT count(*) FROM (SELECT FROM tellwire.aside a \
     JOIN tellwire.journals j ON j.id = a.journal WHERE j.name = $1 AND a.follower = $2 LIMIT $3) a";
 const ASKED: &str = "SELECT a.number, a.time, a.format::int8, a.message FROM tellwire.aside a \
     JOIN tellwire.journals j ON j.id = a.journal WHERE j.name = $1 AND a.follower = $2 \
-    AND a.asked IS NOT NULL ORDER BY a.number LIMIT 1";
+    AND a.asked IS NOT NULL AND a.number <> ALL ($3) ORDER BY a.number LIMIT 1";
 const DONE: &str = "SELECT d.last, d.lacks FROM tellwire.done d \
     JOIN tellwire.journals j ON j.id = d.journal WHERE j.name = $1 AND d.receiver = $2";
 /// The longest time for a read of records: for the largest one on a line of 1 Mbit/s.
