@@ -11,12 +11,14 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 #[cfg(any(feature = "actix", feature = "ractor"))]
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::codec::{CodecEntry, RemoteMessage};
@@ -317,13 +319,35 @@ impl Guest {
             }
             () = self.bridge.stopped() => if self.is_single.load(Ordering::Acquire) {
                 tokio::select! { biased;
-                    () = self.bridge.told_to_stop() => to.kill().await,
+                    () = self.bridge.told_to_stop() => {
+                        // Else the end of its stay counts them.
+                        if !node.directory.is_closing() {
+                            // Some frameworks tell of the message at hand only when they are asked.
+                            if !to.is_idle(None) {
+                                sleep(TO_ANSWER).await;
+                            }
+                            self.count_left(to, node, "the singleton had to stop");
+                        }
+                        to.kill().await;
+                    }
                     () = to.finish() => {}
                 }
             },
             () = start => {}
         }
         report(node, self.bridge.path(), to.failure());
+    }
+
+    /// Makes dead letters of what the actor was given, and will not handle.
+    fn count_left(&self, to: &impl Behind, node: &Core, why: &str) {
+        let count = u64::try_from(to.left()).unwrap_or(u64::MAX);
+        node.observers.dead_letter(Reason::ActorStopped, count, || {
+            let mut letter = DeadLetter::new(Reason::ActorStopped);
+            letter.target = Some(self.bridge.path().clone());
+            letter.count = count;
+            letter.detail = Some(format!("{why} before the actor had handled them"));
+            letter
+        });
     }
 }
 
@@ -340,16 +364,11 @@ impl<T: Behind> Drop for Stay<T> {
     /// Counts what a node that ends leaves behind, as the process may end next. If it does not, a
     /// singleton must not go on beside its next run.
     fn drop(&mut self) {
-        let left = if self.node.directory.is_closing() { self.to.left() } else { 0 };
-        let count = u64::try_from(left).unwrap_or(u64::MAX);
-        self.node.observers.dead_letter(Reason::ActorStopped, count, || {
-            let mut letter = DeadLetter::new(Reason::ActorStopped);
-            letter.target = Some(self.guest.bridge.path().clone());
-            letter.count = count;
-            letter.detail = Some("the node has ended before the actor had handled them".to_owned());
-            letter
-        });
-        if self.guest.is_single.load(Ordering::Acquire) && self.node.directory.is_closing() {
+        if !self.node.directory.is_closing() {
+            return;
+        }
+        self.guest.count_left(&self.to, &self.node, "the node has ended");
+        if self.guest.is_single.load(Ordering::Acquire) {
             let to = self.to.clone();
             self.node.tasks.spawn_detached(async move { to.kill().await });
         }
@@ -367,3 +386,6 @@ impl SingletonActor for ActorPath {
         Ok(guest.bridge.between(guest.started.clone(), guest.ended.clone()))
     }
 }
+
+/// The time for an actor that is to be killed to say that it is idle.
+const TO_ANSWER: Duration = Duration::from_millis(20);

@@ -90,6 +90,33 @@ async fn cut_short(begin: impl Fn(&Node) -> Result<Singleton, SingletonError>, b
     assert!(rests() < 50, "it has gone on");
 }
 
+/// Has the node of a run leave its cluster, or be declared dead: each message is handled, or a dead
+/// letter.
+async fn goes(begin: impl Fn(&Node) -> Result<Singleton, SingletonError>, books: &Books) {
+    for is_downed in [false, true] {
+        let node = start().await;
+        node.cluster().join([node.address()]).await.unwrap();
+        let (till, singleton) = (node.group("till"), begin(&node).unwrap());
+        let before = books.rests.load(Ordering::SeqCst);
+        let rests = || u64::from(books.rests.load(Ordering::SeqCst) - before);
+        for _ in 0..20 {
+            till.send_any(&Rest(if is_downed { 1_000 } else { 150 })).await.unwrap();
+        }
+        until(|| rests() > 0).await;
+        if is_downed {
+            node.cluster().down(&node.address()).await.unwrap();
+            until(|| books.running.load(Ordering::SeqCst) == 0).await;
+            until(|| rests() + node.stats().dead_letters_total() >= 20).await;
+        } else {
+            within(node.cluster().leave()).await.unwrap();
+            assert_eq!((rests(), node.stats().dead_letters_total()), (20, 0));
+        }
+        singleton.stop();
+        node.shutdown(Duration::ZERO).await;
+        until(|| books.running.load(Ordering::SeqCst) == 0).await;
+    }
+}
+
 #[tokio::test]
 async fn a_kameo_actor_runs_once_in_the_cluster() {
     let books = Books::default();
@@ -105,6 +132,7 @@ async fn a_kameo_actor_runs_once_in_the_cluster() {
     };
     run_twice(&begin, &books).await;
     cut_short(&begin, &books).await;
+    goes(&begin, &books).await;
     assert_eq!(books.most.load(Ordering::SeqCst), 1);
 }
 
@@ -123,6 +151,7 @@ async fn a_ractor_actor_runs_once_in_the_cluster() {
     };
     run_twice(&begin, &books).await;
     cut_short(&begin, &books).await;
+    goes(&begin, &books).await;
     assert_eq!(books.most.load(Ordering::SeqCst), 1);
 }
 

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tellwire::event::Reason;
 use tellwire::node::{Actor, Context, NodeBuilder};
 use tellwire::service::singleton::{Run, Singleton};
 use tellwire::settings::Preset;
@@ -227,6 +228,51 @@ async fn tells_wait_as_long_as_a_hand_over_goes_on() {
             End::IsCutShort => assert_eq!(lost, 5),
             _ => assert_eq!((done.load(Ordering::SeqCst), lost), (17, 0), "{end:?}"),
         }
+    }
+}
+
+/// Takes so many seconds for a message, and counts it.
+struct Slow(Only, Arc<AtomicU64>);
+
+impl Actor<u64> for Slow {
+    async fn receive(&mut self, seconds: u64, _: &mut Context) {
+        sleep(Duration::from_secs(seconds)).await;
+        assert!(self.0.0.is_running.load(Ordering::SeqCst));
+        self.1.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_at_work_has_ended_before_the_next_one_starts_however_its_node_goes() {
+    // Its jobs in seconds, whether its node is cut off or leaves, and how many get done.
+    for (jobs, is_cut_off, expected) in
+        [(&[10, 1, 1][..], false, 3), (&[10, 600, 1], false, 1), (&[600, 1], true, 0)]
+    {
+        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+        let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
+        network.members().all_up(3).await;
+        let (nodes, books, done) = (network.nodes(), Arc::default(), Arc::<AtomicU64>::default());
+        let start = |node: &Node| {
+            let (books, done) = (Arc::clone(&books), Arc::clone(&done));
+            let begin = move |run| Slow(Only::begin(&run, &books), Arc::clone(&done));
+            node.singleton::<u64, _>("only", begin).start().unwrap()
+        };
+        let singletons: Vec<_> = nodes.iter().map(start).collect();
+        let first = runs_on(&singletons, 0..3).await;
+        let group = nodes[(first + 1) % 3].group("only");
+        group.when_members(1).await.unwrap();
+        jobs.iter().for_each(|seconds: &u64| group.tell_any(seconds).unwrap());
+        sleep(Duration::from_secs(1)).await;
+        match is_cut_off {
+            true => network.isolate(first).unwrap(),
+            false => drop(nodes[first].cluster().leave().await.unwrap()),
+        }
+        runs_on(&singletons, (0..3).filter(|node| *node != first)).await;
+        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "{jobs:?}");
+        let mut letters = nodes[first].stats().dead_letters;
+        letters.retain(|(reason, _)| *reason == Reason::ActorStopped);
+        let counts = (done.load(Ordering::SeqCst), letters.first().map_or(0, |it| it.1));
+        assert_eq!(counts, (expected, jobs.len() as u64 - expected), "{jobs:?}");
     }
 }
 

@@ -67,12 +67,14 @@ pub struct LocalActor {
 }
 
 /// Asks an actor to stop; looking at it costs no lock.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Stop {
     is_asked: AtomicBool,
     asked: Notify,
     /// Whether the actor ends because one behind it has panicked.
     has_panicked: AtomicBool,
+    /// Ends it in the middle of a message too, as the end of the node does.
+    interrupted: CancellationToken,
 }
 
 /// Gathers the message types of an actor before it starts.
@@ -104,7 +106,13 @@ impl LocalActor {
         self.stop.asked.notify_one();
     }
 
-    /// The same because an actor behind this one has panicked.
+    /// Stops the actor at its next await; the message that it handles is a dead letter too.
+    pub(crate) fn interrupt(&self) {
+        self.stop();
+        self.stop.interrupted.cancel();
+    }
+
+    /// Stops it because an actor behind this one has panicked.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
     pub(crate) fn stop_by_panic(&self) {
         self.stop.has_panicked.store(true, Ordering::Release);
@@ -185,7 +193,13 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
         drop(mailbox);
         let path = path?;
         let (place, life) = core.register(&path, acceptors, when_full, from)?;
-        let (stop, stopped) = (Arc::new(Stop::default()), CancellationToken::new());
+        let stop = Arc::new(Stop {
+            is_asked: AtomicBool::new(false),
+            asked: Notify::new(),
+            has_panicked: AtomicBool::new(false),
+            interrupted: core.tasks.interrupted.child_token(),
+        });
+        let stopped = CancellationToken::new();
         let task = Task {
             context: Context::new(Arc::clone(&core), path.clone(), place.number),
             actor,

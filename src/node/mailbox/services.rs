@@ -107,10 +107,11 @@ impl Services {
         self.is_undone.store(true, Ordering::Relaxed);
     }
 
-    /// Has them do what they do before the node leaves its cluster.
+    /// Has them do what they do before the node leaves its cluster: the later ones first, which
+    /// leave work to those that they stand on.
     pub(crate) async fn take_leave(&self, wait: Duration) {
         let calls = Arc::clone(&self.before_leaving.read());
-        for call in calls.iter() {
+        for call in calls.iter().rev() {
             call(wait).await;
         }
     }

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
 use super::claim::{Age, Answer, Candidate, Claim, ClusterFacts, Numbers, Step, Verdict, is_early};
 use super::right::{News, Right};
@@ -40,6 +41,10 @@ pub(super) struct Singletons {
     core: Weak<Core>,
     cluster: Cluster,
     by_name: Mutex<LiteMap<String, Standing>>,
+    /// The runs here, each until its actor has ended.
+    runs: TaskTracker,
+    /// Until when they may finish their work, if this node leaves its cluster and runs on.
+    leaves_by: OnceLock<Instant>,
 }
 
 /// What a node has of a singleton.
@@ -95,6 +100,8 @@ struct Task {
     candidate: Candidate,
     /// What runs here.
     actor: Option<LocalActor>,
+    /// Keeps a node that leaves in its cluster until that has ended.
+    run: Option<TaskTrackerToken>,
     /// The number that this is told, and what tells that it has started, until that is so: tells
     /// wait meanwhile, or a start that fails would take them along.
     starting: Option<(u64, CancellationToken)>,
@@ -119,8 +126,11 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         core: Arc::downgrade(core),
         cluster: cluster.clone(),
         by_name: Mutex::default(),
+        runs: TaskTracker::new(),
+        leaves_by: OnceLock::new(),
     });
     core.slots.put(Arc::clone(&singletons));
+    door::before_leaving(core, &singletons, |singletons, _| singletons.step_down());
     let remarks = Arc::downgrade(&singletons);
     cluster.remark(move || remarks.upgrade().map(|it| it.remarks()).unwrap_or_default());
     door::takes(&singletons, |singletons, claim, from, asker| {
@@ -165,6 +175,7 @@ impl Singletons {
             is_standing_down: false,
             plan,
             actor: None,
+            run: None,
             starting: None,
             begun: now(),
             askers: HashMap::new(),
@@ -173,6 +184,17 @@ impl Singletons {
         };
         core.tasks.spawn(task.run(claimed));
         Ok(())
+    }
+
+    /// Has all that run here finish, and waits for that: others start them once this node is gone.
+    /// A shutdown has given them its own time before.
+    async fn step_down(self: Arc<Self>) {
+        let Some(core) = self.core.upgrade().filter(|it| !it.directory.is_closing()) else {
+            return;
+        };
+        self.leaves_by.get_or_init(|| now() + core.settings.cluster.leave_timeout / 4 * 3);
+        self.runs.close();
+        core.tasks.closing.run_until_cancelled(self.runs.wait()).await;
     }
 
     /// Takes the claim of another node.
@@ -284,11 +306,15 @@ impl Task {
         }
     }
 
-    /// Ends what runs here if the node is about to stop, which waits for that. There may be nobody
-    /// who would have it, and claim it.
+    /// Returns whether the node is about to stop or to leave, and waits for what runs here.
+    fn is_node_going(&self) -> bool {
+        self.core.directory.is_closing() || self.singletons.runs.is_closed()
+    }
+
+    /// Ends what runs here if the node goes. There may be nobody who would have it, and claim it.
     async fn end_with_node(&mut self) {
         self.stand_by();
-        if self.core.directory.is_closing() && self.actor.is_some() {
+        if self.is_node_going() && self.actor.is_some() {
             self.carry_out(Step::Stop { at_once: false }).await;
         }
     }
@@ -366,11 +392,10 @@ impl Task {
 
     /// Runs it as a number of the members; `shown` is the one that the run is told.
     fn start_run(&mut self, number: u64, shown: u64) {
-        let Some(node) = self.plan.node.upgrade().filter(|_| !self.core.directory.is_closing())
-        else {
-            return;
-        };
-        self.begun = now();
+        // First, so that a node which begins to leave right now waits too.
+        let run = self.singletons.runs.token();
+        let Some(node) = self.plan.node.upgrade().filter(|_| !self.is_node_going()) else { return };
+        (self.begun, self.run) = (now(), Some(run));
         match self.begin(&node, shown) {
             Ok(actor) => {
                 self.note_number(number);
@@ -435,7 +460,7 @@ impl Task {
         }
         let left = self.groups.leave(&self.plan.name, actor.path());
         if at_once {
-            actor.stop();
+            actor.interrupt();
         } else {
             // Who knows that it has left tells it nothing more.
             if let Some(left) = left {
@@ -444,26 +469,43 @@ impl Task {
             self.finish(&actor).await;
         }
         self.core.unregister(actor.path().local());
-        let begun = now();
-        while timeout(LOOK_EVERY, actor.stopped()).await.is_err() {
-            let waited = now().saturating_duration_since(begun);
-            if self.facts().incarnation.is_none() {
-                // Others may run it already.
-                actor.stop();
-            }
-            let is_late = waited > WARN_AFTER;
-            if let Some(held_back) = is_late.then(|| self.core.log.admit()).flatten() {
-                let singleton = &self.plan.name;
-                tracing::warn!(
-                    singleton,
-                    ?waited,
-                    held_back,
-                    "it does not stop, and starts nowhere else"
-                );
-            }
-        }
+        self.when_stopped(&actor, at_once).await;
         self.groups.end_hand_over(&self.core, &self.plan.name);
         tracing::info!(singleton = self.plan.name, "it has stopped here");
+    }
+
+    /// Waits for the end of an actor that gets no more, and interrupts it once it has no time.
+    async fn when_stopped(&mut self, actor: &LocalActor, mut is_interrupted: bool) {
+        let (begun, mut warn_after) = (now(), WARN_AFTER);
+        loop {
+            let singleton = &self.plan.name;
+            if !is_interrupted && !self.has_time() {
+                if self.takes_part() {
+                    tracing::warn!(
+                        singleton,
+                        "it has not finished in the time that leaving may take"
+                    );
+                }
+                actor.interrupt();
+                is_interrupted = true;
+            }
+            if timeout(LOOK_EVERY, actor.stopped()).await.is_ok() {
+                return;
+            }
+            let waited = now().saturating_duration_since(begun);
+            if waited > warn_after {
+                warn_after *= 2;
+                let others =
+                    if self.takes_part() { "starts nowhere else" } else { "may run twice" };
+                tracing::warn!(singleton, ?waited, "it does not stop, and {others}");
+            }
+        }
+    }
+
+    /// Returns whether what runs here may go on with its work. Without a part in the cluster, others
+    /// may run it already.
+    fn has_time(&self) -> bool {
+        self.takes_part() && self.singletons.leaves_by.get().is_none_or(|by| now() < *by)
     }
 
     /// Waits until an actor has handled all that it was told. Some of that may wait in front of its
@@ -483,8 +525,7 @@ impl Task {
                 (last, since) = (turns, now());
             }
             let is_done = now().saturating_duration_since(since) >= quiet;
-            // Without a part in the cluster, others may run it already.
-            if is_done || !self.takes_part() {
+            if is_done || !self.has_time() {
                 return;
             }
         }
@@ -511,7 +552,7 @@ impl Task {
             }
         }
         self.plan.runs.send_replace(None);
-        self.begins = None;
+        (self.begins, self.run) = (None, None);
         self.right.iter_mut().for_each(Right::end_run);
         let answer = self.candidate.stopped(now());
         self.askers.drain().for_each(|(_, asker)| asker.answer(&answer));
@@ -661,7 +702,7 @@ const AT_ITS_START: Duration = Duration::from_secs(1);
 /// Says that a run was shorter than that. Not each framework tells which of the two it was.
 const ENDS_EARLY: &str = "it has ended right after its start: that has failed, or one of its \
                           first messages has ended it";
-/// The time after which it is logged that a run does not end.
+/// The time after which it is logged that a run does not end, and then less and less often.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 /// Members that are listed in a remark.
 const MOST_LISTED: usize = 8;
