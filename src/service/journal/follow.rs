@@ -15,6 +15,7 @@ use std::fmt;
 use std::iter;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -248,7 +249,9 @@ impl Single {
     /// Returns whether the actor's node is there. If not, waits until it is, or this one is about
     /// to stop.
     async fn reaches(&self, source: &mut Source) -> bool {
-        if is_up(&self.service) {
+        let is_up = is_up(&self.service);
+        source.outflow.reaches_nobody.store(!is_up, Ordering::Relaxed);
+        if is_up {
             return true;
         }
         source.nobody_has();

@@ -4,7 +4,7 @@
 #[cfg(feature = "admin")]
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -34,6 +34,8 @@ pub(crate) struct Outflow {
     /// How many the last sync has found to be gone at the ends of their parts.
     gone: AtomicU64,
     obstacle: Mutex<Option<Obstacle>>,
+    /// Whether records wait, and this node reaches nobody who would take them.
+    pub(super) reaches_nobody: AtomicBool,
     /// The members of the group that fail with all records, while the others get on.
     failing: Mutex<Vec<Failing>>,
 }
@@ -130,6 +132,7 @@ impl Outflows {
             passed: AtomicU64::new(0),
             gone: AtomicU64::new(0),
             obstacle: Mutex::default(),
+            reaches_nobody: AtomicBool::new(false),
             failing: Mutex::default(),
         });
         self.all.lock().push(Arc::clone(&outflow));

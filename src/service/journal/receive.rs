@@ -43,6 +43,7 @@ use crate::node::{Envelope, ReplyTo};
 /// What the actors of one node follow.
 pub(super) struct Followed {
     core: Weak<Core>,
+    pub(super) cluster: Cluster,
     subscriptions: Mutex<Subscriptions>,
     /// Where it is kept how far they have come; none if nowhere.
     store: OnceLock<Store>,
@@ -128,9 +129,10 @@ pub(super) enum Noted {
 }
 
 /// Starts the service with its node.
-pub(super) fn start(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
+pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Acceptor>> {
     let followed = Arc::new(Followed {
         core: Arc::downgrade(core),
+        cluster: cluster.clone(),
         subscriptions: Mutex::default(),
         store: OnceLock::new(),
         remembered: Mutex::default(),

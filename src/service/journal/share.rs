@@ -8,6 +8,7 @@
 //! ```
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -193,6 +194,7 @@ impl Shared {
             }
         }
         let all = self.enter(&there);
+        source.outflow.reaches_nobody.store(all == 0 && !self.is_done(), Ordering::Relaxed);
         let share = self.queue.len().div_ceil(there.len().max(1));
         // In turn: else one would get all that come one by one, and each try of them.
         let first = self.turn % there.len().max(1);

@@ -527,7 +527,7 @@ impl Source {
     }
 
     /// Has it kept what is handled, and waits until that is durable: the process may end then.
-    async fn save_all(&mut self) {
+    pub(super) async fn save_all(&mut self) {
         if self.stands_by || self.store.tables().last(&self.journal) == 0 {
             return;
         }

@@ -9,14 +9,18 @@
 use std::fmt::Display;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::outflows::Outflow;
+use super::receive::Followed;
 use super::records::lost;
 use super::source::{Feed, Source};
 use super::store::{Step, Store, StoreError};
 use crate::lease::Holder;
+use crate::membership::Phase;
 use crate::node::core::Core;
 
 /// The place of a node among those that would feed one follower.
@@ -54,11 +58,31 @@ impl Turn {
                     continue;
                 }
             }
+            let outflow = Arc::clone(&source.outflow);
             tokio::select! {
                 () = feed.run(source) => return,
-                () = self.holder.lost(held) => {}
+                () = self.holder.lost(held) => continue,
                 () = self.forgotten() => return,
+                () = self.stranded(&outflow) => {}
             }
+            source.save_all().await;
+            self.give_back().await;
+            sleep(OTHERS_FIRST).await;
+        }
+    }
+
+    /// Waits until this node is out of its cluster, and has reached nobody for a while: it has left,
+    /// or is cut off from all but the store. The members may reach the follower.
+    async fn stranded(&self, outflow: &Outflow) {
+        let followed: Option<Arc<Followed>> = self.core.slots.get();
+        let is_out =
+            |it: &Arc<Followed>| matches!(it.cluster.phase(), Phase::Stopped(_) | Phase::Joining);
+        let mut looks = 0;
+        while looks < 2 {
+            sleep(LOOK_EVERY).await;
+            let is_stranded = outflow.reaches_nobody.load(Ordering::Relaxed)
+                && followed.as_ref().is_some_and(is_out);
+            looks = if is_stranded { looks + 1 } else { 0 };
         }
     }
 
@@ -142,5 +166,7 @@ impl Source {
     }
 }
 
-/// The time between two looks whether the journal still knows the follower.
+/// How long a node that reaches nobody leaves its turn to the others, which ask each second.
+const OTHERS_FIRST: Duration = Duration::from_secs(3);
+/// The time between two looks whether the journal still knows the follower, and this node reaches it.
 const LOOK_EVERY: Duration = Duration::from_secs(5);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::lease::{Lease, Taken};
 use tellwire::node::Context;
 use tellwire::service::journal::{Committed, Journal, JournalError, Store};
 use tellwire::testkit::Postgres;
@@ -303,4 +304,36 @@ async fn another_node_goes_on_when_the_one_that_feeds_a_follower_dies() {
     while heard.len() < 2 {
         heard.extend(within("the next ones", inbox.recv()).await.filter(|number| *number > 1));
     }
+}
+
+#[tokio::test]
+async fn a_node_that_shuts_down_with_nothing_to_do_has_given_back_its_turn() {
+    let Some(url) = database() else { return };
+    let (node, journal) = numbers(&url).await;
+    node.spawn("/user/listener", async |_: u64, _: &mut Context| {}).unwrap();
+    let follower = journal.follow(&node.resolve("/user/listener").unwrap()).start().unwrap();
+    assert!(follower.when_confirmed(journal.append(&1).await.unwrap()).await);
+    let leases = Store::connect(&url).await.unwrap().leases();
+    node.shutdown(Duration::from_secs(10)).await;
+    let name = format!("follow/numbers/{}", follower.name());
+    let taken = leases.take(&name, "the next one", Duration::from_secs(1)).await;
+    assert!(matches!(taken, Ok(Taken::Yours { .. })), "{taken:?}");
+}
+
+#[tokio::test]
+async fn a_member_goes_on_when_the_one_that_feeds_a_group_has_left_and_runs_on() {
+    let Some(url) = database() else { return };
+    let ((first, journal), (second, of_second)) = (numbers(&url).await, numbers(&url).await);
+    for node in [&first, &second] {
+        node.cluster().join([second.address()]).await.unwrap();
+    }
+    let worker = second.spawn("/user/worker", async |_: u64, _: &mut Context| {}).unwrap();
+    second.group("workers").join(worker.path().clone()).unwrap();
+    let feeding = journal.share(&first.group("workers")).start().unwrap();
+    assert!(within("the first", feeding.when_confirmed(journal.append(&1).await.unwrap())).await);
+    let follower = of_second.share(&second.group("workers")).start().unwrap();
+    first.cluster().leave().await.unwrap();
+    second.quarantine(&first.unique_address()).await.unwrap();
+    let last = of_second.append(&2).await.unwrap();
+    assert!(within("the next one", follower.when_confirmed(last)).await);
 }
