@@ -244,10 +244,11 @@ impl Actor<u64> for Slow {
 
 #[tokio::test(start_paused = true)]
 async fn one_at_work_has_ended_before_the_next_one_starts_however_its_node_goes() {
-    // Its jobs in seconds, whether its node is cut off or leaves, and how many get done.
-    for (jobs, is_cut_off, expected) in
-        [(&[10, 1, 1][..], false, 3), (&[10, 600, 1], false, 1), (&[600, 1], true, 0)]
-    {
+    // Its jobs in seconds, whether its node leaves, when that is cut off, and how many get done.
+    let mut cases = vec![(&[10, 1, 1][..], true, None, 3), (&[10, 600, 1], true, None, 1)];
+    cases.push((&[600, 1], false, Some(0), 0));
+    cases.extend((0..6).map(|seconds| (&[600, 1][..], true, Some(seconds), 0)));
+    for (jobs, leaves, cut, expected) in cases {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
         network.members().all_up(3).await;
@@ -263,12 +264,16 @@ async fn one_at_work_has_ended_before_the_next_one_starts_however_its_node_goes(
         group.when_members(1).await.unwrap();
         jobs.iter().for_each(|seconds: &u64| group.tell_any(seconds).unwrap());
         sleep(Duration::from_secs(1)).await;
-        match is_cut_off {
-            true => network.isolate(first).unwrap(),
-            false => drop(nodes[first].cluster().leave().await.unwrap()),
+        if leaves {
+            let cluster = nodes[first].cluster();
+            tokio::spawn(async move { cluster.leave().await });
+        }
+        if let Some(seconds) = cut {
+            sleep(Duration::from_secs(seconds)).await;
+            network.isolate(first).unwrap();
         }
         runs_on(&singletons, (0..3).filter(|node| *node != first)).await;
-        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "{jobs:?}");
+        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "{jobs:?}, cut off after {cut:?}");
         let mut letters = nodes[first].stats().dead_letters;
         letters.retain(|(reason, _)| *reason == Reason::ActorStopped);
         let counts = (done.load(Ordering::SeqCst), letters.first().map_or(0, |it| it.1));

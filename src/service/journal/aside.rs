@@ -121,10 +121,14 @@ impl Outflow {
         // A store that cannot be read has a line of its own.
         let count = core.tasks.block(count).await?.ok().filter(|count| *count > 0)?;
         let (journal, to, node) = (&self.journal, &self.to, &core.address());
-        let or_more = if count == AT_A_TIME.0 { " or more" } else { "" };
+        let records = match count {
+            1 => "record",
+            _ if count == AT_A_TIME.0 => "or more records",
+            _ => "records",
+        };
         Some(format!(
             "{to} has failed with records of the journal `{journal}` of {node}, which are set aside: \
-             see `tellwire set-aside`, asked of that node ({count}{or_more} records)"
+             see `tellwire set-aside`, asked of that node ({count} {records})"
         ))
     }
 

@@ -21,7 +21,7 @@ use crate::membership::reachability::{Reachability, Record};
 pub(super) struct ReportedState {
     pub(super) members: Arc<LiteMap<UniqueAddress, Member>>,
     reachability: Arc<Reachability>,
-    unreachable: BTreeSet<UniqueAddress>,
+    pub(super) unreachable: BTreeSet<UniqueAddress>,
     /// Data centres that cannot be reached from the own one.
     pub(super) lost_centres: LostCentres,
     leader: Option<UniqueAddress>,
@@ -64,6 +64,7 @@ impl Membership {
             let members = &self.reported.members;
             self.exiting_confirmed.retain(|node| members.contains_key(node));
         }
+        self.note_out_of_reach(now);
         self.report_reachability(&before);
         self.report_centres(&before);
         if before.leader != self.reported.leader {

@@ -109,6 +109,7 @@ impl Membership {
         if plan.is_empty() && !has_forgotten {
             return;
         }
+        plan.remove.iter().for_each(|(node, _)| self.note_cut_off_leaver(now, node));
         if plan.apply(&mut self.gossip, removal_time).is_err() {
             debug_assert!(false, "the plan was made for this very state");
         }

@@ -135,6 +135,8 @@ pub struct Membership {
     /// Who was declared dead here by hand and may not know, each with the time at which the
     /// strategy would have decided.
     unwarned: LiteMap<UniqueAddress, Instant>,
+    /// Since when members that stay are out of reach, and whether they are half of those or more.
+    out_of_reach: Option<(Instant, bool)>,
     /// Whether the state has changed and `settle` has yet to work out what follows.
     is_changed: bool,
     exiting_confirmed: BTreeSet<UniqueAddress>,
@@ -230,6 +232,7 @@ impl Membership {
             ended: BTreeSet::new(),
             late_losses: LiteMap::new(),
             unwarned: LiteMap::new(),
+            out_of_reach: None,
             is_changed: false,
             exiting_confirmed: BTreeSet::new(),
             joiner: Joiner::new(own.address().clone(), settings.join.clone()),
@@ -391,7 +394,7 @@ impl Membership {
     /// Returns from when on others may have declared this node dead, if it is on a side that goes.
     #[must_use]
     pub fn gives_way_at(&self) -> Option<Instant> {
-        self.downing.gives_way_at()
+        self.downing.gives_way_at().or(self.leaver_gives_way_at())
     }
 
     /// Returns the PDUs that were not believed, counted by their reasons.

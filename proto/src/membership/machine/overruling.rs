@@ -1,18 +1,19 @@
 //! Declaring a member dead by hand, before the strategy has decided, and what comes of that.
 //!
 //! A member that is cut off hears nothing of it, and gives itself up only when its own side
-//! decides. Until then nobody should begin what it may still run.
+//! decides. Until then nobody should begin what it may still run. So it is with one that is removed
+//! on its way out, without any decision, as soon as it cannot be reached.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::Membership;
 use crate::address::UniqueAddress;
 use crate::membership::explain::{list, seconds};
-use crate::membership::member::MemberStatus;
+use crate::membership::member::{Member, MemberStatus};
 
 impl Membership {
-    /// Returns when the strategy would have decided about members that were declared dead here by
-    /// hand, and may not know it.
+    /// Returns when the strategy would have decided about members that were given up here without
+    /// it, and may not know that.
     #[must_use]
     pub fn unwarned_until(&self) -> Option<Instant> {
         self.unwarned.values().copied().max()
@@ -51,6 +52,44 @@ impl Membership {
         vec![runs_on, tips]
     }
 
+    /// Notes a member that is about to be removed, if it has not said that its duties are done.
+    pub(super) fn note_cut_off_leaver(&mut self, now: Instant, node: &UniqueAddress) {
+        let is_cut_off = !self.gossip.reachability().is_reachable(node);
+        if is_cut_off && self.may_run_unwarned(node) && !self.exiting_confirmed.contains(node) {
+            self.unwarned.retain(|_, at| now < *at);
+            self.unwarned.insert(node.clone(), now + self.stable_after());
+        }
+    }
+
+    /// Notes whether this node, if it is Exiting, may be such a one.
+    pub(super) fn note_out_of_reach(&mut self, now: Instant) {
+        let own = self.gossip.member(&self.own).map(Member::status);
+        if own != Some(MemberStatus::Exiting) {
+            return;
+        }
+        let (mut staying, mut missing) = (0, 0);
+        for member in self.view().neighbours() {
+            if member.status().takes_part() && !self.ended.contains(member.node()) {
+                staying += 1;
+                missing += usize::from(self.reported.unreachable.contains(member.node()));
+            }
+        }
+        let since = self.out_of_reach.map_or(now, |(since, _)| since);
+        self.out_of_reach = (missing > 0).then_some((since, 2 * missing >= staying));
+    }
+
+    /// Returns from when on others may begin what this node runs, if it is Exiting: no decision is
+    /// taken about it. Where it misses few, these have most likely crashed, and are declared dead
+    /// before that time.
+    pub(super) fn leaver_gives_way_at(&self) -> Option<Instant> {
+        let (since, misses_half) = self.out_of_reach?;
+        Some(if misses_half {
+            since
+        } else {
+            since + self.stable_after() + self.detection_time() / 2
+        })
+    }
+
     /// Notes who has seen that it was declared dead.
     pub(super) fn note_warned(&mut self) {
         let gossip = &self.gossip;
@@ -64,12 +103,15 @@ impl Membership {
 
     /// Returns when the strategy would decide about a member, if that is cut off by now.
     fn decided_at(&self, now: Instant, node: &UniqueAddress) -> Instant {
-        let wait = self.settings.downing.stable_after.for_members(self.view().neighbours().count());
         if self.gossip.reachability().is_reachable(node) {
-            return now + self.detection_time() + wait;
+            return now + self.detection_time() + self.stable_after();
         }
         // About another data centre it never does.
         self.forecast(now).map_or(now, |forecast| now + forecast.due_in)
+    }
+
+    fn stable_after(&self) -> Duration {
+        self.settings.downing.stable_after.for_members(self.view().neighbours().count())
     }
 
     /// Returns whether this node goes if nothing changes.
