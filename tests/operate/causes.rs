@@ -846,6 +846,17 @@ async fn a_node_that_waits_for_a_cluster_and_is_told_to_leave_does_not_say_that_
 }
 
 #[tokio::test]
+async fn who_is_refused_under_the_address_of_another_machine_is_named_by_its_own() {
+    let host = with_seed("").shared_secret("6f1ed002ab5595859014ebf0951522d9");
+    let host = host.start().await.unwrap();
+    // Nobody dials it, as it is not let in.
+    let guest = with_seed("").advertise("tcp://192.0.2.3:2551").allow_plaintext();
+    let guest = guest.shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5").start().await.unwrap();
+    Admin::new(&guest, &host.address()).unwrap().ping().await.unwrap_err();
+    says(&host, "secrets; it calls itself tcp://Shop@192.0.2.3:2551 (127.0.0.1)").await;
+}
+
+#[tokio::test]
 async fn the_log_says_from_where_a_client_comes_that_is_refused() {
     let (log, _guard) = Log::start();
     let host = with_seed("").shared_secret("6f1ed002ab5595859014ebf0951522d9");

@@ -105,6 +105,7 @@ mod tests {
         assert!(at_fault == "TLS_KEY" && !why.contains("MC4C"), "{at_fault}: {why}");
         let (at_fault, why) = taken(&[all[0], ("TLS_KEY", &cert), all[2]]).unwrap_err();
         assert!(at_fault == "TLS_KEY" && why.contains("TLS_CERT holds no"), "{at_fault}: {why}");
+        assert_eq!(taken(&[all[0], all[1], ("TLS_CA", &key)]).unwrap_err().0, "TLS_CA");
         // Half written.
         for (name, path) in all {
             let whole = std::fs::read_to_string(path).unwrap();

@@ -7,12 +7,13 @@
 
 use std::fmt::Display;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::address::UniqueAddress;
+use crate::address::{Address, UniqueAddress};
 use crate::association::control::{ASKING, ControlPdu, Hello, Refusal, VERSION, decode_pdu};
 use crate::event::NodeEvent;
 use crate::frame::{self, ClusterFrame, FrameFault};
@@ -156,10 +157,17 @@ fn note_unheard(core: &Core, remote: &str, error: &HelloError) {
         alarm(core, remote, &other_protocol(*length).unwrap_or(UNKNOWN_PROTOCOL));
     } else if error.is_about_the_peer() {
         alarm(core, remote, error);
-    } else if let Some(held_back) = core.log.admit() {
+    } else if let Some(held_back) = admit_line(core, remote, error) {
         let why = error.to_string();
         tracing::warn!(remote, why, held_back, "a link ended before the other side said who it is");
     }
+}
+
+/// Lets a line about a link that broke through, once a minute for each host and reason.
+fn admit_line(core: &Core, remote: &str, error: &HelloError) -> Option<Option<u64>> {
+    let why = format!("{}: {error}", host_of(remote));
+    let event = NodeEvent::HandshakeRefused { peer: None, uid: None, why };
+    (!core.observers.repeats(&event, false)).then(|| core.log.admit()).flatten()
 }
 
 /// Reports a node at whose address another one answers, unless it is this one, which looks there.
@@ -180,6 +188,14 @@ fn alarm(core: &Core, remote: &str, why: &dyn Display) {
 /// Leaves the port out, so that a dialler who tries again and again is logged once a minute.
 fn host_of(remote: &str) -> &str {
     remote.rsplit_once(':').map_or(remote, |(host, _)| host)
+}
+
+/// Returns whether an address is known to be on another machine than this host.
+fn is_elsewhere(address: &Address, host: &str) -> bool {
+    let ip =
+        |host: &str| Some(host.trim_matches(['[', ']']).parse::<IpAddr>().ok()?.to_canonical());
+    let both = ip(address.host()).zip(ip(host));
+    both.is_some_and(|(one, other)| one != other && !(one.is_loopback() && other.is_loopback()))
 }
 
 /// Checks what a dialler claims.
@@ -277,12 +293,27 @@ async fn refuse(
         // It has what it wanted.
         return tell_refusal(core, writer, refusal).await;
     }
+    let is_posing = |(hello, remote): &(&Hello, &str)| {
+        refusal.is_about_proof() && is_elsewhere(hello.from.address(), host_of(remote))
+    };
+    if let Some((hello, remote)) = from.filter(is_posing) {
+        // It has proved nothing, so that says nothing of the node whose address it names.
+        Counters::add(&core.observers.counters.handshakes_refused, 1);
+        let why = match refusal {
+            Refusal::Certificate { .. } => refusal.to_string(),
+            _ => format!("{refusal}; it calls itself {}", hello.from.address()),
+        };
+        alarm(core, remote, &why);
+        return tell_refusal(core, writer, refusal).await;
+    }
     // The address of a client leads nowhere.
     let why = match remote.filter(|_| hello.is_some_and(|it| it.from.address().is_nowhere())) {
         Some(remote) => format!("{refusal}; it is a client at {}", host_of(remote)),
         None => refusal.to_string(),
     };
-    report(core, hello, &refusal, why);
+    // Where its address has a name, nobody knows whether that leads there.
+    let dialler = tracing::warn_span!("dialled", from = remote.map(host_of));
+    dialler.in_scope(|| report(core, hello, &refusal, why));
     tell_refusal(core, writer, refusal).await;
 }
 

@@ -157,7 +157,7 @@ impl Observers {
 
     /// Returns whether the same failure was logged within the last minute. A node that looks for
     /// its cluster fails in the same way each second.
-    fn repeats(&self, event: &NodeEvent, is_alarm: bool) -> bool {
+    pub(crate) fn repeats(&self, event: &NodeEvent, is_alarm: bool) -> bool {
         if let NodeEvent::Certificate { why } = event {
             // A peer may have refused it already, and why is the same.
             return self.logged().keys().any(|logged| logged.contains(cause(why)));

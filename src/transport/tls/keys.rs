@@ -17,7 +17,7 @@ use rustls::{
 
 use super::certificate::{self as certificates, Facts};
 use super::error_text;
-use super::pem::{Blocks, Contents, IdentityError, PRIVATE_KEY, Sources};
+use super::pem::{AUTHORITY, Blocks, Contents, IdentityError, PRIVATE_KEY, Sources};
 use super::verifier::Authorities;
 
 /// A certificate with its private key, and the authorities that sign those of the peers.
@@ -64,7 +64,7 @@ impl Keys {
             added.map_err(|_| sources.authorities.damaged(&"a certificate cannot be read"))?;
         }
         if roots.is_empty() {
-            return Err(trusted.missing(&sources.authorities, "certificate of an authority"));
+            return Err(trusted.missing(&sources.authorities, AUTHORITY));
         }
         let provider = Arc::new(aws_lc_rs::default_provider());
         let authorities = Authorities::new(roots, &trusted.certificates, Arc::clone(&provider));

@@ -106,6 +106,7 @@ impl IdentityError {
     /// may be one.
     pub(crate) fn place(&self, files: [&str; 3]) -> usize {
         let (file, is_of_key) = match self {
+            Self::Missing { wanted: AUTHORITY, .. } => return 2,
             Self::Missing { file, wanted, .. } => (file, *wanted == PRIVATE_KEY),
             Self::Encrypted { file } | Self::UselessKey { file } => (file, true),
             Self::Unreadable { file, .. }
@@ -120,6 +121,8 @@ impl IdentityError {
     }
 }
 
+/// What is missing where a node can trust nobody.
+pub(super) const AUTHORITY: &str = "certificate of an authority";
 /// What is missing where a node has no key.
 pub(super) const PRIVATE_KEY: &str = "private key";
 
