@@ -121,6 +121,43 @@ async fn a_record_that_hangs_when_it_is_tried_again_holds_up_no_others_and_is_na
     assert!(trouble.starts_with("record 1: ") && trouble.contains("has had it"), "{trouble}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn what_is_to_be_tried_again_waits_for_a_member_and_is_named_if_it_hangs() {
+    for is_shared in [true, false] {
+        let network = Network::pair().await.unwrap();
+        let node = network.node(0).unwrap();
+        let start = |is_mended: bool| {
+            let work = async |is_mended: &mut bool, _: u64, _: &mut Context| match is_mended {
+                true => std::future::pending().await,
+                false => Err("no paper"),
+            };
+            let printer = node.spawn_with("/user/printer", is_mended, work).unwrap();
+            node.group("printers").join(printer.path().clone()).unwrap();
+            printer
+        };
+        let (printer, orders) = (start(false), node.journal::<u64>("orders", &Store::in_memory()));
+        let orders = orders.unwrap();
+        let follow = match is_shared {
+            true => orders.share(&node.group("printers")),
+            false => orders.follow(&node.resolve("/user/printer").unwrap()),
+        };
+        let follower = follow.tries(1).start().unwrap();
+        assert!(follower.when_confirmed(orders.append(&1).await.unwrap()).await);
+        printer.stop();
+        sleep(Duration::from_secs(1)).await;
+        orders.try_again(follower.name(), ..).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        start(true);
+        sleep(Duration::from_secs(330)).await;
+        for _ in 0..if is_shared { 1 } else { 20 } {
+            let trouble = follower.trouble().unwrap_or_default();
+            assert!(trouble.starts_with("record 1: "), "{is_shared}: {trouble}");
+            orders.append(&2).await.unwrap();
+            sleep(Duration::from_secs(60)).await;
+        }
+    }
+}
+
 /// The answer to the last records is lost, and nobody needs it any more.
 #[tokio::test(start_paused = true)]
 async fn a_crash_of_a_journal_leaves_no_dead_letter_at_its_followers() {

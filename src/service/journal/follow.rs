@@ -267,7 +267,8 @@ impl Single {
     /// Asks what becomes of a batch, as long as the actor's node is there.
     async fn ask(&self, source: &Source, batch: &Batch) -> Result<Handled, AskError> {
         let first = batch.records.first().map_or(source.confirmed() + 1, |record| record.number);
-        let (began, mut has_asked_again) = (now(), false);
+        // Of one that is tried again it is known which record takes so long.
+        let (began, mut has_asked_again) = (now(), batch.is_shared);
         let mut answer = pin!(self.service.ask(batch, PATIENCE));
         loop {
             tokio::select! { biased;
@@ -312,9 +313,21 @@ impl Single {
     /// Gives the actor a record that was set aside. It comes as one of a group's does: later ones
     /// are handled.
     async fn give_again(&mut self, source: &mut Source, record: Record) {
-        let handled = match source.pack(self.actor.path(), iter::once(&record), true) {
-            Ok(batch) => outcome(self.ask(source, &batch).await),
-            Err(error) => Trouble::in_words(error.to_string()).into(),
+        let handled = loop {
+            let batch = match source.pack(self.actor.path(), iter::once(&record), true) {
+                Ok(batch) => batch,
+                Err(error) => break Trouble::in_words(error.to_string()).into(),
+            };
+            let answer = self.ask(source, &batch).await;
+            let is_late = matches!(answer, Err(AskError::Timeout(_)));
+            let handled = outcome(answer);
+            // The next record would wait behind it, and be named in its place.
+            match handled.trouble.as_ref().filter(|it| is_late || it.is_busy()) {
+                Some(trouble) if !source.core.directory.is_closing() => {
+                    self.rest(source, record.number, trouble.to_string()).await;
+                }
+                _ => break handled,
+            }
         };
         source.tried_again(Some(record), handled).await;
     }

@@ -184,6 +184,10 @@ impl Shared {
 
     /// Gives records to the members that have none.
     async fn give(&mut self, source: &mut Source) {
+        // Also if no member is there: it keeps this looking for one.
+        if self.again.is_none() {
+            self.again = source.asked().await;
+        }
         let there = self.group.members();
         source.outflow.keep_failing(|member| there.contains(member));
         self.members.retain(|path, member| !member.has.is_empty() || there.contains(path));
@@ -203,9 +207,6 @@ impl Shared {
             let Some(member) = self.members.get_mut(&path).filter(|it| it.is_free()) else {
                 continue;
             };
-            if self.again.is_none() {
-                self.again = source.asked().await;
-            }
             let last_try = member.rests_until.map(|_| source.tries);
             let who =
                 Taker { bit: member.bit, all, fails_with_all: member.fails_with_all(), last_try };
@@ -219,6 +220,9 @@ impl Shared {
             if !member.has.is_empty() {
                 (member.since, self.turn) = (Instant::now(), place + 1);
                 self.ask(source, path);
+                if self.again.is_none() {
+                    self.again = source.asked().await;
+                }
             } else if !repeats {
                 // Else there is one for another member.
                 return;
