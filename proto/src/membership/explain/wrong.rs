@@ -42,7 +42,10 @@ impl Explanation {
             matches!(it.reason, WaitReason::TooFewMembers | WaitReason::OtherDataCentre)
         };
         // Who runs, and is not let in, is not missing.
-        let is_away = |it: &&Missing| !self.is_turned_away(&it.node);
+        // Nor may those be that are in a cluster with other settings, of which one alone is known.
+        let is_unlike =
+            self.islands.iter().any(|it| matches!(it.outlook, IslandOutlook::Settings { .. }));
+        let is_away = |it: &&Missing| !self.is_turned_away(&it.node) && !is_unlike;
         let mut all = Vec::new();
         let mut add = |some: Vec<Wrong>| {
             all.extend(Wrong::together(some).into_iter().take(MOST_LISTED));
@@ -51,10 +54,8 @@ impl Explanation {
         let centres = self.unreachable_data_centres.iter().map(LostDataCentre::to_string);
         add(centres.map(Wrong::from).collect());
         add(self.missing.iter().filter(is_away).map(Missing::wrong).collect());
-        // Who has formed a cluster of its own meanwhile has that line.
-        let is_apart =
-            |who: &Address| self.islands.iter().filter(lasts).any(|it| it.member.address() == who);
-        let kept = self.turned_away.iter().filter(|(who, _)| !is_apart(who));
+        let is_said = |why: &JoinRefusal| is_unlike && matches!(why, JoinRefusal::Settings { .. });
+        let kept = self.turned_away.iter().filter(|(_, why)| !is_said(why));
         add(kept.map(|(who, why)| kept_out(who, why)).collect());
         add(self.islands.iter().filter(lasts).map(Island::wrong).collect());
         add(self.waiting.iter().filter(waits).map(Waiting::wrong).collect());

@@ -633,6 +633,25 @@ fn members_that_could_not_finish_leaving_count_for_who_forms_a_cluster_again() {
 }
 
 #[test]
+fn former_members_wait_a_moment_for_a_seed_that_was_none_of_them() {
+    let mut world = World::formed(&[1, 2]);
+    let cluster = world.nodes[&1].cluster().unwrap();
+    (1..=2).for_each(|n| world.crash(n));
+    world.start(3, &[3]);
+    world.cut_off(&[1, 2], &[3]);
+    for n in [1, 2] {
+        world.launch(n, settings(), Profile::default(), Box::new(KeepMajority::default()));
+        let (seed, former) = (seeds(&[1, 2, 3]), seeds(&[1, 2]));
+        world.with(n, |node, now| node.handle_remembered(now, seed, cluster, former)).unwrap();
+    }
+    world.run(1);
+    assert_eq!([1, 2].map(|n| world.phase(n)), [Phase::Joining; 2]);
+    world.heal();
+    world.run(20);
+    world.assert_agreed(&[1, 2, 3]);
+}
+
+#[test]
 fn nodes_that_were_stopped_one_after_the_other_form_one_cluster_whoever_answers_first() {
     let mut world = World::formed(&[1, 2, 3]);
     let cluster = world.nodes[&1].cluster().unwrap();
