@@ -231,6 +231,25 @@ async fn tells_wait_as_long_as_a_hand_over_goes_on() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn it_stops_at_once_when_its_process_has_stood_still_and_hears_nobody() {
+    let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+    let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
+    network.members().all_up(3).await;
+    let (node, books) = (network.node(0).unwrap(), Arc::<Books>::default());
+    let only =
+        [node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books)).start().unwrap()];
+    runs_on(&only, 0..1).await;
+    network.isolate(0).unwrap();
+    for (seconds, runs) in [(4, true), (40, false)] {
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        sleep(Duration::from_millis(10)).await;
+        assert_eq!(only[0].runs_here().is_some(), runs, "after {seconds} s");
+    }
+    network.recover();
+    runs_on(&only, 0..1).await;
+}
+
 /// Takes so many seconds for a message, and counts it.
 struct Slow(Only, Arc<AtomicU64>);
 

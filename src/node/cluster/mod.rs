@@ -100,6 +100,8 @@ struct HandleShared {
     profile: Arc<Profile>,
     /// The expected time from a crash to the accusation.
     detection_time: Duration,
+    /// The time from the accusation to the decision, in the smallest cluster.
+    stable_after: Duration,
     /// What services of the node add to the explanation.
     remarks: RwLock<Vec<Remarks>>,
 }
@@ -246,6 +248,7 @@ impl Cluster {
             source_fault,
             profile: profile.into(),
             detection_time: machine.detection_time(),
+            stable_after: machine.stable_after(),
             remarks: RwLock::default(),
         };
         (Self { shared: Arc::new(shared) }, ends)
@@ -290,6 +293,13 @@ impl Cluster {
     /// Returns the expected time from a crash to the accusation.
     pub(crate) fn detection_time(&self) -> Duration {
         self.shared.detection_time
+    }
+
+    /// Returns how long this node may be silent before the other members may declare it dead; none
+    /// if it is alone.
+    pub(crate) fn time_to_be_downed(&self) -> Option<Duration> {
+        let is_alone = self.state().members().len() <= 1;
+        (!is_alone).then(|| self.detection_time() + self.shared.stable_after)
     }
 
     /// Adds to the explanation what a service of the node knows.

@@ -250,7 +250,7 @@ impl Task {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_cluster = true;
         loop {
-            let mut steps = Vec::new();
+            let (mut steps, waits_since) = (Vec::new(), now());
             let stopped = async {
                 match &self.actor {
                     Some(actor) => actor.stopped().await,
@@ -278,6 +278,7 @@ impl Task {
                 changed = view.changed(), if has_cluster => has_cluster = changed.is_ok(),
                 _ = tick.tick() => {}
             }
+            self.end_after_standstill(now().saturating_duration_since(waits_since)).await;
             self.end_with_node().await;
             let facts = self.facts();
             self.remark(&facts);
@@ -303,6 +304,18 @@ impl Task {
         match self.is_standing_down {
             true => self.groups.stand_down(&self.core, &self.plan.name),
             false => self.groups.stand_by(&self.core, &self.plan.name, &self.plan.selector),
+        }
+    }
+
+    /// Ends what runs here if this process has stood still for so long that it may run elsewhere. It
+    /// begins anew only when all members have agreed.
+    async fn end_after_standstill(&mut self, stood: Duration) {
+        let is_long = |limit| stood > limit + LOOK_EVERY;
+        if self.actor.is_some() && self.singletons.cluster.time_to_be_downed().is_some_and(is_long)
+        {
+            let singleton = &self.plan.name;
+            tracing::warn!(singleton, ?stood, "this process has stood still, so it stops here");
+            self.carry_out(Step::Stop { at_once: true }).await;
         }
     }
 

@@ -110,7 +110,10 @@ impl Membership {
         self.forecast(now).map_or(now, |forecast| now + forecast.due_in)
     }
 
-    fn stable_after(&self) -> Duration {
+    /// Returns how long the present members wait before they decide about one that is unreachable.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stable_after(&self) -> Duration {
         self.settings.downing.stable_after.for_members(self.view().neighbours().count())
     }
 
