@@ -38,6 +38,7 @@ struct Taken {
 /// A connection that may have to give way.
 #[derive(Debug)]
 struct Silent {
+    /// The hash of the host that it comes from.
     host: u64,
     lost: CancellationToken,
 }
@@ -48,7 +49,7 @@ pub(crate) struct Seat {
     seats: Arc<Seats>,
     /// Its number among the silent ones; [`BUSY`] if it is none of them.
     number: AtomicU64,
-    /// The hash of the host that it comes from.
+    #[cfg(feature = "page")]
     host: u64,
     lost: CancellationToken,
 }
@@ -99,7 +100,13 @@ impl Seats {
         } else if number.is_none() {
             self.warn("none of them is silent, so the next one is refused");
         }
-        Some(Seat { seats: Arc::clone(self), number: AtomicU64::new(number?), host, lost })
+        Some(Seat {
+            seats: Arc::clone(self),
+            number: AtomicU64::new(number?),
+            #[cfg(feature = "page")]
+            host,
+            lost,
+        })
     }
 
     fn warn(&self, outcome: &str) {

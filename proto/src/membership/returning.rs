@@ -62,8 +62,8 @@ impl Returning {
         self.former.iter().filter(|address| **address != self.own)
     }
 
-    /// Returns whether a seed may yet answer. It may be in a cluster; or remember an earlier one, as
-    /// when all were stopped one after the other, and form one with this node at this very moment.
+    /// Returns whether a seed may yet answer. It may be in a cluster; or remember an earlier one,
+    /// as when all were stopped one after the other, and form one with this node at this moment.
     pub(super) fn awaits(&self, now: Instant, seeds: &[Address]) -> bool {
         let is_awaited = |seed: &Address| *seed != self.own && !self.answers.has_answered(seed);
         now < self.since + self.patience && seeds.iter().any(is_awaited)

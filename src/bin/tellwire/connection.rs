@@ -218,8 +218,9 @@ impl Pass {
 
 /// Reads the secret. What is no path may be the secret itself, so it is not shown.
 fn secret(file: &Path) -> Result<SharedSecret, Trouble> {
-    let refused =
-        |error| format!("--secret-file, or TELLWIRE_SECRET_FILE, has the path of no file: {error}");
+    let refused = |error| {
+        format!("--secret-file, or TELLWIRE_SECRET_FILE, names no file that can be read: {error}")
+    };
     Ok(std::fs::read(file).map_err(|error| Trouble::usage(refused(error)))?.into())
 }
 

@@ -1,5 +1,7 @@
 //! The certificate of a node, from environment variables: three files that belong together.
 
+use std::io::ErrorKind;
+
 use super::NodeBuilder;
 #[cfg(feature = "quic")]
 use crate::transport::Quic;
@@ -32,7 +34,10 @@ impl NodeBuilder {
             ))?;
             // What is no path may be the key itself, which no error shows.
             let found = std::fs::metadata(path);
-            found.map_err(|error| (name, format!("it has the path of no file ({error})")))?;
+            found.map_err(|error| match error.kind() {
+                ErrorKind::PermissionDenied => (name, format!("its file cannot be read: {error}")),
+                _ => (name, format!("it has the path of no file ({error})")),
+            })?;
             *file = path;
         }
         self.encrypt(files)

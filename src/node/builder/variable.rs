@@ -4,6 +4,7 @@
 //! refuses what the other one takes, and names that one. No refusal shows the value, which may be
 //! the secret.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use crate::files::SHORTEST_SECRET;
@@ -43,8 +44,11 @@ impl<'a> Variable<'a> {
     /// Returns what is in the file that the value names.
     pub(super) fn contents(self) -> Result<Vec<u8>, String> {
         let (prefix, itself) = (self.prefix, self.name.trim_end_matches("_FILE"));
-        std::fs::read(self.value).map_err(|error| {
-            format!("it has the path of no file ({error}); {prefix}{itself} takes the text itself")
+        std::fs::read(self.value).map_err(|error| match error.kind() {
+            ErrorKind::PermissionDenied => format!("its file cannot be read: {error}"),
+            _ => format!(
+                "it has the path of no file ({error}); {prefix}{itself} takes the text itself"
+            ),
         })
     }
 

@@ -108,7 +108,7 @@ impl NodeBuilder {
             let name = name.into_string().ok()?;
             Some((name.strip_prefix(&start)?.to_owned(), value))
         };
-        let mut variables = Vec::new();
+        let mut variables = Vec::<(String, String)>::new();
         let all = all.into_iter().inspect(|(name, _)| warn_of_prefix(name, &start));
         for (name, value) in all.filter_map(of_prefix) {
             let why = "it is no text".to_owned();
@@ -118,7 +118,10 @@ impl NodeBuilder {
                         tracing::warn!("{start}{name} is empty, and protects the node by nothing");
                     }
                     "" => {}
-                    value => variables.push((name, value.to_owned())),
+                    value => {
+                        let place = variables.partition_point(|(it, _)| turn(it) <= turn(&name));
+                        variables.insert(place, (name, value.to_owned()));
+                    }
                 },
                 Err(_) if known().all(|known| known != name) => refuse_misspelt(&name)
                     .map_err(|why| VariableError { name: format!("{start}{name}"), why })?,
@@ -126,8 +129,6 @@ impl NodeBuilder {
             }
         }
         warn_of_two_secrets(&variables, &start);
-        // By their names, since a former secret needs the present one.
-        variables.sort_by_key(|(name, _)| (name != "PRESET", name.clone()));
         let mut builder = self
             .take_certificate(&variables)
             .map_err(|(name, why)| VariableError { name: format!("{start}{name}"), why })?;
@@ -274,6 +275,12 @@ fn with_prefix(name: &str, start: &str) -> Option<String> {
     let is_other = prefix != start && prefix.eq_ignore_ascii_case(start);
     let meant = in_capitals(rest).filter(|_| is_other)?;
     Some(format!("{start}{meant}"))
+}
+
+/// Returns when a variable is taken: the preset first, and the others by their names, since a
+/// former secret needs the present one.
+fn turn(name: &str) -> (bool, &str) {
+    (name != "PRESET", name)
 }
 
 /// Says which secret counts if there is one beside a file that has another.

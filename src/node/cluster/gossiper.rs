@@ -428,6 +428,11 @@ impl Gossiper {
     /// Calls the machine when its time has come, with what was heard of the peers meanwhile.
     fn keep_time(&mut self) {
         let now = now();
+        // First: an attempt that is about to be given up says more than the next one.
+        if self.search.is_due(now, self.machine.phase() == Phase::Joining) {
+            let explanation = self.explain().to_string().replace('\n', "; ");
+            tracing::warn!(%explanation, "this node has not found its cluster yet");
+        }
         if self.machine.poll_timeout().is_some_and(|due| due <= now) {
             self.note_traffic();
             if self.machine.phase() == Phase::Joining {
@@ -435,10 +440,6 @@ impl Gossiper {
                 self.machine.handle_unproven(now, is_unproven);
             }
             self.machine.handle_timeout(now);
-        }
-        if self.search.is_due(now, self.machine.phase() == Phase::Joining) {
-            let explanation = self.explain().to_string().replace('\n', "; ");
-            tracing::warn!(%explanation, "this node has not found its cluster yet");
         }
         let core = &self.core;
         let is_awaited = |node: &UniqueAddress| {

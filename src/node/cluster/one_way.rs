@@ -59,9 +59,12 @@ impl OneWay {
         self.doubted.retain(|node, _| stays(node) && !core.was_dialled(node));
         self.next = (!self.doubted.is_empty()).then(|| now() + DIAL_EVERY);
         // Who has failed least often goes first, so that all get their turn.
-        let mut nodes: Vec<_> = self.doubted.iter().collect();
-        nodes.sort_by_key(|(_, (failures, _))| *failures);
-        for (node, _) in nodes.into_iter().take(MOST_DIALS.saturating_sub(self.dial.len())) {
+        let (mut nodes, most) = (Vec::new(), MOST_DIALS.saturating_sub(self.dial.len()));
+        for (node, (failures, _)) in self.doubted.iter() {
+            nodes.insert(nodes.partition_point(|(_, other)| *other <= failures), (node, failures));
+            nodes.truncate(most);
+        }
+        for (node, _) in nodes {
             let (of, node) = (Arc::clone(core), node.clone());
             let dialling = async move {
                 let answer = of.call_back(&node).await;

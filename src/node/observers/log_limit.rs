@@ -37,6 +37,11 @@ impl LogLimit {
         Self { most, span, window: Mutex::new(window) }
     }
 
+    /// Counts a line that is left out for another reason.
+    pub(crate) fn hold_back(&self) {
+        self.window.lock().held_back += 1;
+    }
+
     /// Returns how many lines were held back since the last one, for this one to say: nothing if it
     /// was none. The outer `None` means that this one is held back too.
     pub(crate) fn admit(&self) -> Option<Option<u64>> {

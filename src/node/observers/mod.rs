@@ -179,6 +179,7 @@ impl Observers {
         let alike = || logged.values().filter(|it| it.caller.is_some() == caller.is_some());
         let own = alike().filter(|it| caller.is_some() && it.caller.as_deref() == caller);
         if own.count() >= MOST_OF_ONE {
+            self.log.hold_back();
             return true;
         }
         if alike().count() >= MOST_LOGGED {
@@ -303,7 +304,7 @@ mod tests {
             Observers::new("mem://Test@here:1".parse().unwrap(), &ObserveSettings::default());
         let refused = |why: String| NodeEvent::HandshakeRefused { peer: None, uid: None, why };
         (0..1_000).for_each(|n| observers.alarm(refused(format!("10.0.0.4: reason {n}"))));
-        assert_eq!(observers.log.admit(), Some(None));
+        assert_eq!(observers.log.admit(), Some(Some(1_000 - MOST_OF_ONE as u64)));
         while observers.log.admit().is_some() {}
         let expired = refused("10.0.0.2: it has expired".to_owned());
         observers.alarm(expired.clone());

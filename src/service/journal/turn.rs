@@ -71,8 +71,8 @@ impl Turn {
         }
     }
 
-    /// Waits until this node is out of its cluster, and has reached nobody for a while: it has left,
-    /// or is cut off from all but the store. The members may reach the follower.
+    /// Waits until this node is out of its cluster, and has reached nobody for a while: it has
+    /// left, or is cut off from all but the store. The members may reach the follower.
     async fn stranded(&self, outflow: &Outflow) {
         let followed: Option<Arc<Followed>> = self.core.slots.get();
         let is_out =
@@ -168,5 +168,5 @@ impl Source {
 
 /// How long a node that reaches nobody leaves its turn to the others, which ask each second.
 const OTHERS_FIRST: Duration = Duration::from_secs(3);
-/// The time between two looks whether the journal still knows the follower, and this node reaches it.
+/// The time between two looks whether the journal still knows the follower, and it is reached.
 const LOOK_EVERY: Duration = Duration::from_secs(5);

@@ -307,8 +307,8 @@ impl Task {
         }
     }
 
-    /// Ends what runs here if this process has stood still for so long that it may run elsewhere. It
-    /// begins anew only when all members have agreed.
+    /// Ends what runs here if this process has stood still for so long that it may run elsewhere.
+    /// It begins anew only when all members have agreed.
     async fn end_after_standstill(&mut self, stood: Duration) {
         let is_long = |limit| stood > limit + LOOK_EVERY;
         if self.actor.is_some() && self.singletons.cluster.time_to_be_downed().is_some_and(is_long)
@@ -515,8 +515,8 @@ impl Task {
         }
     }
 
-    /// Returns whether what runs here may go on with its work. Without a part in the cluster, others
-    /// may run it already.
+    /// Returns whether what runs here may go on with its work. Without a part in the cluster,
+    /// others may run it already.
     fn has_time(&self) -> bool {
         self.takes_part() && self.singletons.leaves_by.get().is_none_or(|by| now() < *by)
     }
