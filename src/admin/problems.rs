@@ -34,6 +34,10 @@ pub(super) async fn problems(
     problems.extend(explanation.and_then(|it| it.solitude(&causes)));
     let mut silent = silent_actors(node, &records.awaited);
     silent.retain(|it| !explanation.is_some_and(|known| is_out_of_reach(known, &it.path)));
+    // What a node outside knows of others may be old.
+    if explanation.is_some_and(Explanation::is_outside) {
+        silent.retain(|it| is_on(&it.path, node.core().address().as_str()));
+    }
     problems.extend(silent.iter().map(|it| format!("{} does not answer ({})", it.path, it.sign)));
     problems.extend(journals::problems(node).await);
     problems.extend(different_fields(node));
@@ -226,6 +230,14 @@ mod tests {
         ];
         let kept = [0, 3, 5].map(|line| lines[line].clone());
         assert_eq!(distinct(lines.into()), kept);
+    }
+
+    #[test]
+    fn that_a_singleton_runs_nowhere_is_not_said_beside_the_reason() {
+        let nowhere = "singleton `till`: it runs nowhere at the moment";
+        let why = "singleton `till`: it starts here when these have answered, or are removed: 5";
+        assert!(covers(why, nowhere) && !covers(nowhere, why));
+        assert!(!covers(&why.replace("till", "other"), nowhere));
     }
 
     #[test]

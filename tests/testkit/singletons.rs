@@ -279,6 +279,10 @@ async fn one_at_work_has_ended_before_the_next_one_starts_however_its_node_goes(
         };
         let singletons: Vec<_> = nodes.iter().map(start).collect();
         let first = runs_on(&singletons, 0..3).await;
+        if cut.is_some_and(|seconds| seconds % 2 == 0) {
+            // Then another one is the next than that which leads.
+            singletons[1].stop();
+        }
         let group = nodes[(first + 1) % 3].group("only");
         group.when_members(1).await.unwrap();
         jobs.iter().for_each(|seconds: &u64| group.tell_any(seconds).unwrap());

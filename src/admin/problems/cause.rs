@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use crate::address::Address;
 use crate::event::cause;
+use crate::service::singleton::NOWHERE;
 
 /// What a line is about, read from its words. Nodes are without their incarnation.
 #[derive(Debug, PartialEq, Eq)]
@@ -89,6 +90,13 @@ impl<'a> Cause<'a> {
                     || known
                         .iter()
                         .any(|it| matches!(it, Cause::Refused(_, known) if known == fault))
+            }
+            // Any other line about that singleton says why.
+            Self::Other(words) if words.ends_with(NOWHERE) => {
+                let singleton = words.trim_end_matches(NOWHERE);
+                known
+                    .iter()
+                    .any(|it| matches!(it, Cause::Other(said) if said.starts_with(singleton)))
             }
             Self::Outside(..) | Self::Certificate(..) | Self::Island(_) | Self::Other(_) => {
                 known.contains(self)

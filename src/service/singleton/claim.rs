@@ -167,7 +167,12 @@ impl Candidate {
     fn go_on_claiming(&mut self, now: Instant, steps: &mut Vec<Step>) {
         let Phase::Claiming { number, missing, again_at } = &mut self.phase else { return };
         // One that has joined since asks this node before it runs anything.
-        missing.retain(|node| self.facts.others.contains(node));
+        if missing.iter().any(|node| !self.facts.others.contains(node)) {
+            // One has gone without an answer, and only who has removed it may know that it still
+            // runs: all are asked anew.
+            self.phase = Phase::Idle;
+            return;
+        }
         if now >= *again_at {
             *again_at = now + AGAIN_AFTER;
             let of = missing.iter().cloned().collect();

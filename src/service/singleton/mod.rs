@@ -258,3 +258,6 @@ static CODECS: &[CodecEntry] = &[
     CodecEntry::new::<Claim>(Origin::new(file!(), line!(), module_path!())),
     CodecEntry::new::<Answer>(Origin::new(file!(), line!(), module_path!())),
 ];
+
+/// What `explain` says of a singleton if it knows no more.
+pub(crate) const NOWHERE: &str = "it runs nowhere at the moment";

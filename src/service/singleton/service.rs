@@ -15,7 +15,7 @@ use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
 use super::claim::{Age, Answer, Candidate, Claim, ClusterFacts, Numbers, Step, Verdict, is_early};
 use super::right::{News, Right};
-use super::{Run, SingletonError, StartRun};
+use super::{NOWHERE, Run, SingletonError, StartRun};
 use crate::address::{Address, UniqueAddress};
 use crate::event::Reason;
 use crate::lease::OfNode;
@@ -678,7 +678,7 @@ impl Task {
             None if state.self_member().is_some_and(|own| own.status().is_entering()) => {
                 "this node has only just joined, and has not heard where it runs".to_owned()
             }
-            None => "it runs nowhere at the moment".to_owned(),
+            None => NOWHERE.to_owned(),
         }
     }
 }

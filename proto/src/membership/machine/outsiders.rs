@@ -53,6 +53,13 @@ impl Membership {
         }
     }
 
+    /// Returns whether a refusal of this node may still hold: who has refused it may be gone, and
+    /// the cluster too.
+    pub(super) fn is_still_refused(&self, now: Instant) -> bool {
+        let holds = REFUSES_AGAIN_WITHIN + 5 * self.settings.join.ask_interval;
+        self.cluster.is_none() && self.refused_at.is_none_or(|at| now < at + holds)
+    }
+
     /// Returns who asks in vain to be let in.
     pub(super) fn turned_away(&self, now: Instant) -> Vec<(Address, JoinRefusal)> {
         let still_asks = |joiner: &Address, at: Instant| {

@@ -37,7 +37,7 @@ impl Membership {
             silent: Vec::new(),
             unheard: Vec::new(),
             unproven: Vec::new(),
-            refused: self.refused.get(&self.own).cloned().filter(|_| self.cluster.is_none()),
+            refused: self.refused.get(&self.own).cloned().filter(|_| self.is_still_refused(now)),
             islands: self.other_clusters(now),
             not_seen: obstacles.not_seen.into_iter().cloned().collect(),
             unreachable_data_centres: self.lost_data_centres(),

@@ -306,3 +306,16 @@ fn a_node_that_is_not_let_in_and_forms_a_cluster_of_its_own_is_one_line() {
     let said = world.nodes[&1].explain(world.now).problems();
     assert!(said.len() == 1 && said[0].contains("belongs to another cluster"), "{said:?}");
 }
+
+#[test]
+fn a_refusal_is_over_when_no_member_is_left_to_repeat_it() {
+    let mut world = World::formed(&[1, 2]);
+    let mut other = settings();
+    other.detector = DetectorSettings::Deadline { acceptable_pause: 5 * SECOND };
+    world.start_with(3, &[1, 2], other, Profile::default());
+    world.run(60);
+    assert!(world.nodes[&3].explain(world.now).refused.is_some());
+    (1..=2).for_each(|n| world.crash(n));
+    world.run(15);
+    assert_eq!(world.nodes[&3].explain(world.now).refused, None);
+}
