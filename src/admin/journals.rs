@@ -1,7 +1,10 @@
 //! What the journals of a node pass on: what keeps that up, what waits, and what was set aside. And
 //! what keeps their stores from being written.
 
+use std::pin::pin;
 use std::time::Duration;
+
+use tokio::time::timeout;
 
 use super::report::AsideReport;
 use crate::node::Node;
@@ -29,7 +32,7 @@ pub(super) async fn problems(node: &Node) -> Vec<String> {
         }
     };
     // A store that does not answer has its line above.
-    drop(tokio::time::timeout(FOR_STORES, aside).await);
+    drop(timeout(FOR_STORES, aside).await);
     problems
 }
 
@@ -49,7 +52,7 @@ pub(super) fn waiting(node: &Node) -> Vec<(String, u64)> {
 pub(super) async fn set_aside(node: &Node) -> Result<Vec<AsideReport>, String> {
     let mut reports = Vec::new();
     for outflow in Outflows::of(node.core()).list() {
-        let aside = outflow.aside(node.core()).await.map_err(|error| error.to_string())?;
+        let aside = in_time(node, outflow.aside(node.core())).await?;
         reports.extend(aside.into_iter().map(|record| AsideReport {
             journal: outflow.journal.to_string(),
             follower: outflow.to.to_string(),
@@ -71,7 +74,7 @@ pub(super) async fn try_again(
     let mut count = 0;
     for outflow in Outflows::of(node.core()).list() {
         if *outflow.journal == *journal {
-            count += outflow.try_again(number).await.map_err(|error| error.to_string())?;
+            count += in_time(node, outflow.try_again(number)).await?;
         }
     }
     Ok(count)
@@ -79,11 +82,29 @@ pub(super) async fn try_again(
 
 /// Has a journal forget a follower.
 pub(super) async fn forget(node: &Node, journal: &str, follower: &str) -> Result<(), String> {
-    Outflows::of(node.core()).forget(journal, follower).await
+    in_time(node, Outflows::of(node.core()).forget(journal, follower)).await
+}
+
+/// Waits for a store, but says what is wrong with it before the asker gives up on this node.
+async fn in_time<T>(
+    node: &Node,
+    work: impl Future<Output = Result<T, impl ToString>>,
+) -> Result<T, String> {
+    let mut work = pin!(work);
+    let done = match timeout(FOR_ANSWER, &mut work).await {
+        Ok(done) => done,
+        Err(_) => match Outflows::of(node.core()).troubles().pop() {
+            Some(why) => return Err(format!("{why}; an order may be done all the same")),
+            None => work.await,
+        },
+    };
+    done.map_err(|error| error.to_string())
 }
 
 /// How long stores may take to say what was set aside.
 const FOR_STORES: Duration = Duration::from_secs(1);
+/// How long they may take for what an operator waits for.
+const FOR_ANSWER: Duration = Duration::from_secs(4);
 /// Lines about journals.
 const MOST_LISTED: usize = 16;
 /// Records that are shown.

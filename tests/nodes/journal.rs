@@ -461,6 +461,31 @@ async fn records_that_come_one_by_one_get_past_a_member_that_fails_with_all() {
     .await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn several_members_that_fail_with_all_leave_the_last_try_to_the_sound_one() {
+    for (sick, tries) in [(2, 2), (3, 3), (4, 10)] {
+        let node = node().await;
+        let workers = node.group("workers");
+        for path in (0..sick).map(|number| format!("/user/sick{number}")) {
+            node.spawn(&*path, async |_: u64, _: &mut Context| Err::<(), _>("sick")).unwrap();
+            workers.join(&*path).unwrap();
+        }
+        let work =
+            async |_: u64, _: &mut Context| tokio::time::sleep(Duration::from_millis(100)).await;
+        workers.join(node.spawn("/user/sound", work).unwrap().path().clone()).unwrap();
+        let numbers = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
+        let follower = numbers.share(&workers).tries(tries).start().unwrap();
+        for number in 1..=100 {
+            numbers.append(&number).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
+        assert!(follower.when_confirmed(100).await);
+        // Nobody knows of a member that it is sick before it has failed once.
+        let aside = numbers.set_aside().await.unwrap();
+        assert!(aside.iter().all(|it| it.number < sick), "{sick} sick ones: {aside:?}");
+    }
+}
+
 #[tokio::test]
 async fn what_was_set_aside_outlives_a_restart_and_is_tried_again_when_somebody_says_so() {
     let folder = tempfile::tempdir().unwrap();

@@ -61,9 +61,12 @@ async fn a_record_that_ends_the_process_of_its_actor_is_set_aside_and_no_other_o
                         fatal.send(()).unwrap();
                         std::future::pending::<()>().await;
                     }
+                    sleep(Duration::from_millis(100)).await;
                 };
-            let printer = node.spawn_with("/user/printer", fatal.clone(), work).unwrap();
-            node.group("printers").join(printer.path().clone()).unwrap();
+            for path in ["/user/printer", "/user/second", "/user/third", "/user/fourth"] {
+                let printer = node.spawn_with(path, fatal.clone(), work).unwrap();
+                node.group("printers").join(printer.path().clone()).unwrap();
+            }
         };
         work(&network.node(2).unwrap());
         let orders = here.journal::<u64>("orders", &Store::in_memory()).unwrap();

@@ -3,8 +3,8 @@
 //! members in equal parts: a try may cost a thousand times what a good record does.
 //!
 //! Who fails fast is free most often, and would use up the tries of good records. So it does not
-//! get the last try of one before the others have had that. No other try waits for anybody: the
-//! others may be slow, and it may be well again.
+//! get the last try of one before those have had it that fare better, and all if it has had it
+//! itself. No other try waits for anybody: the others may be slow, and it may be well again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,7 +39,12 @@ pub(super) struct Tries {
 impl Tries {
     /// Returns whether the record comes alone, in the time that repeated ones have.
     pub(super) fn is_repeated(self) -> bool {
-        self.count > 0 || self.crashes >= ALONE_AFTER
+        self.count > 0 || self.is_suspect()
+    }
+
+    /// Returns whether it may be what ends processes.
+    pub(super) fn is_suspect(self) -> bool {
+        self.crashes >= ALONE_AFTER
     }
 }
 
@@ -50,6 +55,11 @@ pub(super) struct Taker {
     pub(super) bit: u64,
     /// The bits of all that will be free before long.
     pub(super) all: u64,
+    /// The bits of those among them that have fared better lately.
+    pub(super) better: u64,
+    /// Whether a record is on its node that may be what ends processes. Another such one there
+    /// would get the blame too.
+    pub(super) has_suspect: bool,
     /// Whether its failures are too many to be the fault of the records.
     pub(super) fails_with_all: bool,
     /// The number of the last try of a record, if the member has just failed with something.
@@ -59,7 +69,8 @@ pub(super) struct Taker {
 impl Taker {
     fn may_repeat(self, tries: Tries) -> bool {
         let is_last = self.last_try.is_some_and(|last| tries.count + 1 >= last);
-        !is_last || tries.by & self.bit == 0 || tries.by & self.all == self.all
+        let before = if tries.by & self.bit == 0 { self.better } else { self.all };
+        (!is_last || tries.by & before == before) && !(self.has_suspect && tries.is_suspect())
     }
 }
 

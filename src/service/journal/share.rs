@@ -199,6 +199,10 @@ impl Shared {
         }
         let all = self.enter(&there);
         source.outflow.reaches_nobody.store(all == 0 && !self.is_done(), Ordering::Relaxed);
+        let sound = self.bits(|member| member.rests_until.is_none());
+        let able = self.bits(|member| !member.fails_with_all());
+        let suspects = self.members.iter().filter(|(_, member)| member.has_suspect());
+        let mut suspects: Vec<_> = suspects.map(|(path, _)| path.clone()).collect();
         let share = self.queue.len().div_ceil(there.len().max(1));
         // In turn: else one would get all that come one by one, and each try of them.
         let first = self.turn % there.len().max(1);
@@ -207,9 +211,14 @@ impl Shared {
             let Some(member) = self.members.get_mut(&path).filter(|it| it.is_free()) else {
                 continue;
             };
-            let last_try = member.rests_until.map(|_| source.tries);
-            let who =
-                Taker { bit: member.bit, all, fails_with_all: member.fails_with_all(), last_try };
+            let who = Taker {
+                bit: member.bit,
+                all,
+                better: all & if member.fails_with_all() { able } else { sound },
+                has_suspect: suspects.iter().any(|it| it.address() == path.address()),
+                fails_with_all: member.fails_with_all(),
+                last_try: member.rests_until.map(|_| source.tries),
+            };
             let repeats = self.queue.repeats_next(self.again.is_some(), who.fails_with_all);
             let again = self.again.take_if(|_| repeats);
             member.is_again = again.is_some();
@@ -219,6 +228,7 @@ impl Shared {
             };
             if !member.has.is_empty() {
                 (member.since, self.turn) = (Instant::now(), place + 1);
+                suspects.extend(member.has_suspect().then(|| path.clone()));
                 self.ask(source, path);
                 if self.again.is_none() {
                     self.again = source.asked().await;
@@ -241,6 +251,10 @@ impl Shared {
             all |= if member.is_free_before_long() { member.bit } else { 0 };
         }
         all
+    }
+
+    fn bits(&self, is_meant: fn(&Member) -> bool) -> u64 {
+        self.members.values().filter(|it| is_meant(it)).fold(0, |bits, it| bits | it.bit)
     }
 
     /// Notes who has had records for the longest time, if that is long.
@@ -420,6 +434,10 @@ impl Member {
     /// Returns whether it neither hangs nor is out of reach.
     fn is_free_before_long(&self) -> bool {
         self.pause == SHORTEST_PAUSE && (self.has.is_empty() || self.since.elapsed() < SLOW_ALONE)
+    }
+
+    fn has_suspect(&self) -> bool {
+        self.has.first().is_some_and(|(_, tries)| tries.is_suspect())
     }
 
     /// Returns whether what it has was tried before.

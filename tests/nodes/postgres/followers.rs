@@ -257,6 +257,8 @@ async fn a_node_with_followers_says_at_once_that_its_database_is_away() {
         () = named => {}
         appended = journal.append(&1) => panic!("it is not named before {appended:?}"),
     }
+    let why = admin.set_aside().await.unwrap_err().to_string();
+    assert!(why.contains("the store postgres:"), "{why}");
 }
 
 #[tokio::test]
