@@ -429,3 +429,21 @@ fn never_do_two_run_at_once_and_in_the_end_the_oldest_does() {
         assert!(world.runs >= 1);
     }
 }
+
+#[test]
+fn all_are_asked_anew_when_a_member_has_gone_without_an_answer() {
+    let (mut candidate, now, mut steps) =
+        (candidate(Numbers::default()), Instant::now(), Vec::new());
+    let facts = |others: &[usize]| ClusterFacts {
+        own: Some(Age { up_number: 3, address: name(2).address().clone() }),
+        incarnation: Some(3),
+        is_oldest: true,
+        others: others.iter().copied().map(name).collect(),
+        ..ClusterFacts::default()
+    };
+    candidate.look(now, 1, facts(&[0, 1]), &mut steps);
+    candidate.answered(now, (&name(1), 1), Answer::Free { number: 0 }, &mut steps);
+    steps.clear();
+    (0..2).for_each(|_| candidate.look(now, 1, facts(&[1]), &mut steps));
+    assert_eq!(steps, [Step::Ask { of: vec![name(1)], round: 2, number: 1 }]);
+}
