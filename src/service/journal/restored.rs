@@ -33,15 +33,16 @@ pub(super) struct Remembered(HashMap<String, Position>);
 struct Position {
     /// The last record that is handled.
     number: u64,
-    /// How often the journal was told.
+    /// How often the journal was told, and which incarnation of its node.
     told: u8,
+    told_to: Option<Uid>,
     /// Who gives the actor records since that is settled, and the key of their term.
     settled: Option<(Option<Uid>, Arc<str>)>,
 }
 
 impl Position {
     fn at(number: u64) -> Self {
-        Self { number, told: 0, settled: None }
+        Self { number, told: 0, told_to: None, settled: None }
     }
 }
 
@@ -76,7 +77,7 @@ impl Remembered {
         last_in: impl Fn(&Arc<str>) -> u64,
     ) -> Result<(), Handled> {
         let Some(place) = of_any_term(key) else { return Ok(()) };
-        let Some(Position { number, told, settled }) = self.0.get_mut(&place) else {
+        let Some(Position { number, told, told_to, settled }) = self.0.get_mut(&place) else {
             return Ok(());
         };
         if let Some((by, term)) = settled.take() {
@@ -85,6 +86,10 @@ impl Remembered {
                 return Ok(());
             }
             (*number, *told) = (Some(last_in(&term)).filter(|it| *it > 0).unwrap_or(*number), 0);
+        }
+        if std::mem::replace(told_to, from) != from {
+            // The one that was told has ended before the actor got anything.
+            *told = 0;
         }
         let own = last_in(key);
         // Never one of the batch: a journal of an older version would take it for handled.
@@ -109,7 +114,8 @@ impl Remembered {
                 first,
                 last,
                 "an actor goes on without records that its store does not know: they were set aside or removed, \
-                 or the node of the journal is of an older version"
+                 or the node of the journal is of an older version; or none is missing, and the journal was \
+                 restored too, so that its numbers are others"
             );
         }
         Ok(())
@@ -290,6 +296,10 @@ mod tests {
             assert_eq!(check(&mut deaf, (1, 1), 9).unwrap_err().through, 5);
         }
         assert_eq!(check(&mut deaf, (1, 1), 9), Ok(()));
+        let mut restarting = remembered();
+        for incarnation in 1..10 {
+            assert!(check(&mut restarting, (incarnation, 1), 9).is_err(), "each one is told");
+        }
         let mut willing = remembered();
         assert!(check(&mut willing, (1, 1), 9).is_err());
         assert_eq!(check(&mut willing, (1, 1), 6), Ok(()));
