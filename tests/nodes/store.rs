@@ -203,6 +203,15 @@ async fn no_record_goes_into_a_file_that_was_taken_away() {
         refused(&journal, "No such file").await;
         fs::rename(&copy, &path).unwrap();
         refused(&journal, "a copy without the last records lies in its place").await;
+        // Nor does it help that it has gone on by itself.
+        fs::rename(&path, &copy).unwrap();
+        refused(&journal, "No such file").await;
+        let of_copy = node.journal::<u64>("numbers", &open(&copy).await).unwrap();
+        of_copy.append_all(&[7; 30]).await.unwrap();
+        drop(of_copy);
+        drop(open(&copy).await);
+        fs::rename(&copy, &path).unwrap();
+        refused(&journal, "a copy without the last records lies in its place").await;
         fs::rename(&away, &path).unwrap();
         within("the file", async { while journal.append(&3).await.is_err() {} }).await;
 

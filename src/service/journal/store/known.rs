@@ -12,7 +12,9 @@ use super::aside::optional;
 use super::exact::EXACT;
 use super::gaps::GAPS;
 use super::steps::{Step, snapshot_follower};
-use super::tables::{CONFIRMED, FORMATS, Failure, HANDLED, JOURNALS, RECORDS, Tables};
+use super::tables::{
+    CONFIRMED, FORMATS, Failure, HANDLED, Head, JOURNALS, RECORDS, Tables, number_of,
+};
 use crate::service::journal::position::Position;
 
 /// What the tables had when the file was opened, and what was written since.
@@ -35,6 +37,8 @@ pub(super) struct Journal {
     /// The first record that is there.
     pub(super) first: u64,
     pub(super) last: u64,
+    /// The time of that one, which tells it from another one with its number.
+    time: u64,
     /// That of its first record.
     pub(super) format: Arc<str>,
     /// The last record that each follower has confirmed.
@@ -87,8 +91,8 @@ impl Tables {
         self.known.contents().handled.clone()
     }
 
-    /// Notes what was written, where `last` says how far a journal goes.
-    pub(super) fn note(&self, steps: &[Step], last: impl Fn(&str) -> Option<u64>) {
+    /// Notes what was written, where `last` gives number and time of a journal's last record.
+    pub(super) fn note(&self, steps: &[Step], last: impl Fn(&str) -> Option<(u64, u64)>) {
         for step in steps {
             match step {
                 Step::Append { journal, .. } | Step::Merge { journal, .. } => {
@@ -131,9 +135,9 @@ impl Tables {
         }
     }
 
-    fn note_last(&self, name: &Arc<str>, last: u64) {
+    fn note_last(&self, name: &Arc<str>, last: (u64, u64)) {
         if let Some(journal) = self.known.contents_mut().journals.get_mut(name) {
-            journal.last = last;
+            (journal.last, journal.time) = last;
             return;
         }
         let journal = self.with(|database| Journal::find(&database.begin_read()?, name));
@@ -154,10 +158,23 @@ impl Tables {
 }
 
 impl Contents {
-    /// Returns whether no journal lacks its last records.
-    pub(super) fn has_all_of(&self, before: &Self) -> bool {
-        let last = |name| self.journals.get(name).map_or(0, |journal| journal.last);
-        before.journals.iter().all(|(name, journal)| last(name) >= journal.last)
+    /// Returns whether no journal lacks its last records here, as `read` shows them. A copy that
+    /// has gone on by itself has others in their place.
+    pub(super) fn has_all_of(
+        &self,
+        before: &Self,
+        read: &ReadTransaction,
+    ) -> Result<bool, Failure> {
+        let records = read.open_table(RECORDS)?;
+        for (name, Journal { last, time, .. }) in &before.journals {
+            let Some(number) = number_of(read, name)? else { return Ok(false) };
+            let is_other =
+                records.get((number, *last))?.is_some_and(|it| time_of(it.value()) != *time);
+            if is_other || self.journals.get(name).is_none_or(|journal| journal.last < *last) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     pub(super) fn read(read: &ReadTransaction) -> Result<Self, Failure> {
@@ -208,6 +225,11 @@ impl Journal {
             let (key, number) = entry?;
             confirmed.insert(key.value().1.into(), number.value());
         }
-        Ok(Self { first, last, format: format.into(), confirmed })
+        let time = records.get((number, last))?.map_or(0, |record| time_of(record.value()));
+        Ok(Self { first, last, time, format: format.into(), confirmed })
     }
+}
+
+fn time_of(record: &[u8]) -> u64 {
+    Head::of(record).map_or(0, |(head, _)| head.time)
 }

@@ -222,7 +222,9 @@ impl Tables {
         let (id, is_changed) = self.identify(&opened)?;
         let contents = opened.with(|database| Contents::read(&database.begin_read()?));
         let contents = contents.map_err(|error| self.error(error))?;
-        if !contents.has_all_of(&self.known.contents()) {
+        let has_all =
+            |it: &Database| contents.has_all_of(&self.known.contents(), &it.begin_read()?);
+        if !opened.with(has_all).map_err(|error| self.error(error))? {
             return Err(self.error_of("a copy without the last records lies in its place"));
         }
         if is_checked || is_changed {

@@ -299,7 +299,7 @@ impl Writer {
         later: &HashMap<(Arc<str>, Option<Arc<str>>), Step>,
     ) {
         tables.note_first(self.firsts.drain());
-        let last = |journal: &str| Some(self.journals.get(journal)?.last);
+        let last = |journal: &str| self.journals.get(journal).map(|it| (it.last, it.head.time));
         later.values().for_each(|step| tables.note(slice::from_ref(step), last));
         for (write, outcome) in writes {
             if !matches!(outcome, Outcome::WasHandled | Outcome::Refused { .. }) {
