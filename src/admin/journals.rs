@@ -94,7 +94,9 @@ async fn in_time<T>(
     let done = match timeout(FOR_ANSWER, &mut work).await {
         Ok(done) => done,
         Err(_) => match Outflows::of(node.core()).troubles().pop() {
-            Some(why) => return Err(format!("{why}; an order may be done all the same")),
+            Some(why) => {
+                return Err(format!("{why}; a change that was asked for may be made all the same"));
+            }
             None => work.await,
         },
     };
