@@ -10,7 +10,7 @@ use super::report::AsideReport;
 use crate::node::Node;
 #[cfg(any(feature = "metrics", feature = "page"))]
 use crate::service::journal::Passing;
-use crate::service::journal::{Outflows, slow_actors};
+use crate::service::journal::{Outflows, Shelf, slow_actors, unfed};
 
 /// Says which stores cannot be written, who does not get the next records of a journal for another
 /// reason, and for whom some were set aside.
@@ -22,12 +22,13 @@ pub(super) async fn problems(node: &Node) -> Vec<String> {
     let others = all.iter().filter_map(|outflow| outflow.problem()).filter(is_new);
     let others = others.chain(all.iter().flat_map(|outflow| outflow.failing_members()));
     let others = others.chain(slow_actors(node.core()));
+    let others = others.chain(unfed(node.core()).into_iter().filter_map(|it| it.problem()));
     let line = |why| format!("a store of {} cannot be written: {why}", node.address());
     let mut problems: Vec<_> = stores.iter().map(line).chain(others).take(MOST_LISTED).collect();
     let aside = async {
-        for outflow in all {
+        for shelf in Shelf::all(node.core()) {
             if problems.len() < MOST_LISTED {
-                problems.extend(outflow.aside_problem(node.core()).await);
+                problems.extend(shelf.problem(node.core()).await);
             }
         }
     };
@@ -39,7 +40,7 @@ pub(super) async fn problems(node: &Node) -> Vec<String> {
 /// Returns how many records wait for those who follow, share and sync journals.
 #[cfg(any(feature = "metrics", feature = "page"))]
 pub(super) fn waiting(node: &Node) -> Vec<(String, u64)> {
-    let all = Outflows::of(node.core()).list();
+    let all = [Outflows::of(node.core()).list(), unfed(node.core())].concat();
     let count = |(label, by): (&str, Passing)| {
         let waiting = all.iter().filter(|outflow| outflow.by == by).map(|it| it.waiting());
         (label.to_owned(), waiting.sum())
@@ -51,11 +52,11 @@ pub(super) fn waiting(node: &Node) -> Vec<(String, u64)> {
 /// Returns the records that were set aside for the followers of this node's journals.
 pub(super) async fn set_aside(node: &Node) -> Result<Vec<AsideReport>, String> {
     let mut reports = Vec::new();
-    for outflow in Outflows::of(node.core()).list() {
-        let aside = in_time(node, outflow.aside(node.core())).await?;
+    for shelf in Shelf::all(node.core()) {
+        let aside = in_time(node, shelf.records(node.core()), "").await?;
         reports.extend(aside.into_iter().map(|record| AsideReport {
-            journal: outflow.journal.to_string(),
-            follower: outflow.to.to_string(),
+            journal: shelf.journal.to_string(),
+            follower: shelf.follower.to_string(),
             number: record.number,
             time_ms: record.at / 1_000,
             why: record.why,
@@ -72,9 +73,9 @@ pub(super) async fn try_again(
     number: Option<u64>,
 ) -> Result<u64, String> {
     let mut count = 0;
-    for outflow in Outflows::of(node.core()).list() {
-        if *outflow.journal == *journal {
-            count += in_time(node, outflow.try_again(number)).await?;
+    for shelf in Shelf::all(node.core()) {
+        if *shelf.journal == *journal {
+            count += in_time(node, shelf.try_again(number), ALL_THE_SAME).await?;
         }
     }
     Ok(count)
@@ -82,27 +83,27 @@ pub(super) async fn try_again(
 
 /// Has a journal forget a follower.
 pub(super) async fn forget(node: &Node, journal: &str, follower: &str) -> Result<(), String> {
-    in_time(node, Outflows::of(node.core()).forget(journal, follower)).await
+    in_time(node, Outflows::of(node.core()).forget(journal, follower), ALL_THE_SAME).await
 }
 
 /// Waits for a store, but says what is wrong with it before the asker gives up on this node.
 async fn in_time<T>(
     node: &Node,
     work: impl Future<Output = Result<T, impl ToString>>,
+    besides: &str,
 ) -> Result<T, String> {
     let mut work = pin!(work);
     let done = match timeout(FOR_ANSWER, &mut work).await {
         Ok(done) => done,
         Err(_) => match Outflows::of(node.core()).troubles().pop() {
-            Some(why) => {
-                return Err(format!("{why}; a change that was asked for may be made all the same"));
-            }
+            Some(why) => return Err(why + besides),
             None => work.await,
         },
     };
     done.map_err(|error| error.to_string())
 }
 
+const ALL_THE_SAME: &str = "; the change may be made all the same";
 /// How long stores may take to say what was set aside.
 const FOR_STORES: Duration = Duration::from_secs(1);
 /// How long they may take for what an operator waits for.

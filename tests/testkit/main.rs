@@ -21,3 +21,5 @@ mod round_trips;
 mod shared;
 mod singletons;
 mod spread;
+#[cfg(all(feature = "store", feature = "admin"))]
+mod unfed;

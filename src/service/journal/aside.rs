@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 #[cfg(feature = "admin")]
-use super::outflows::Outflow;
+use super::outflows::Outflows;
 use super::records::Formats;
+#[cfg(feature = "admin")]
+use super::store::is_snapshot_follower;
 use super::store::{Aside, Outcome, Step, Store, StoreError};
 use super::{Journal, JournalError};
 use crate::codec::{RemoteMessage, decode_reply};
@@ -37,6 +39,15 @@ pub(crate) struct AsideLine {
     /// Microseconds from 1970 to when it was set aside.
     pub(crate) at: u64,
     pub(crate) why: String,
+}
+
+/// Where a store has what was set aside for one follower of a journal, for the operator.
+#[cfg(feature = "admin")]
+#[derive(Clone)]
+pub(crate) struct Shelf {
+    store: Store,
+    pub(crate) journal: Arc<str>,
+    pub(crate) follower: Arc<str>,
 }
 
 impl<M: RemoteMessage> Journal<M> {
@@ -102,40 +113,52 @@ impl<M> Journal<M> {
 }
 
 #[cfg(feature = "admin")]
-impl Outflow {
-    /// Returns what was set aside for the follower.
-    pub(crate) async fn aside(&self, core: &Core) -> Result<Vec<AsideLine>, StoreError> {
-        let Some(store) = self.store() else { return Ok(Vec::new()) };
-        let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.to));
+impl Shelf {
+    /// Returns those of the journals that a node has opened, whoever feeds their followers.
+    pub(crate) fn all(core: &Core) -> Vec<Self> {
+        let mut all = Vec::new();
+        for store in Outflows::of(core).open_stores() {
+            let followers = store.followers().into_iter();
+            all.extend(followers.filter(|(_, name)| !is_snapshot_follower(name)).map(
+                |(journal, name)| Self { store: store.clone(), journal, follower: name.into() },
+            ));
+        }
+        all
+    }
+
+    /// Returns what was set aside.
+    pub(crate) async fn records(&self, core: &Core) -> Result<Vec<AsideLine>, StoreError> {
+        let Self { store, journal, follower } = self.clone();
         let read = move || store.tables().aside(&journal, Some(&follower), AT_A_TIME);
         let aside = core.tasks.block(read).await.unwrap_or_else(|| Ok(Vec::new()))?;
         let report = |Aside { at, why, record, .. }| AsideLine { number: record.number, at, why };
         Ok(aside.into_iter().map(report).collect())
     }
 
-    /// Says that something was set aside for the follower, and how much.
-    pub(crate) async fn aside_problem(&self, core: &Core) -> Option<String> {
-        let store = self.store()?;
-        let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.to));
+    /// Says that something was set aside, and how much: in the same words on all nodes that share
+    /// the store.
+    pub(crate) async fn problem(&self, core: &Core) -> Option<String> {
+        let Self { store, journal, follower } = self.clone();
         let count = move || store.tables().count_aside(&journal, &follower, AT_A_TIME.0);
         // A store that cannot be read has a line of its own.
         let count = core.tasks.block(count).await?.ok().filter(|count| *count > 0)?;
-        let (journal, to, node) = (&self.journal, &self.to, &core.address());
+        let (Self { store, journal, follower }, node) = (self, core.address());
         let records = match count {
             1 => "record",
             _ if count == AT_A_TIME.0 => "or more records",
             _ => "records",
         };
-        Some(format!(
-            "{to} has failed with records of the journal `{journal}` of {node}, which are set aside: \
-             see `tellwire set-aside`, asked of that node ({count} {records})"
-        ))
+        let failed = format!("{follower} has failed with records of the journal `{journal}`");
+        let see = "which are set aside: see `tellwire set-aside`";
+        Some(match store.tables().shared() {
+            Some(_) => format!("{failed}, {see} ({count} {records}; ask {node})"),
+            None => format!("{failed} of {node}, {see}, asked of that node ({count} {records})"),
+        })
     }
 
     /// Has the follower get what was set aside for it, or one record of that; returns how many.
     pub(crate) async fn try_again(&self, number: Option<u64>) -> Result<u64, StoreError> {
-        let Some(store) = self.store() else { return Ok(0) };
-        let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.to));
+        let Self { store, journal, follower } = self.clone();
         let numbers = number.map_or(0..=u64::MAX, |number| number..=number);
         count(&store, Step::TryAgain { journal, follower, numbers }).await
     }

@@ -28,6 +28,7 @@ mod subscriptions;
 mod sync;
 mod transaction;
 mod turn;
+mod unfed;
 
 use std::any::TypeId;
 use std::marker::PhantomData;
@@ -35,6 +36,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::aside::SetAside;
+#[cfg(feature = "admin")]
+pub(crate) use self::aside::Shelf;
 pub use self::fold::Fold;
 use self::follow::Who;
 pub use self::follow::{Follow, FollowError, Follower};
@@ -51,6 +54,8 @@ pub use self::store::{Store, StoreError};
 pub(super) use self::sync::SERVICE as SYNC_SERVICE;
 pub use self::sync::{SyncError, Synced, Syncing};
 pub use self::transaction::{Committed, Transaction};
+#[cfg(feature = "admin")]
+pub(crate) use self::unfed::unfed;
 use crate::codec::{
     Codec, CodecEntry, CodecError, CodecFault, DecodeError, Origin, RemoteMessage, encode,
 };
@@ -185,6 +190,7 @@ impl Node {
             return Err(journal.other_type());
         }
         Outflows::of(&journal.core).add_store(store);
+        unfed::watch(&journal.core);
         Ok(journal)
     }
 }

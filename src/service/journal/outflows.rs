@@ -94,7 +94,7 @@ impl Outflows {
         let (mut is_known, mut has_records, mut others) = (false, false, BTreeSet::new());
         for store in self.open_stores() {
             has_records |= store.tables().last(journal) > 0;
-            let followers = store.followers(journal);
+            let followers = store.followers_of(journal);
             if followers.contains(follower) {
                 let forgotten = store.forget(&journal.into(), follower).await;
                 is_known |= forgotten.map_err(|error| error.to_string())?;
@@ -112,29 +112,13 @@ impl Outflows {
         }
     }
 
-    #[cfg(feature = "admin")]
-    fn open_stores(&self) -> Vec<Store> {
+    pub(super) fn open_stores(&self) -> Vec<Store> {
         self.stores.lock().iter().filter_map(WeakStore::upgrade).collect()
     }
 
     /// Adds one that begins.
-    pub(super) fn add(
-        &self,
-        by: Passing,
-        (store, journal): (&Store, &Arc<str>),
-        to: &Arc<str>,
-    ) -> Arc<Outflow> {
-        let outflow = Arc::new(Outflow {
-            by,
-            store: store.downgrade(),
-            journal: Arc::clone(journal),
-            to: Arc::clone(to),
-            passed: AtomicU64::new(0),
-            gone: AtomicU64::new(0),
-            obstacle: Mutex::default(),
-            reaches_nobody: AtomicBool::new(false),
-            failing: Mutex::default(),
-        });
+    pub(super) fn add(&self, by: Passing, at: (&Store, &Arc<str>), to: &Arc<str>) -> Arc<Outflow> {
+        let outflow = Arc::new(Outflow::new(by, at, to));
         self.all.lock().push(Arc::clone(&outflow));
         outflow
     }
@@ -169,7 +153,28 @@ impl Outflows {
     }
 }
 
+impl Passing {
+    /// Returns how a follower of this name gets records.
+    pub(super) fn to(follower: &str) -> Self {
+        if follower.starts_with("group ") { Self::Share } else { Self::Follow }
+    }
+}
+
 impl Outflow {
+    pub(super) fn new(by: Passing, (store, journal): (&Store, &Arc<str>), to: &Arc<str>) -> Self {
+        Self {
+            by,
+            store: store.downgrade(),
+            journal: Arc::clone(journal),
+            to: Arc::clone(to),
+            passed: AtomicU64::new(0),
+            gone: AtomicU64::new(0),
+            obstacle: Mutex::default(),
+            reaches_nobody: AtomicBool::new(false),
+            failing: Mutex::default(),
+        }
+    }
+
     /// Returns how many records wait for the receiver.
     pub(crate) fn waiting(&self) -> u64 {
         let Some(store) = self.store.upgrade() else { return 0 };
@@ -268,6 +273,25 @@ impl Outflow {
         let logged = if is_due { Some(now) } else { logged };
         *obstacle = Some(Obstacle { number, why: why.to_owned(), since, latest: now, logged });
         is_due
+    }
+
+    /// Notes what keeps a follower from a record, and says so in the log if it lasts for so long.
+    pub(super) fn warn(&self, core: &Core, number: u64, why: &str, lasting: Duration) {
+        if !self.note(number, why, lasting) {
+            return;
+        }
+        if let Some(held_back) = core.log.admit() {
+            let (journal, follower, waiting) = (&*self.journal, &*self.to, self.waiting());
+            tracing::warn!(
+                journal,
+                follower,
+                number,
+                why,
+                waiting,
+                held_back,
+                "a follower does not get on"
+            );
+        }
     }
 
     /// Forgets what was in the way, if that was one of these records.

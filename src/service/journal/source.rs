@@ -407,8 +407,8 @@ impl Source {
         if wait >= longest {
             let mut why = still_has(who, longest);
             if more > 0 {
-                why +=
-                    &format!(", and may hang with it, or with any of the {more} that came with it");
+                let others = if more > 1 { format!("any of the {more}") } else { "the one".into() };
+                why += &format!(", and may hang with it, or with {others} that came with it");
             }
             self.note_lasting(number, why, SLOW_LASTING);
         }
@@ -417,22 +417,8 @@ impl Source {
     fn note_lasting(&self, number: u64, why: String, lasting: Duration) {
         // If the store does not say what is behind the last record, that is its own trouble:
         // nothing waits.
-        let waits = number <= self.store.tables().last(&self.journal);
-        if !waits || !self.outflow.note(number, &why, lasting) {
-            return;
-        }
-        if let Some(held_back) = self.core.log.admit() {
-            let (journal, follower, waiting) =
-                (&*self.journal, &*self.follower, self.outflow.waiting());
-            tracing::warn!(
-                journal,
-                follower,
-                number,
-                why,
-                waiting,
-                held_back,
-                "a follower does not get on"
-            );
+        if number <= self.store.tables().last(&self.journal) {
+            self.outflow.warn(&self.core, number, &why, lasting);
         }
     }
 

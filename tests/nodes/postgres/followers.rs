@@ -339,3 +339,40 @@ async fn a_member_goes_on_when_the_one_that_feeds_a_group_has_left_and_runs_on()
     let last = of_second.append(&2).await.unwrap();
     assert!(within("the next one", follower.when_confirmed(last)).await);
 }
+
+#[cfg(feature = "admin")]
+#[tokio::test]
+async fn a_node_that_only_appends_names_the_followers_that_no_node_feeds_and_no_others() {
+    use tellwire::{admin::Admin, node::Peers};
+
+    let Some(url) = database() else { return };
+    let (feeder, fed) = numbers(&url).await;
+    let refuse = async |_: u64, _: &mut Context| Err::<(), _>("no paper");
+    feeder.spawn("/user/printer", refuse).unwrap();
+    let printer = fed.follow(&feeder.resolve("/user/printer").unwrap()).tries(1).start().unwrap();
+    // It has no members, so records wait for it too.
+    let _tills = fed.share(&feeder.group("tills")).start().unwrap();
+    assert!(within("it", printer.when_confirmed(fed.append(&1).await.unwrap())).await);
+    printer.stop();
+    assert!(!within("its end", printer.when_confirmed(2)).await);
+
+    let here = Net::Tcp.builder().admin(Peers::Any).start().await.unwrap();
+    let _journal = here.journal::<u64>("numbers", &Store::connect(&url).await.unwrap()).unwrap();
+    fed.append_all(&[2, 3]).await.unwrap();
+    let admin = Admin::new(&here, &here.address()).unwrap();
+    let named = async {
+        loop {
+            let mut problems = admin.problems().await.unwrap();
+            problems.retain(|it| it.contains("no running node"));
+            if !problems.is_empty() {
+                return problems;
+            }
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    };
+    let named = tokio::time::timeout(Duration::from_secs(90), named).await.unwrap();
+    let is_of_printer =
+        |it: &str| it.starts_with(printer.name()) && it.ends_with("(2 records wait)");
+    assert!(matches!(&named[..], [it] if is_of_printer(it)), "{named:?}");
+    assert_eq!(admin.set_aside().await.unwrap().len(), 1);
+}

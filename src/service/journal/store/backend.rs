@@ -20,6 +20,15 @@ use crate::lease::Lease;
 use crate::service::journal::pdu::Record;
 use crate::service::journal::position::Position;
 
+/// A follower for which records wait.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Behind {
+    pub(crate) journal: Arc<str>,
+    pub(crate) follower: Arc<str>,
+    /// The last record that it has confirmed.
+    pub(crate) confirmed: u64,
+}
+
 /// What a store says of its tables. It writes them by the [`Write`](super::Write)s that it gets.
 pub(crate) trait Backend: fmt::Display + Send + Sync + 'static {
     // Known by heart.
@@ -89,6 +98,9 @@ pub(crate) trait Backend: fmt::Display + Send + Sync + 'static {
         follower: &str,
         but: &[u64],
     ) -> Result<Option<Record>, StoreError>;
+    /// Returns the followers of some journals for which records wait, but for those that another
+    /// process feeds. It blocks only where nodes share the store.
+    fn behind(&self, journals: &[Arc<str>]) -> Result<Vec<Behind>, StoreError>;
     /// Returns the record up to which a receiver has all, and those that it lacks all the same.
     fn done(&self, journal: &str, receiver: &str) -> Result<(u64, Vec<u64>), StoreError>;
 
@@ -261,6 +273,10 @@ impl Backend for Tables {
 
     fn done(&self, journal: &str, receiver: &str) -> Result<(u64, Vec<u64>), StoreError> {
         Tables::done(self, journal, receiver)
+    }
+
+    fn behind(&self, journals: &[Arc<str>]) -> Result<Vec<Behind>, StoreError> {
+        Ok(journals.iter().flat_map(|journal| Tables::behind(self, journal)).collect())
     }
 
     fn entity(&self, kind: &str, key: &Arc<str>) -> Result<Option<KeptState>, StoreError> {

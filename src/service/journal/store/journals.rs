@@ -86,8 +86,7 @@ impl Journals {
     }
 
     /// Returns the journals that this process uses.
-    #[cfg(feature = "postgres")]
-    pub(super) fn opened(&self) -> Vec<Arc<str>> {
+    pub(crate) fn opened(&self) -> Vec<Arc<str>> {
         self.used.lock().types.keys().cloned().collect()
     }
 
@@ -102,12 +101,15 @@ impl Journals {
         followed
     }
 
-    /// Returns who follows a journal at present.
+    /// Returns whether this process feeds a follower, or waits for its turn to.
+    pub(crate) fn is_fed(&self, journal: &Arc<str>, follower: &str) -> bool {
+        self.used.lock().followers.contains_key(&(Arc::clone(journal), follower.to_owned()))
+    }
+
+    /// Returns who follows which journal at present.
     #[cfg(feature = "admin")]
-    pub(super) fn followers(&self, journal: &str) -> Vec<String> {
-        let used = self.used.lock();
-        let of_journal = used.followers.keys().filter(|(of, _)| **of == *journal);
-        of_journal.map(|(_, follower)| follower.clone()).collect()
+    pub(super) fn followers(&self) -> Vec<(Arc<str>, String)> {
+        self.used.lock().followers.keys().cloned().collect()
     }
 
     /// Ends a follower, and waits until it writes nothing more; returns whether there was one.

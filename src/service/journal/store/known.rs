@@ -9,6 +9,7 @@ use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{ReadTransaction, ReadableTable};
 
 use super::aside::optional;
+use super::backend::Behind;
 use super::exact::EXACT;
 use super::gaps::GAPS;
 use super::steps::{Step, snapshot_follower};
@@ -84,6 +85,19 @@ impl Tables {
         let followers =
             contents.journals.get(journal).into_iter().flat_map(|it| it.confirmed.keys());
         followers.map(ToString::to_string).collect()
+    }
+
+    /// Returns the followers of a journal for which records wait.
+    pub(super) fn behind(&self, name: &Arc<str>) -> Vec<Behind> {
+        let contents = self.known.contents();
+        let Some(journal) = contents.journals.get(name) else { return Vec::new() };
+        let behind = journal.confirmed.iter().filter(|(_, confirmed)| **confirmed < journal.last);
+        let whose = |(follower, confirmed): (&Arc<str>, &u64)| Behind {
+            journal: Arc::clone(name),
+            follower: Arc::clone(follower),
+            confirmed: *confirmed,
+        };
+        behind.map(whose).collect()
     }
 
     /// Returns what actors here have handled of journals that they follow, by key.

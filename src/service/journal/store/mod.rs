@@ -54,13 +54,14 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 pub(super) use self::aside::{Aside, done_by_new};
 use self::backend::Backend;
+pub(super) use self::backend::Behind;
 pub(crate) use self::entities::KeptState;
 #[cfg(feature = "entities")]
 pub(crate) use self::entities::slot_of;
 pub(super) use self::journals::{Hold, Journals};
 pub(super) use self::parts::{Progress, begin_of, part_of};
 pub(super) use self::passed::Passed;
-pub(super) use self::steps::{Outcome, Step, Write, snapshot_follower};
+pub(super) use self::steps::{Outcome, Step, Write, is_snapshot_follower, snapshot_follower};
 pub(super) use self::tables::Stored;
 use self::tables::Tables;
 pub(super) use self::terms::{Term, is_of_any_term, of_any_term};
@@ -231,9 +232,20 @@ impl Store {
 
     /// Returns who follows a journal, or has.
     #[cfg(feature = "admin")]
-    pub(super) fn followers(&self, journal: &str) -> BTreeSet<String> {
-        let (present, all) = (self.journals().followers(journal), self.tables().followers(journal));
-        present.into_iter().chain(all).collect()
+    pub(super) fn followers_of(&self, journal: &str) -> BTreeSet<String> {
+        let present = self.journals().followers().into_iter().filter(|(of, _)| **of == *journal);
+        present.map(|(_, follower)| follower).chain(self.tables().followers(journal)).collect()
+    }
+
+    /// Returns the same for each journal that this process has opened.
+    #[cfg(feature = "admin")]
+    pub(super) fn followers(&self) -> BTreeSet<(Arc<str>, String)> {
+        let mut all = BTreeSet::from_iter(self.journals().followers());
+        for journal in self.journals().opened() {
+            let known = self.tables().followers(&journal).into_iter();
+            all.extend(known.map(|follower| (Arc::clone(&journal), follower)));
+        }
+        all
     }
 
     /// Ends a follower, and forgets how far it has come; returns whether the journal knew it.

@@ -173,3 +173,8 @@ impl Step {
 pub(crate) fn snapshot_follower(name: &str) -> String {
     format!("fold {name}")
 }
+
+/// Returns whether a name is such a one.
+pub(crate) fn is_snapshot_follower(follower: &str) -> bool {
+    follower.starts_with("fold ")
+}

@@ -11,10 +11,11 @@ use tokio_postgres::Row;
 use super::Shared;
 use super::batch::text;
 use super::link::{Arg, number};
+use super::watching::names;
 use crate::lease::Lease;
 use crate::service::journal::pdu::{Bytes, Record};
 use crate::service::journal::position::Position;
-use crate::service::journal::store::backend::{Backend, SharedBackend};
+use crate::service::journal::store::backend::{Backend, Behind, SharedBackend};
 use crate::service::journal::store::entities::slot_of;
 use crate::service::journal::store::health::Health;
 use crate::service::journal::store::{
@@ -30,6 +31,18 @@ impl Shared {
     ) -> Result<Vec<Row>, StoreError> {
         let shared = Arc::clone(self);
         self.wait(async move { shared.rows(sql, args).await })
+    }
+
+    /// Asks once, and briefly: for who wants to know what is wrong while the server is away, too.
+    fn glance(self: &Arc<Self>, sql: &'static str, args: Vec<Arg>) -> Result<Vec<Row>, StoreError> {
+        let shared = Arc::clone(self);
+        self.wait(async move {
+            let rows = tokio::time::timeout(AT_A_GLANCE, async {
+                let _turn = shared.turns.acquire().await;
+                shared.rows_once(super::TO_ANSWER, (sql, &args)).await.ok()
+            });
+            rows.await.ok().flatten().ok_or_else(|| shared.target.away("it does not answer"))
+        })
     }
 
     /// Reads as [`Backend::read`] from a record on, which comes without its message.
@@ -189,16 +202,7 @@ impl Backend for Arc<Shared> {
     #[cfg(feature = "admin")]
     fn count_aside(&self, journal: &str, follower: &str, most: usize) -> Result<usize, StoreError> {
         let args = vec![Arg::text(text(journal)), Arg::text(text(follower)), Arg::count(most)];
-        // Once, and briefly: who asks wants to know what is wrong while the server is away, too.
-        let shared = Arc::clone(self);
-        let rows = self.wait(async move {
-            let rows = tokio::time::timeout(AT_A_GLANCE, async {
-                let _turn = shared.turns.acquire().await;
-                shared.rows_once(super::TO_ANSWER, (COUNT_ASIDE, &args)).await.ok()
-            });
-            rows.await.ok().flatten().ok_or_else(|| shared.target.away("it does not answer"))
-        })?;
-        let count = rows.first().map_or(0, |row| number(row, 0));
+        let count = self.glance(COUNT_ASIDE, args)?.first().map_or(0, |row| number(row, 0));
         Ok(usize::try_from(count).unwrap_or(usize::MAX))
     }
 
@@ -222,6 +226,16 @@ impl Backend for Arc<Shared> {
             (number(row, 0), lacks.into_iter().map(i64::unsigned_abs).collect())
         };
         Ok(self.ask(DONE, args)?.first().map(done).unwrap_or_default())
+    }
+
+    fn behind(&self, journals: &[Arc<str>]) -> Result<Vec<Behind>, StoreError> {
+        let behind = |row: Row| {
+            let journal = plain(row.get(0));
+            self.known.note_last(&journal, number(&row, 3));
+            let (follower, confirmed) = (plain(row.get(1)).into(), number(&row, 2));
+            Behind { journal: journal.into(), follower, confirmed }
+        };
+        Ok(self.glance(BEHIND, vec![names(journals)])?.into_iter().map(behind).collect())
     }
 
     fn entity(&self, kind: &str, key: &Arc<str>) -> Result<Option<KeptState>, StoreError> {
@@ -423,8 +437,13 @@ const ASIDE: &str = "SELECT follower, at, why, number, time, format::int8, messa
     WHERE j.name = $1 AND ($2 IS NULL OR a.follower = $2) ORDER BY a.follower, a.number LIMIT $3) a \
     WINDOW w AS (ORDER BY a.follower, a.number)) a WHERE place = 1 OR bytes <= $4 \
     ORDER BY follower, number";
-#[cfg(feature = "admin")]
-const AT_A_GLANCE: std::time::Duration = std::time::Duration::from_secs(1);
+/// Who feeds a follower has the lease of its [turn](crate::service::journal::turn).
+const BEHIND: &str = "SELECT j.name, c.follower, c.number, last.number FROM tellwire.journals j \
+    JOIN tellwire.confirmed c ON c.journal = j.id, LATERAL (SELECT r.number FROM tellwire.records r \
+    WHERE r.journal = j.id ORDER BY r.number DESC LIMIT 1) last \
+    WHERE j.name = ANY ($1) AND c.number < last.number AND NOT EXISTS (SELECT FROM tellwire.leases l \
+    WHERE l.name = 'follow/' || j.name || '/' || c.follower AND l.until > now()) LIMIT 10000";
+const AT_A_GLANCE: Duration = Duration::from_secs(1);
 #[cfg(feature = "admin")]
 const COUNT_ASIDE: &str = "SELECT count(*) FROM (SELECT FROM tellwire.aside a \
     JOIN tellwire.journals j ON j.id = a.journal WHERE j.name = $1 AND a.follower = $2 LIMIT $3) a";

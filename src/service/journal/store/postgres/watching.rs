@@ -75,7 +75,7 @@ impl Shared {
     }
 }
 
-fn names(journals: &[Arc<str>]) -> Arg {
+pub(super) fn names(journals: &[Arc<str>]) -> Arg {
     Arg::texts(journals.iter().map(|name| text(name)).collect())
 }
 
