@@ -182,3 +182,29 @@ async fn a_crash_of_a_journal_leaves_no_dead_letter_at_its_followers() {
         assert_eq!(there.stats().dead_letters_total(), 0, "with seed {seed}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_type_that_the_program_of_a_follower_lacks_is_named() {
+    /// It is in no table.
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Refund;
+    impl tellwire::codec::RemoteMessage for Refund {
+        const MANIFEST: &'static str = "shop.v1.Refund";
+        type Codec = tellwire::codec::Bincode;
+    }
+    let network = Network::builder(2).seeds([0]).start().await.unwrap();
+    network.members().all_up(2).await;
+    let (here, there) = (network.node(0).unwrap(), network.node(1).unwrap());
+    print(&there);
+    let printer = there.path("/user/printer").unwrap();
+    there.group("printers").join(printer.clone()).unwrap();
+    let refunds = here.journal::<Refund>("refunds", &Store::in_memory()).unwrap();
+    refunds.append(&Refund).await.unwrap();
+    let ways =
+        [refunds.follow(&here.resolve(printer).unwrap()), refunds.share(&here.group("printers"))];
+    for follower in ways.map(|it| it.start().unwrap()) {
+        sleep(Duration::from_secs(5)).await;
+        let why = follower.trouble().unwrap();
+        assert!(why.contains("or this version: `bincode:shop.v1.Refund`"), "{why}");
+    }
+}

@@ -423,7 +423,7 @@ impl Single {
     /// Tries a record again later, or sets it aside if its actor has failed with it too often.
     async fn failed(&mut self, source: &mut Source, record: &Record, trouble: &Trouble) {
         self.given = 0;
-        let mut why = trouble.to_string();
+        let mut why = source.why(record, trouble);
         if trouble.is_its_fault() {
             let before = if self.failed.0 == record.number { self.failed.1 } else { 0 };
             self.failed = (record.number, before + 1);

@@ -388,7 +388,7 @@ impl Shared {
         (record, tries): (Record, Tries),
         trouble: &Trouble,
     ) {
-        let mut why = trouble.to_string();
+        let mut why = source.why(&record, trouble);
         if trouble.is_its_fault() && tries.count + 1 >= source.tries {
             match source.set_aside(path, &record, trouble).await {
                 Ok(()) => return drop(self.failures.remove(&record.number)),

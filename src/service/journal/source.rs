@@ -22,7 +22,7 @@ use super::reach::is_silent;
 use super::records::Formats;
 use super::store::{Outcome, Step, Store, StoreError, Stored, Term, done_by_new};
 use super::turn::Turn;
-use crate::event::DeadLetter;
+use crate::event::{DeadLetter, Reason};
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::peer::Peer;
@@ -283,6 +283,15 @@ impl Source {
             formats,
             records: sent,
         })
+    }
+
+    /// Says what is wrong with a record. A node that does not know its type cannot name that.
+    pub(super) fn why(&mut self, record: &Record, trouble: &Trouble) -> String {
+        let is_unknown = trouble.reason == Reason::UnknownManifest && trouble.why.is_none();
+        match is_unknown.then(|| self.formats.name(&self.store, record.format)) {
+            Some(Ok(format)) => format!("{trouble}: `{format}`"),
+            _ => trouble.to_string(),
+        }
     }
 
     /// Keeps a record that has failed too often until somebody has it tried again, and makes it a
