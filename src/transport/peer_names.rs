@@ -51,7 +51,6 @@ impl PeerNames {
     }
 
     /// Says whose certificate it is, for the log: by its names, or else by its subject.
-    #[cfg(feature = "admin")]
     pub(crate) fn owner(&self) -> String {
         match self.0.get() {
             Some(Proven { names, subject, .. }) if names.is_empty() && !subject.is_empty() => {

@@ -360,4 +360,11 @@ async fn members_that_take_questions_of_the_operator_alone_are_all_asked() {
         (first.address().to_string(), file("ca.pem"), file("own.pem"), file("own.key"));
     let said = tellwire(&["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"]).await;
     assert!(text(&said.stdout).contains("expires soon"), "{}", text(&said.stdout));
+
+    let (issued, mut letters) = (authority.issue(&["laptop"]), first.dead_letters());
+    std::fs::write(file("own.pem"), issued.certificate).unwrap();
+    std::fs::write(file("own.key"), issued.key).unwrap();
+    tellwire(&["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "members"]).await;
+    let letter = format!("{:?}", within("a dead letter", letters.next()).await);
+    assert!(letter.contains("of operator only, not of laptop"), "who has tried: {letter}");
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::event::Reason;
+use crate::event::{OneLine, Reason};
 use crate::node::mailbox::sink::{DeliverError, GossipSink};
 use crate::node::peer::Peer;
 
@@ -76,7 +76,12 @@ impl Peers {
         if peer.inputs.is_none() || includes() {
             return Ok(());
         }
-        Err(DeliverError { reason: Reason::NotAccepted, detail: Some(self.to_string()) })
+        // The address of a client says nothing of who has tried.
+        let detail = match (self, &peer.view().peer_names) {
+            (Self::Named(_), Some(names)) => format!("{self}, not of {}", OneLine(names.owner())),
+            _ => self.to_string(),
+        };
+        Err(DeliverError { reason: Reason::NotAccepted, detail: Some(detail) })
     }
 }
 

@@ -82,9 +82,7 @@ fn of(fault: &CertificateError) -> String {
                 date(time)
             )
         }
-        CertificateError::UnknownIssuer => {
-            "is signed by no authority that this node knows".to_owned()
-        }
+        CertificateError::UnknownIssuer => OF_STRANGERS.to_owned(),
         CertificateError::BadSignature => {
             "is signed by another authority of the same name as one that this node knows".to_owned()
         }
@@ -103,6 +101,9 @@ fn rare(fault: &str) -> String {
     let excerpt = || fault.chars().take(LONGEST_EXCERPT).collect::<String>();
     words.map_or_else(|| format!("is of no use: {}", excerpt()), ToOwned::to_owned)
 }
+
+/// What is said of a certificate whose authority is not known.
+pub(super) const OF_STRANGERS: &str = "is signed by no authority that this node knows";
 
 /// Says why the peer has ended the handshake, as far as it tells.
 fn refused(alert: AlertDescription, own: &Identity) -> String {

@@ -155,10 +155,10 @@ impl Identity {
         peer.note(Proven { names, may_be, is_of_client, subject, fault });
     }
 
-    /// Says why peers would refuse the certificate, if so.
+    /// Says why peers that know its authority would refuse the certificate, if so.
     pub(super) fn fault(&self) -> Option<String> {
         let keys = Arc::clone(&self.0.state.lock().keys);
-        let Faults { dialling, dialled } = keys.faults();
+        let Faults { dialling, dialled } = keys.faults().whoever_has_signed();
         dialling.or(dialled)
     }
 
@@ -191,20 +191,20 @@ impl Identity {
         });
         let first = refused.into_iter().chain(weak);
         let Some(facts) = keys.facts() else { return first.collect() };
-        let soon = || {
-            let age = facts.age(SystemTime::now())?;
-            Some(format!("{age}: it is {}", facts.dates()))
+        let Faults { dialling, dialled } = match own.is_nowhere() {
+            true => keys.faults().whoever_has_signed(),
+            false => keys.faults(),
         };
-        let Faults { dialling, dialled } = keys.faults();
         // Nobody dials a client.
         let of_client = dialled.as_ref().filter(|_| dialling.is_none() && keys.is_own_of_client());
         let of_client = of_client.map(|why| format!("{why}, so this node may not become a member"));
         let dialled = of_client.or(dialled).filter(|_| !own.is_nowhere());
-        let age = dialling.or(dialled).or_else(soon);
-        let age = age.map(|why| format!("the certificate of this node {why}"));
-        let misnamed = self.0.misnamed(facts, own);
-        let misnamed = misnamed.map(|why| format!("the certificate of this node {why}"));
-        first.chain(age).chain(misnamed).collect()
+        let fault = dialling.or(dialled);
+        let is_said = |age: &&str| fault.as_ref().is_some_and(|why| why.starts_with(age));
+        let age = facts.age(SystemTime::now()).filter(|age| !is_said(age));
+        let age = age.map(|age| format!("{age}: it is {}", facts.dates()));
+        let all = [fault, age, self.0.misnamed(facts, own)].into_iter().flatten();
+        first.chain(all.map(|why| format!("the certificate of this node {why}"))).collect()
     }
 }
 
@@ -315,6 +315,32 @@ mod tests {
         params.not_after = until.into();
         let key = KeyPair::generate().unwrap();
         (params.signed_by(&key, authority).unwrap(), key)
+    }
+
+    #[test]
+    fn a_client_with_an_authority_of_its_own_hears_of_the_age_of_its_certificate_alone() {
+        let folder = tempfile::tempdir().unwrap();
+        let [certificate, key, authorities] =
+            ["node.pem", "node.key", "ca.pem"].map(|name| folder.path().join(name));
+        let (clients, day) = (authority("clients"), Duration::from_secs(24 * 60 * 60));
+        std::fs::write(&authorities, authority("nodes").pem()).unwrap();
+        let write = |until| {
+            let own = issue(&clients, until);
+            std::fs::write(&certificate, own.0.pem()).unwrap();
+            std::fs::write(&key, own.1.serialize_pem()).unwrap();
+        };
+        write(SystemTime::now() + 80 * day);
+        let identity = Identity::from_pem_files(&certificate, &key, &authorities).unwrap();
+        let of = |at: &str| identity.concerns(&format!("tls://Shop@{at}:1").parse().unwrap());
+        assert_eq!((of("client-7.invalid"), identity.fault()), (vec![], None));
+        write(SystemTime::now() + day);
+        identity.reload().unwrap();
+        assert!(matches!(&of("client-7.invalid")[..], [it] if it.contains("expires soon")));
+        // Members have to know each other's authority.
+        let is_both = |all: &[String]| matches!(all, [one, other] if one.contains("no authority") && other.contains("expires soon"));
+        assert!(is_both(&of("127.0.0.1")), "{:?}", of("127.0.0.1"));
+        write(SystemTime::now() - day);
+        assert!(identity.reload().unwrap_err().to_string().contains("has expired"));
     }
 
     #[test]

@@ -212,8 +212,15 @@ impl Keys {
 impl Faults {
     /// Returns a fault that a former certificate did not have.
     pub(super) fn beside(self, former: &Self) -> Option<String> {
-        let dialling = self.dialling.filter(|_| former.dialling.is_none());
+        let dialling = self.dialling.filter(|why| former.dialling.as_ref() != Some(why));
         dialling.or(self.dialled.filter(|_| former.dialled.is_none()))
+    }
+
+    /// Leaves out that this node does not know the authority. Its peers may: clients often have one
+    /// of their own.
+    pub(super) fn whoever_has_signed(self) -> Self {
+        let kept = |why: Option<String>| why.filter(|why| why != error_text::OF_STRANGERS);
+        Self { dialling: kept(self.dialling), dialled: kept(self.dialled) }
     }
 }
 
