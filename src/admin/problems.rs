@@ -4,6 +4,7 @@
 //! The rest is the [`Cause`]: two lines that have it in common say the same.
 
 mod cause;
+mod named;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -52,7 +53,7 @@ pub(super) async fn problems(
         problems.insert(0, format!("{own} takes no part: {}", why_not_ready(node)));
     }
     let problems = problems.iter().map(|problem| without_uids(&OneLine(problem).to_string()));
-    distinct(problems.collect())
+    named::together(&distinct(problems.collect()))
 }
 
 /// Returns whether a node is about to leave or to stop, as it was told to: nothing is wrong with
@@ -230,6 +231,26 @@ mod tests {
         ];
         let kept = [0, 3, 5].map(|line| lines[line].clone());
         assert_eq!(distinct(lines.into()), kept);
+    }
+
+    #[test]
+    fn singletons_and_kinds_of_entities_that_wait_for_the_same_share_a_line() {
+        let waits = "shards are on nodes that this one cannot reach, and what is for them waits: 3";
+        let lines = [
+            format!("entities `carts`: 341 of 1024 {waits}"),
+            "singleton `till`: this node does not reach 3, where it runs".to_owned(),
+            format!("entities `bills`: 5 of 16 {waits}"),
+            "singleton `post`: this node does not reach 3, where it runs".to_owned(),
+            "singleton `bell`: this node does not reach 4, where it runs".to_owned(),
+            "entities `tills`: 5 of 16 shards run nowhere at the moment".to_owned(),
+        ];
+        let together = named::together(&lines);
+        let both = "singleton `post`, `till`: this node does not reach 3, where it runs";
+        let kinds = format!("entities `bills`, `carts`: {waits}");
+        assert_eq!(together, [&kinds, both, &lines[4], &lines[5]]);
+        // Other members may say it of some of them.
+        assert!(covers(both, &lines[1]) && covers(&kinds, &lines[0]) && !covers(&lines[1], both));
+        assert!(covers(&lines.join("\n"), both) && !covers(both, &lines[4]));
     }
 
     #[test]

@@ -100,10 +100,11 @@ impl Question {
             Self::Join { .. }
             | Self::Leave
             | Self::Down { .. }
-            | Self::Messages { .. }
             | Self::TryAgain { .. }
             | Self::Forget { .. } => true,
-            Self::Node
+            // A recording ends by itself when nobody asks for more.
+            Self::Messages { .. }
+            | Self::Node
             | Self::Problems
             | Self::Explain
             | Self::Links

@@ -21,6 +21,8 @@ async fn cluster(size: usize, when_downed: WhenDowned) -> Network {
     let lan = move |_, builder: NodeBuilder| {
         let mut settings = Settings::lan();
         settings.cluster.when_downed = when_downed;
+        #[cfg(feature = "admin")]
+        let builder = builder.admin(tellwire::node::Peers::Any);
         builder.preset(Preset::Lan).settings(settings)
     };
     let network = Network::builder(size).seeds([0, 1]).each(lan).start().await.unwrap();
@@ -191,4 +193,37 @@ async fn who_leaves_as_others_are_declared_dead_does_not_remember_these() {
     lose_the_last(&network).await;
     assert_eq!(network.node(1).unwrap().cluster().leave().await, Ok(StopCause::Left));
     until(|| remembered() == 1 + 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_waits_for_former_members_says_which_of_them_may_have_been_told_to_leave() {
+    let network = cluster(3, WhenDowned::Rejoin).await;
+    let [ada, bob] = [0, 1].map(|it| network.node(it).unwrap());
+    network.split(&[&[0], &[1], &[2]]).unwrap();
+    assert_eq!(ada.cluster().leave().await, Ok(StopCause::Downed));
+    network.recover();
+    network.isolate(2).unwrap();
+    sleep(Duration::from_secs(30)).await;
+    let said = bob.cluster().explain().await.unwrap().problems().join("\n");
+    let mute =
+        format!("{}: there is a link, and no answer, as from a node that was told", ada.address());
+    assert!(said.contains(&mute), "{said}");
+}
+
+#[cfg(feature = "admin")]
+#[tokio::test(start_paused = true)]
+async fn both_sides_say_why_a_node_that_was_started_again_is_not_let_in_while_another_is_missed() {
+    let network = cluster(5, WhenDowned::Rejoin).await;
+    let problems = async |node: usize| {
+        let node = network.node(node).unwrap();
+        let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
+        admin.problems().await.unwrap().join("\n")
+    };
+    lose_the_last(&network).await;
+    network.crash(3).await.unwrap();
+    network.restart(3).await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+    let (of_member, own) = (problems(0).await, problems(3).await);
+    assert!(of_member.contains("is not back (it runs again, and its own `explain`"), "{of_member}");
+    assert!(own.contains("the members first remove that run"), "{own}");
 }

@@ -364,7 +364,12 @@ impl fmt::Display for JoinProgress {
                 write!(f, "reaches a member, and joins once it reaches {} too", list(out_of_reach))
             }
             Self::Requested { of, gives_up_in } => {
-                write!(f, "waits for {of} to let it in, for {} more", seconds(*gives_up_in))
+                write!(
+                    f,
+                    "waits for {of} to let it in, and asks the seeds anew in {}; if it ran before, \
+                     the members first remove that run, for which they have to reach each other",
+                    seconds(*gives_up_in)
+                )
             }
         }
     }

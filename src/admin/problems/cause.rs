@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use super::named::Named;
 use crate::address::Address;
 use crate::event::cause;
 use crate::service::singleton::NOWHERE;
@@ -26,12 +27,17 @@ pub(super) enum Cause<'a> {
     Refused(Vec<&'a str>, &'a str),
     /// There is another cluster with this id, whichever of its members is known.
     Island(&'a str),
+    /// Something is wrong with these singletons, or kinds of entities.
+    Named(Named<'a>),
     /// Anything else, without the details in brackets.
     Other(&'a str),
 }
 
 impl<'a> Cause<'a> {
     pub(super) fn of(line: &'a str) -> Self {
+        if let Some(named) = Named::of(line) {
+            return Self::Named(named);
+        }
         let (nodes, said) = nodes_of(line);
         if !nodes.is_empty() && AWAY.iter().any(|away| said.starts_with(away)) {
             return Self::Away(nodes, line);
@@ -91,13 +97,12 @@ impl<'a> Cause<'a> {
                         .iter()
                         .any(|it| matches!(it, Cause::Refused(_, known) if known == fault))
             }
-            // Any other line about that singleton says why.
-            Self::Other(words) if words.ends_with(NOWHERE) => {
-                let singleton = words.trim_end_matches(NOWHERE);
-                known
-                    .iter()
-                    .any(|it| matches!(it, Cause::Other(said) if said.starts_with(singleton)))
-            }
+            Self::Named(this) => this.names.iter().all(|name| {
+                // Any other line about a singleton that runs nowhere says why.
+                let says_so = |it: &Named<'_>| [it.cause(), NOWHERE].contains(&this.cause());
+                let names = |it: &Named<'_>| it.is_about(this, name) && says_so(it);
+                known.iter().any(|it| matches!(it, Cause::Named(it) if names(it)))
+            }),
             Self::Outside(..) | Self::Certificate(..) | Self::Island(_) | Self::Other(_) => {
                 known.contains(self)
             }
@@ -111,7 +116,11 @@ impl<'a> Cause<'a> {
                 nodes.contains(&node)
             }
             Self::Outside(outside, _) => *outside == node,
-            Self::Silent(_) | Self::Certificate(..) | Self::Island(_) | Self::Other(_) => false,
+            Self::Silent(_)
+            | Self::Certificate(..)
+            | Self::Island(_)
+            | Self::Named(_)
+            | Self::Other(_) => false,
         }
     }
 

@@ -235,8 +235,13 @@ impl Trouble {
             "was declared dead, and is not back".to_owned(),
             "were declared dead, and are not back".to_owned(),
         ];
-        let met = Met { since: Some(since), ..met_with(node, address, explanation) };
-        Wrong::of_each(address, &name, said, met)
+        let runs_again = node.core().peers.view(address, |peer| {
+            let view = peer.view();
+            view.up_since.is_some() && view.peer.as_ref() != Some(member.node())
+        });
+        let why = met_with(node, address, explanation).why;
+        let why = why.or_else(|| (runs_again == Some(true)).then(|| RUNS_AGAIN.to_owned()));
+        Wrong::of_each(address, &name, said, Met { why, since: Some(since) })
     }
 }
 
@@ -262,6 +267,8 @@ fn lives_at(member: &Member, node: &Address) -> bool {
     member.status() != MemberStatus::Down && member.node().address() == node
 }
 
+/// What is said of a lost member to whose next incarnation there is a link.
+const RUNS_AGAIN: &str = "it runs again, and its own `explain` says what keeps it out";
 /// Troubles that are remembered.
 const MOST_TROUBLES: usize = 32;
 /// How long a trouble counts, if nobody mends it: somebody who is called has come by then.

@@ -49,7 +49,10 @@ pub(crate) async fn explain(
                 all.push(Said::new(&admin, node, problems, full).await);
             }
             Err(error) if nodes.is_empty() && is_not_allowed(&error) => {
-                all.push(Said { node, takes_no_questions: true, ..Said::default() });
+                // It may not have heard yet that the first one is a member.
+                if !is_entering(&first) {
+                    all.push(Said { node, takes_no_questions: true, ..Said::default() });
+                }
             }
             Err(error) => {
                 let why = match nodes.is_empty() {
@@ -167,6 +170,10 @@ async fn blame(
     let known = now.problems.iter().find(|problem| problem.starts_with(node)).cloned();
     let silent = || member.map(|_| format!("{node} does not answer: {error}"));
     Ok(known.or_else(silent).into_iter().collect())
+}
+
+fn is_entering(node: &NodeReport) -> bool {
+    node.members.iter().any(|it| it.node == node.node && it.status == "Joining")
 }
 
 fn is_leaving(member: &MemberReport) -> bool {

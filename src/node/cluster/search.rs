@@ -9,6 +9,7 @@ use crate::event::{NodeEvent, cause};
 use crate::membership::explain::{Explanation, JoinProgress, SilentSeed};
 use crate::membership::member::MemberStatus;
 use crate::membership::state::ClusterState;
+use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::observers::caller;
 use crate::node::peer::Peer;
@@ -46,10 +47,20 @@ pub(crate) fn explain_silence(core: &Core, explanation: &mut Explanation) {
         Some(JoinProgress::Barred { out_of_reach }) => out_of_reach,
         _ => return,
     };
+    // Where no member has answered, all that have are among the free ones.
+    let free = match &explanation.joining {
+        Some(JoinProgress::Returning { free, out_of_reach, .. }) if out_of_reach.is_empty() => {
+            let is_client = core.why_no_member(core.address()).is_some();
+            Some(free).filter(|_| !is_client && explanation.refused.is_none())
+        }
+        _ => None,
+    };
     let silent = asked.iter().filter_map(|address| {
         let last = core.peers.view(address, |peer| {
             let view = peer.view();
-            view.last_why.clone().filter(|_| view.up_since.is_none())
+            let Some(since) = view.up_since else { return view.last_why.clone() };
+            let is_mute = free.is_some_and(|free| !free.contains(address));
+            (is_mute && now() >= since + TO_ANSWER).then(|| MUTE.to_owned())
         });
         let why = undialled(core, address).or(last.flatten())?;
         Some(SilentSeed { address: address.clone(), why })
@@ -271,6 +282,10 @@ pub(crate) fn hopeless(core: &Core, progress: Option<&JoinProgress>) -> Option<(
 /// What is said of a first seed that [is unproven](is_unproven).
 pub(crate) const UNPROVEN: &str = "it forms no cluster, as its seeds may be in one: mend the \
     certificates or secrets, or tell it to `join` with its own address";
+/// What is said of a former member that has no say in whether there is a cluster.
+const MUTE: &str = "there is a link, and no answer, as from a node that was told to leave";
+/// Time from the begin of a link until an answer is missed.
+const TO_ANSWER: Duration = Duration::from_secs(3);
 /// What the transports call the certificate that they show.
 const CERTIFICATE: &str = "the certificate of this node";
 /// Time after which a search that does not get on is reported.

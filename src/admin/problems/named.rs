@@ -1,0 +1,57 @@
+//! Lines about singletons and kinds of entities. A node that is away keeps up all of them, so those
+//! of which the same is said share a line.
+
+/// Such a line: ``singleton `a`, `b`: what is wrong``.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Named<'a> {
+    noun: &'a str,
+    pub(super) names: Vec<&'a str>,
+    /// What is wrong, but not with how many shards.
+    said: &'a str,
+}
+
+impl<'a> Named<'a> {
+    pub(super) fn of(line: &'a str) -> Option<Self> {
+        let (noun, rest) = line.split_once(" `").filter(|(noun, _)| NOUNS.contains(noun))?;
+        let (names, said) = rest.split_once("`: ")?;
+        let is_count = |text: &str| text.split(" of ").all(|it| it.parse::<u16>().is_ok());
+        let count = said.find(" shards ").filter(|end| is_count(&said[..*end]));
+        let said = count.map_or(said, |end| &said[end + 1..]);
+        Some(Self { noun, names: names.split("`, `").collect(), said })
+    }
+
+    /// Returns what is wrong, without the details in brackets.
+    pub(super) fn cause(&self) -> &'a str {
+        self.said.split_once(" (").map_or(self.said, |(cause, _)| cause)
+    }
+
+    /// Returns whether this is about one that another line names.
+    pub(super) fn is_about(&self, other: &Self, name: &str) -> bool {
+        self.noun == other.noun && self.names.contains(&name)
+    }
+}
+
+/// Makes one line of those that say the same, in the place of the first.
+pub(super) fn together(lines: &[String]) -> Vec<String> {
+    let mut all: Vec<(&String, Option<Named<'_>>)> = Vec::new();
+    for line in lines {
+        let named = Named::of(line);
+        let is_same = |it: &&mut Named<'_>| {
+            named.as_ref().is_some_and(|new| (new.noun, new.said) == (it.noun, it.said))
+        };
+        match all.iter_mut().filter_map(|(_, it)| it.as_mut()).find(is_same) {
+            Some(first) => first.names.extend(named.into_iter().flat_map(|it| it.names)),
+            None => all.push((line, named)),
+        }
+    }
+    let line = |(first, named): (&String, Option<Named<'_>>)| match named {
+        Some(Named { noun, mut names, said }) if names.len() > 1 => {
+            names.sort_unstable();
+            format!("{noun} `{}`: {said}", names.join("`, `"))
+        }
+        _ => first.clone(),
+    };
+    all.into_iter().map(line).collect()
+}
+
+const NOUNS: [&str; 2] = ["singleton", "entities"];
