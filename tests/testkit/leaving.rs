@@ -227,3 +227,29 @@ async fn both_sides_say_why_a_node_that_was_started_again_is_not_let_in_while_an
     assert!(of_member.contains("is not back (it runs again, and its own `explain`"), "{of_member}");
     assert!(own.contains("the members first remove that run"), "{own}");
 }
+
+/// The greeting of the others is for its former incarnation, and the next one answers it.
+#[tokio::test(start_paused = true)]
+async fn clusters_that_only_talk_stay_two_though_a_node_is_started_again_at_once() {
+    let network = Network::builder(3).start().await.unwrap();
+    let (hub, at) = (network.node(0).unwrap(), network.address(0).unwrap());
+    for node in [0, 1] {
+        network.node(node).unwrap().cluster().join([&at]).await.unwrap();
+    }
+    hub.spawn("/user/ear", async |_: u64, _: &mut Context| {}).unwrap();
+    for _ in 0..3 {
+        let site = network.node(2).unwrap();
+        site.cluster().join([site.address()]).await.unwrap();
+        site.resolve(hub.path("/user/ear").unwrap()).unwrap().tell(&1_u64).unwrap();
+        sleep(Duration::from_millis(1_500)).await;
+        network.crash(2).await.unwrap();
+        let site = network.restart(2).await.unwrap();
+        site.cluster().join([site.address()]).await.unwrap();
+        site.resolve(hub.path("/user/ear").unwrap()).unwrap().tell(&2_u64).unwrap();
+        sleep(Duration::from_secs(120)).await;
+        assert_eq!([&hub, &site].map(|it| it.cluster().members().len()), [2, 1]);
+        network.crash(2).await.unwrap();
+        sleep(Duration::from_secs(120)).await;
+        network.restart(2).await.unwrap();
+    }
+}

@@ -31,7 +31,6 @@ struct Acquaintance {
     heard: Instant,
     /// When it is greeted next: a node that is about to join has become a member by then.
     next: Instant,
-    is_greeted: bool,
 }
 
 impl Acquaintances {
@@ -39,7 +38,7 @@ impl Acquaintances {
         if let Some(known) = self.0.get_mut(node) {
             known.heard = now;
         } else if self.0.len() < MOST_ACQUAINTANCES {
-            let known = Acquaintance { heard: now, next: now + pause, is_greeted: false };
+            let known = Acquaintance { heard: now, next: now + pause };
             self.0.insert(node.clone(), known);
         }
     }
@@ -48,12 +47,8 @@ impl Acquaintances {
     fn next(&mut self, now: Instant, pause: Duration) -> Option<UniqueAddress> {
         self.0.retain(|_, known| now < known.heard + pause * 2);
         let (node, known) = self.0.iter_mut().find(|(_, known)| known.next <= now)?;
-        (known.next, known.is_greeted) = (now + pause, true);
+        known.next = now + pause;
         Some(node.clone())
-    }
-
-    fn is_greeted(&self, node: &UniqueAddress) -> bool {
-        self.0.get(node).is_some_and(|known| known.is_greeted)
     }
 }
 
@@ -80,7 +75,8 @@ impl Membership {
     }
 
     /// Takes the word of a node that it is a member of another cluster. Returns whether that is
-    /// all: it was only greeted, and nobody looks for it.
+    /// all: nobody looks for it, so it answers a greeting. That may have been for its former
+    /// incarnation, or from that of this node.
     pub(super) fn take_objection(
         &mut self,
         now: Instant,
@@ -89,7 +85,6 @@ impl Membership {
     ) -> bool {
         let is_all = *admission == Admission::Full
             && self.cluster != Some(cluster)
-            && self.acquaintances.is_greeted(from)
             && !self.looks_for(from.address())
             && !self.was_member(from.address());
         if is_all {
