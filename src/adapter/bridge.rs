@@ -272,6 +272,8 @@ struct Guest {
     ended: CancellationToken,
     /// Whether it runs as a singleton, and so must have ended before another one starts.
     is_single: AtomicBool,
+    /// Whether what it has left is counted.
+    is_counted: AtomicBool,
 }
 
 /// The time that a guest is on a node.
@@ -284,8 +286,8 @@ struct Stay<T: Behind> {
 impl Guests {
     fn admit(&self, bridge: LocalActor) -> Arc<Guest> {
         let local = bridge.path().local().into();
-        let (ended, is_single) = (CancellationToken::new(), AtomicBool::new(false));
-        let guest = Arc::new(Guest { bridge, started: CancellationToken::new(), ended, is_single });
+        let (started, ended, is_single, is_counted) = Default::default();
+        let guest = Arc::new(Guest { bridge, started, ended, is_single, is_counted });
         self.0.lock().insert(local, Arc::clone(&guest));
         guest
     }
@@ -320,14 +322,12 @@ impl Guest {
             () = self.bridge.stopped() => if self.is_single.load(Ordering::Acquire) {
                 tokio::select! { biased;
                     () = self.bridge.told_to_stop() => {
-                        // Else the end of its stay counts them.
-                        if !node.directory.is_closing() {
-                            // Some frameworks tell of the message at hand only when they are asked.
-                            if !to.is_idle(None) {
-                                sleep(TO_ANSWER).await;
-                            }
-                            self.count_left(to, node, "the singleton had to stop");
+                        // Some frameworks tell of the message at hand only when they are asked.
+                        if !to.is_idle(None) {
+                            sleep(TO_ANSWER).await;
                         }
+                        // First: of one that has ended nobody knows what it had.
+                        self.count_left(to, node, "the singleton had to stop");
                         to.kill().await;
                     }
                     () = to.finish() => {}
@@ -338,8 +338,11 @@ impl Guest {
         report(node, self.bridge.path(), to.failure());
     }
 
-    /// Makes dead letters of what the actor was given, and will not handle.
+    /// Makes dead letters of what the actor was given, and will not handle; once.
     fn count_left(&self, to: &impl Behind, node: &Core, why: &str) {
+        if self.is_counted.swap(true, Ordering::AcqRel) {
+            return;
+        }
         let count = u64::try_from(to.left()).unwrap_or(u64::MAX);
         node.observers.dead_letter(Reason::ActorStopped, count, || {
             let mut letter = DeadLetter::new(Reason::ActorStopped);

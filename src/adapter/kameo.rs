@@ -276,6 +276,9 @@ struct Progress {
     given: AtomicU64,
     /// Messages that were given before the last mark that it came to.
     handled: AtomicU64,
+    /// The same by the first half of a mark, which does not wait behind all that has come since.
+    /// Only the first run notes it.
+    passed: AtomicU64,
     /// Lives as long as the last mark is on its way.
     mark: Mutex<Weak<()>>,
     /// The task in which it came to the last one.
@@ -300,6 +303,9 @@ impl<A: Actor> Target<A> {
         // it has kept until it is ready, but to the second one after them.
         self.run(move || {
             let progress = Arc::clone(&to.progress);
+            if to.actor.with_shutdown_result(|_| ()).is_none() {
+                progress.passed.fetch_max(given, Ordering::AcqRel);
+            }
             to.run(move || {
                 progress.handled.fetch_max(given, Ordering::AcqRel);
                 *progress.task.lock() = task::try_id();
@@ -387,6 +393,7 @@ impl<A: Actor> Behind for Target<A> {
             return 0;
         }
         let handled = progress.handled.load(Ordering::Acquire);
+        let handled = handled.max(progress.passed.load(Ordering::Acquire));
         let left = progress.given.load(Ordering::Acquire).saturating_sub(handled);
         let left = usize::try_from(left).unwrap_or(usize::MAX);
         // The mark that is there as well stands for the message that it handles.

@@ -24,8 +24,8 @@ use crate::node::core::Core;
 #[non_exhaustive]
 pub struct ShutdownReport {
     /// The number of messages that actors did not handle, or not to the end; each is a dead letter,
-    /// and its sender was told. Not among them is what an actor has that blocks its thread, which
-    /// nobody can stop.
+    /// and its sender was told, unless it was in the mailbox of another framework. Not among them
+    /// is what an actor has that blocks its thread, which nobody can stop.
     pub unhandled: u64,
     /// The number of tells and replies that were not flushed, or may not have arrived; each is a
     /// dead letter. Not among them are asks, whose callers are told.

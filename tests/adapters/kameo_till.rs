@@ -158,6 +158,20 @@ async fn what_a_kameo_actor_leaves_undone_is_counted() {
 }
 
 #[tokio::test]
+async fn what_it_has_done_is_not_counted_with_that_though_its_mailbox_has_no_bound() {
+    let (ada, till, (links, _died)) = (start().await, Till::default(), mpsc::unbounded_channel());
+    let rests = Arc::clone(&till.rests);
+    let till = KameoTill::spawn_with_mailbox(KameoTill { till, links }, mailbox::unbounded());
+    let path = adapter::kameo(&till).accept::<Rest>().register(&ada, "/user/till").unwrap();
+    let there = ada.resolve(path).unwrap();
+    for millis in [[20; 32], [3_600_000; 32]].concat() {
+        there.tell(&Rest(millis)).unwrap();
+    }
+    until(|| rests.load(std::sync::atomic::Ordering::SeqCst) == 32).await;
+    assert_eq!(ada.shutdown(Duration::from_millis(400)).await.unhandled, 32);
+}
+
+#[tokio::test]
 async fn a_kameo_actor_that_is_restarted_keeps_its_path() {
     let (ada, bob, (supervisor, _died)) = (start().await, start().await, spawn());
     let (links, _died) = mpsc::unbounded_channel();

@@ -85,9 +85,11 @@ async fn cut_short(begin: impl Fn(&Node) -> Result<Singleton, SingletonError>, b
         till.send_any(&Rest(200)).await.unwrap();
     }
     until(|| rests() > 0).await;
-    node.shutdown(Duration::from_millis(200)).await;
+    let report = node.shutdown(Duration::from_millis(800)).await;
     until(|| books.running.load(Ordering::SeqCst) == 0).await;
     assert!(rests() < 50, "it has gone on");
+    // The one at hand may be both.
+    assert!((50..=52).contains(&(u64::from(rests()) + report.unhandled)), "{}: {report}", rests());
 }
 
 /// Has the node of a run leave its cluster, or be declared dead: each message is handled, or a dead
