@@ -185,6 +185,28 @@ async fn refused(journal: &Journal<u64>, words: &str) {
     within(words, appends).await;
 }
 
+/// How far its follower has come would be written into the copy, and the record be lost.
+#[cfg(unix)]
+#[tokio::test]
+async fn a_copy_that_has_all_records_and_lacks_what_was_set_aside_is_refused() {
+    let (folder, node) = (tempfile::tempdir().unwrap(), node().await);
+    let [path, away, copy] = ["store", "away", "copy"].map(|name| folder.path().join(name));
+    let store = open(&path).await;
+    let journal = node.journal::<u64>("numbers", &store).unwrap();
+    journal.append(&1).await.unwrap();
+    store.back_up(&copy).await.unwrap();
+    let refuse = async |_: u64, _: &mut tellwire::node::Context| Err::<(), _>("no paper");
+    node.spawn("/user/printer", refuse).unwrap();
+    let follower = journal.follow(&node.resolve("/user/printer").unwrap()).tries(1).start();
+    assert!(within("it", follower.unwrap().when_confirmed(1)).await);
+    fs::rename(&path, &away).unwrap();
+    fs::rename(&copy, &path).unwrap();
+    refused(&journal, "a copy without the last writes lies in its place").await;
+    fs::rename(&away, &path).unwrap();
+    within("the file", async { while journal.append(&2).await.is_err() {} }).await;
+    assert_eq!(journal.set_aside().await.unwrap().len(), 1);
+}
+
 /// The very next record is refused, whatever lies in the place of the file.
 #[cfg(unix)]
 #[tokio::test]
@@ -202,7 +224,7 @@ async fn no_record_goes_into_a_file_that_was_taken_away() {
         fs::rename(&path, &away).unwrap();
         refused(&journal, "No such file").await;
         fs::rename(&copy, &path).unwrap();
-        refused(&journal, "a copy without the last records lies in its place").await;
+        refused(&journal, "a copy without the last writes lies in its place").await;
         // Nor does it help that it has gone on by itself.
         fs::rename(&path, &copy).unwrap();
         refused(&journal, "No such file").await;
@@ -211,7 +233,7 @@ async fn no_record_goes_into_a_file_that_was_taken_away() {
         drop(of_copy);
         drop(open(&copy).await);
         fs::rename(&copy, &path).unwrap();
-        refused(&journal, "a copy without the last records lies in its place").await;
+        refused(&journal, "a copy without the last writes lies in its place").await;
         fs::rename(&away, &path).unwrap();
         within("the file", async { while journal.append(&3).await.is_err() {} }).await;
 

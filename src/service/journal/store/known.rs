@@ -14,7 +14,8 @@ use super::exact::EXACT;
 use super::gaps::GAPS;
 use super::steps::{Step, snapshot_follower};
 use super::tables::{
-    CONFIRMED, FORMATS, Failure, HANDLED, Head, JOURNALS, RECORDS, Tables, number_of,
+    ABOUT, CHANGES, CONFIRMED, FORMATS, Failure, HANDLED, Head, JOURNALS, RECORDS, Tables,
+    number_of,
 };
 use crate::service::journal::position::Position;
 
@@ -30,6 +31,8 @@ pub(super) struct Contents {
     pub(super) handled: HashMap<Arc<str>, Position>,
     /// Whether these say all, where that is known.
     pub(super) exact: HashMap<Arc<str>, bool>,
+    /// How many [changes](CHANGES) there were.
+    pub(super) changes: u64,
 }
 
 /// A journal that has records.
@@ -172,8 +175,8 @@ impl Tables {
 }
 
 impl Contents {
-    /// Returns whether no journal lacks its last records here, as `read` shows them. A copy that
-    /// has gone on by itself has others in their place.
+    /// Returns whether no journal lacks its last records here, as `read` shows them, and no other
+    /// change is missing. A copy that has gone on by itself has other records in their place.
     pub(super) fn has_all_of(
         &self,
         before: &Self,
@@ -188,11 +191,14 @@ impl Contents {
                 return Ok(false);
             }
         }
-        Ok(true)
+        Ok(self.changes >= before.changes)
     }
 
     pub(super) fn read(read: &ReadTransaction) -> Result<Self, Failure> {
-        let mut contents = Self::default();
+        let changes = read.open_table(ABOUT)?.get(CHANGES)?;
+        let changes = changes.and_then(|it| it.value().try_into().ok());
+        let mut contents =
+            Self { changes: changes.map_or(0, u64::from_le_bytes), ..Self::default() };
         for entry in read.open_table(JOURNALS)?.iter()? {
             let (name, about) = entry?;
             contents.journals.insert(name.value().into(), Journal::read(read, about.value())?);

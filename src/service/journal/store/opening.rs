@@ -225,7 +225,7 @@ impl Tables {
         let has_all =
             |it: &Database| contents.has_all_of(&self.known.contents(), &it.begin_read()?);
         if !opened.with(has_all).map_err(|error| self.error(error))? {
-            return Err(self.error_of("a copy without the last records lies in its place"));
+            return Err(self.error_of("a copy without the last writes lies in its place"));
         }
         if is_checked || is_changed {
             let _trial = opened.guard.begin_trial();

@@ -120,6 +120,30 @@ impl Write {
         })
     }
 
+    /// Returns whether it changes what has to last, and is no record: nothing but a
+    /// [count](super::tables::CHANGES) shows that a copy of the file lacks that.
+    pub(super) fn is_counted(&self) -> bool {
+        self.steps.iter().any(|step| match step {
+            Step::SetAside { .. }
+            | Step::TryAgain { .. }
+            | Step::Discard { .. }
+            | Step::GoBack { .. }
+            | Step::Forget { .. }
+            | Step::Stay { .. }
+            | Step::Entity { .. } => true,
+            // These are records, or are written again.
+            Step::Append { .. }
+            | Step::Expect { .. }
+            | Step::Merge { .. }
+            | Step::Split { .. }
+            | Step::Snapshot { .. }
+            | Step::Confirm { .. }
+            | Step::Done { .. }
+            | Step::Handled { .. }
+            | Step::Keep { .. } => false,
+        })
+    }
+
     /// Returns whether a sync writes it, which does so alone.
     #[cfg(feature = "postgres")]
     pub(super) fn is_sync(&self) -> bool {

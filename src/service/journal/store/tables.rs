@@ -2,7 +2,7 @@
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `about` | `version`, `id` | the format's version, and a random number |
+//! | `about` | `version`, `id`, `changes` | the format's version, a random number, and [a count](CHANGES) |
 //! | `journals` | name | number, and the format of its first record |
 //! | `formats` | number | `codec:manifest` |
 //! | `records` | journal, number | time, size of all up to here, format, the encoded message |
@@ -86,6 +86,10 @@ pub(super) struct Head {
 }
 
 pub(super) const ABOUT: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("about");
+/// The key there of the number of commits that have changed something [beside the
+/// records](super::steps::Write::is_counted). Only a running store goes by it, so earlier versions
+/// need not count.
+pub(super) const CHANGES: &str = "changes";
 pub(super) const JOURNALS: TableDefinition<'_, &str, (u32, &str)> =
     TableDefinition::new("journals");
 pub(super) const FORMATS: TableDefinition<'_, u16, &str> = TableDefinition::new("formats");

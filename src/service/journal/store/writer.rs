@@ -18,7 +18,9 @@ use super::keeping::PAUSE;
 use super::shrink::Shrinking;
 use super::stall::Stall;
 use super::steps::{Outcome, Step, Write};
-use super::tables::{CONFIRMED, FORMATS, Failure, HANDLED, Head, JOURNALS, RECORDS, Tables};
+use super::tables::{
+    ABOUT, CHANGES, CONFIRMED, FORMATS, Failure, HANDLED, Head, JOURNALS, RECORDS, Tables,
+};
 use super::waiting::receive;
 use crate::service::journal::Keep;
 
@@ -287,6 +289,7 @@ impl Writer {
                 lower(&mut self.too_much, wanted);
             }
         }
+        tables.known.contents_mut().changes += u64::from(writes.iter().any(Write::is_counted));
         self.tell(tables, writes.iter().zip(outcomes), &later);
         written
     }
@@ -363,6 +366,10 @@ impl Writer {
             self.tidy(&mut open)?;
             outcomes
         };
+        if writes.iter().any(Write::is_counted) {
+            let changes = tables.known.contents().changes + 1;
+            transaction.open_table(ABOUT)?.insert(CHANGES, &changes.to_le_bytes()[..])?;
+        }
         let is_empty =
             writes.is_empty() && later.is_empty() && self.removed + self.marks == changed;
         if !is_empty || self.unripe > 0 || seals {
