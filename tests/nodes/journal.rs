@@ -77,7 +77,7 @@ async fn an_actor_elsewhere_gets_each_record_once_and_in_order() {
         // Stopped, it goes on where it was.
         follower.stop();
         numbers.append(&5_101).await.unwrap();
-        let again = until_it_may_follow(&numbers, &listener).await;
+        let again = numbers.follow(&listener).start().unwrap();
         hears(&mut inbox, 5_101..=5_101).await;
         assert!(within("it", again.when_confirmed(5_101)).await);
         assert!(inbox.try_recv().is_err());
@@ -112,16 +112,6 @@ async fn a_slow_actor_is_known_to_have_come_as_far_as_it_has() {
         assert!(handled < FAST + 300, "it was told after {handled}");
     })
     .await;
-}
-
-async fn until_it_may_follow(journal: &Journal<u64>, actor: &RemoteRef) -> Follower {
-    loop {
-        match journal.follow(actor).start() {
-            Ok(follower) => return follower,
-            Err(FollowError::Twice { .. }) => tokio::time::sleep(Duration::from_millis(5)).await,
-            Err(error) => panic!("{error}"),
-        }
-    }
 }
 
 #[tokio::test]
@@ -321,13 +311,13 @@ async fn an_actor_that_runs_on_while_it_is_forgotten_gets_all_records_when_it_fo
             hears(&mut inbox, 1..=3).await;
             assert!(within("the last one", follower.when_confirmed(3)).await);
             assert_eq!(numbers.forget(follower.name()).await, Ok(true));
-            follower = until_it_may_follow(&numbers, &listener).await;
+            follower = numbers.follow(&listener).start().unwrap();
         }
         hears(&mut inbox, 1..=3).await;
         assert!(within("the last one", follower.when_confirmed(3)).await);
         // Whom nobody has forgotten goes on where it was.
         follower.stop();
-        let follower = until_it_may_follow(&numbers, &listener).await;
+        let follower = numbers.follow(&listener).start().unwrap();
         numbers.append(&4).await.unwrap();
         assert!(within("the next one", follower.when_confirmed(4)).await);
         hears(&mut inbox, 4..=4).await;
@@ -595,15 +585,7 @@ async fn records_behind_one_that_fails_do_not_come_again_after_a_restart() {
         for last in [100, 200] {
             let all: Vec<_> = (numbers.last().unwrap() + 1..=last).collect();
             numbers.append_all(&all).await.unwrap();
-            let follower = loop {
-                match numbers.share(&workers).start() {
-                    Ok(follower) => break follower,
-                    Err(FollowError::Twice { .. }) => {
-                        tokio::time::sleep(Duration::from_millis(5)).await
-                    }
-                    Err(error) => panic!("{error}"),
-                }
-            };
+            let follower = numbers.share(&workers).start().unwrap();
             hears(&mut inbox, expected..=last).await;
             expected = last + 1;
             // It hears of the last one too before it is stopped.

@@ -208,3 +208,67 @@ async fn a_type_that_the_program_of_a_follower_lacks_is_named() {
         assert!(why.contains("or this version: `bincode:shop.v1.Refund`"), "{why}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn all_members_that_hang_are_named() {
+    let network = Network::pair().await.unwrap();
+    let node = network.node(0).unwrap();
+    for name in ["a", "b", "c", "sound"] {
+        let work = async |hangs: &mut bool, _: u64, _: &mut Context| {
+            if *hangs {
+                std::future::pending::<()>().await;
+            }
+        };
+        let printer = node.spawn_with(format!("/user/{name}"), name != "sound", work).unwrap();
+        node.group("printers").join(printer.path().clone()).unwrap();
+    }
+    let orders = node.journal::<u64>("orders", &Store::in_memory()).unwrap();
+    orders.append_all(&[0; 100]).await.unwrap();
+    let follower = orders.share(&node.group("printers")).start().unwrap();
+    sleep(Duration::from_secs(65)).await;
+    let why = follower.trouble().unwrap();
+    let is_named = ["a", "b", "c", "sound"].map(|name| why.contains(&format!("/user/{name}")));
+    assert_eq!(is_named, [true, true, true, false], "{why}");
+}
+
+#[cfg(feature = "admin")]
+#[tokio::test(start_paused = true)]
+async fn a_member_that_takes_no_such_records_is_named_while_others_handle_them() {
+    let open = |_, builder: tellwire::NodeBuilder| builder.admin(tellwire::node::Peers::Any);
+    let network = Network::builder(1).seeds([0]).each(open).start().await.unwrap();
+    let node = network.node(0).unwrap();
+    print(&node);
+    node.spawn("/user/reader", async |_: String, _: &mut Context| {}).unwrap();
+    for member in ["/user/printer", "/user/reader"] {
+        node.group("printers").join(member).unwrap();
+    }
+    let orders = node.journal::<u64>("orders", &Store::in_memory()).unwrap();
+    let _follower = orders.share(&node.group("printers")).start().unwrap();
+    for order in 0..10 {
+        orders.append(&order).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+    }
+    let said =
+        tellwire::admin::Admin::new(&node, &node.address()).unwrap().problems().await.unwrap();
+    let named = "/user/reader of group printers fails with all records";
+    assert!(
+        matches!(&said[..], [it] if it.contains(named) && it.contains("not accepted")),
+        "{said:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_yet_to_join_does_not_say_that_a_group_is_empty() {
+    let network = Network::pair().await.unwrap();
+    let (here, there) = (network.node(0).unwrap(), network.node(1).unwrap());
+    here.cluster().join([there.address()]).await.unwrap();
+    network.cut(0, 1).unwrap();
+    let orders = here.journal::<u64>("orders", &Store::in_memory()).unwrap();
+    orders.append(&1).await.unwrap();
+    let follower = orders.share(&here.group("printers")).start().unwrap();
+    sleep(Duration::from_secs(5)).await;
+    assert!(follower.trouble().unwrap().contains("this node is in no cluster yet"));
+    network.recover();
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(follower.trouble().unwrap(), "record 1: nobody is in the group");
+}

@@ -282,7 +282,11 @@ impl Single {
                 has_asked_again = true;
                 answer.set(self.service.ask(batch, PATIENCE));
             }
-            source.note_wait((first, 0), ("its actor", self.service.peer()), (wait, SLOW));
+            source.note_wait(
+                (first, String::new),
+                ("its actor", self.service.peer()),
+                (wait, SLOW),
+            );
         }
     }
 

@@ -106,6 +106,14 @@ impl Trouble {
         )
     }
 
+    /// Returns whether the actor takes no such record, or its program knows no such type.
+    pub(super) fn is_unfit(&self) -> bool {
+        matches!(
+            self.reason,
+            Reason::NotAccepted | Reason::UnknownManifest | Reason::SchemaMismatch
+        )
+    }
+
     /// Returns whether the record may have ended the actor. Not each framework tells of a panic,
     /// but an error that an actor returns has words.
     pub(super) fn may_have_ended_it(&self) -> bool {

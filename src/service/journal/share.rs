@@ -7,7 +7,7 @@
 //!            └────────────────────────────────────────────────┘
 //! ```
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -65,7 +65,10 @@ struct Member {
     size: usize,
     /// The untried records that it has failed with since it has handled one.
     failures: u32,
-    /// Whether others have handled a record since it [fails with all](Self::fails_with_all).
+    /// Whether it has said last that it takes no such record, or knows no such type.
+    is_unfit: bool,
+    /// Whether others have handled a record since then, or since it [fails with
+    /// all](Self::fails_with_all).
     is_overtaken: bool,
     /// The records that it has failed with and others have handled, since it has handled one.
     made_up: u32,
@@ -194,7 +197,7 @@ impl Shared {
         if let Some(first) = self.queue.first().filter(|_| there.is_empty()) {
             match &self.fatal {
                 Some((number, why)) => source.note(*number, format!("{why}, and {NOBODY}")),
-                None => source.note(first, NOBODY.to_owned()),
+                None => source.note_nobody(first, NOBODY),
             }
         }
         let all = self.enter(&there);
@@ -257,17 +260,36 @@ impl Shared {
         self.members.values().filter(|it| is_meant(it)).fold(0, |bits, it| bits | it.bit)
     }
 
-    /// Notes who has had records for the longest time, if that is long.
+    /// Notes who has had records for the longest time, if that is long, and all others that are
+    /// late.
     fn note_wait(&self, source: &Source) {
-        let busy = self.members.iter().filter(|(_, member)| !member.has.is_empty());
-        let Some((path, member)) = busy.min_by_key(|(_, member)| member.since) else { return };
+        let busy = || self.members.iter().filter(|(_, member)| !member.has.is_empty());
+        let Some((path, member)) = busy().min_by_key(|(_, it)| (!it.is_late(), it.since)) else {
+            return;
+        };
+        let more = || {
+            let mut said = match member.has.len() - 1 {
+                0 => String::new(),
+                1 => format!("{MAY_HANG} the one that came with it"),
+                more => format!("{MAY_HANG} any of the {more} that came with it"),
+            };
+            let others = busy().filter(|(other, it)| *other != path && it.is_late());
+            let others: BTreeSet<_> = others.map(|(other, _)| other.to_string()).collect();
+            if !others.is_empty() {
+                let named: Vec<_> = others.iter().take(MOST_NAMED).map(String::as_str).collect();
+                said += &format!(
+                    "; members that are late too, {} in all: {}",
+                    others.len(),
+                    named.join(", ")
+                );
+            }
+            said
+        };
         let node = path.address().unwrap_or(source.core.address());
         let first = member.has.first().map(|(record, _)| record.number);
         if let Some((first, peer)) = first.zip(source.core.peers.get(node)) {
-            let who = path.to_string();
-            let (wait, more) = (member.since.elapsed(), member.has.len() - 1);
-            let longest = if more > 0 { SLOW } else { SLOW_ALONE };
-            source.note_wait((first, more), (&who, &peer), (wait, longest));
+            let times = (member.since.elapsed(), member.patience());
+            source.note_wait((first, more), (&path.to_string(), &peer), times);
         }
     }
 
@@ -345,7 +367,7 @@ impl Shared {
             let first = self.members.get(path).and_then(|member| member.has.first());
             let failed = first.map_or(0, |(_, tries)| tries.by);
             for member in self.members.values_mut() {
-                member.is_overtaken = member.fails_with_all();
+                member.is_overtaken = member.fails_with_all() || member.is_unfit;
                 member.made_up = member.made_up.saturating_add(u32::from(member.bit & failed != 0));
             }
         }
@@ -359,7 +381,8 @@ impl Shared {
         }
         // A bad record says nothing of the member.
         let is_sick = member.is_overtaken && !member.repeats() || member.made_up >= MOST_FAILURES;
-        let Some(fault) = fault.filter(|_| is_sick) else { return };
+        let refusal = handled.trouble.as_ref().filter(|_| member.is_unfit && member.is_overtaken);
+        let Some(fault) = fault.filter(|_| is_sick).or(refusal) else { return };
         let (journal, follower, why) = (&*source.journal, &*source.follower, fault.to_string());
         if source.outflow.note_failing(path, &why) {
             tracing::warn!(
@@ -420,6 +443,7 @@ impl Member {
             is_again,
             size,
             failures,
+            is_unfit: false,
             is_overtaken,
             made_up,
             rests_until,
@@ -434,6 +458,15 @@ impl Member {
     /// Returns whether it neither hangs nor is out of reach.
     fn is_free_before_long(&self) -> bool {
         self.pause == SHORTEST_PAUSE && (self.has.is_empty() || self.since.elapsed() < SLOW_ALONE)
+    }
+
+    /// Returns how long it may have what it has before that is said.
+    fn patience(&self) -> Duration {
+        if self.has.len() > 1 { SLOW } else { SLOW_ALONE }
+    }
+
+    fn is_late(&self) -> bool {
+        self.since.elapsed() >= self.patience()
     }
 
     fn has_suspect(&self) -> bool {
@@ -456,6 +489,7 @@ impl Member {
             (self.pause, self.failures) = (SHORTEST_PAUSE, 0);
             (self.is_overtaken, self.made_up) = (false, 0);
         }
+        self.is_unfit = trouble.as_ref().is_some_and(Trouble::is_unfit);
         if !self.repeats() && trouble.as_ref().is_none_or(Trouble::is_its_fault) {
             self.failures = self.failures.saturating_add(u32::from(trouble.is_some()));
             // By what it has come to: the rest was sent in vain, and a short batch says nothing of
@@ -484,6 +518,9 @@ impl Member {
 
 /// Says that no member is there.
 const NOBODY: &str = "nobody is in the group";
+const MAY_HANG: &str = ", and may hang with it, or with";
+/// Members that are named beside the one that has had its records for longest.
+const MOST_NAMED: usize = 8;
 /// Untried records in a row that a member may fail with before it rests after each.
 const MOST_FAILURES: u32 = 8;
 /// What it is taken to cost that a member is started again: a singleton is after a second.

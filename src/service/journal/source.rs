@@ -19,10 +19,12 @@ use super::missed::Missed;
 use super::outflows::{LASTING, Outflow, Outflows, Passing};
 use super::pdu::{Batch, Bytes, Handled, Record, Trouble};
 use super::reach::is_silent;
+use super::receive::Followed;
 use super::records::Formats;
-use super::store::{Outcome, Step, Store, StoreError, Stored, Term, done_by_new};
+use super::store::{Feeding, Outcome, Step, Store, StoreError, Stored, Term, done_by_new};
 use super::turn::Turn;
 use crate::event::{DeadLetter, Reason};
+use crate::membership::Phase;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::peer::Peer;
@@ -77,7 +79,7 @@ pub(super) trait Feed: Send + 'static {
 }
 
 /// Lets it follow again when the task ends.
-struct Following(Arc<Outflows>, Arc<Outflow>, Store);
+struct Following(Arc<Outflows>, Arc<Outflow>, Store, Arc<Feeding>);
 
 impl Source {
     /// Starts the task of a follower.
@@ -90,14 +92,14 @@ impl Source {
         if core.tasks.closing.is_cancelled() {
             return Err(FollowError::Stopped);
         }
-        let stop = CancellationToken::new();
-        if !store.journals().begin(&journal, &follower, &stop) {
+        let Some((feeding, before)) = store.journals().begin(&journal, &follower) else {
             return Err(FollowError::Twice { follower: follower.to_string() });
-        }
+        };
+        let stop = feeding.stop.clone();
         let hold = store.journals().hold(&journal, &follower);
         let outflows = Outflows::of(&core);
         let outflow = outflows.add(feed.by(), (&store, &journal), &follower);
-        let following = Following(outflows, Arc::clone(&outflow), store.clone());
+        let following = Following(outflows, Arc::clone(&outflow), store.clone(), feeding);
         let mut source = Self::new(core, (store, journal), (follower, tries), outflow);
         let seen = source.confirmed.subscribe();
         let handle = Follower::new(seen, Arc::clone(&source.outflow), stop.clone());
@@ -105,6 +107,9 @@ impl Source {
         let last_writes = core.tasks.last_writes.token();
         core.tasks.spawn(async move {
             let (_last_writes, _following, _hold) = (last_writes, following, hold);
+            if let Some(before) = before {
+                source.go_on_behind(&before).await;
+            }
             source.run(feed, stop).await;
         });
         Ok(handle)
@@ -161,6 +166,14 @@ impl Source {
         self.save_all().await;
         if let Some(turn) = turn {
             turn.give_back().await;
+        }
+    }
+
+    /// Waits for the end of a task that was told to stop: it may have come further meanwhile.
+    async fn go_on_behind(&mut self, before: &Feeding) {
+        before.ended.cancelled().await;
+        if let Some(number) = self.store.tables().confirmed(&self.journal, &self.follower) {
+            self.begin_behind(number);
         }
     }
 
@@ -394,6 +407,17 @@ impl Source {
         self.note_lasting(number, why, LASTING);
     }
 
+    /// Notes that no member of a group is known. A node that is about to join cannot know any, and
+    /// the log gives it time for that.
+    pub(super) fn note_nobody(&self, number: u64, why: &str) {
+        let followed: Option<Arc<Followed>> = self.core.slots.get();
+        if followed.is_some_and(|it| it.cluster.phase() == Phase::Joining) {
+            return self.note_lasting(number, OUTSIDE.to_owned(), SLOW_LASTING);
+        }
+        self.outflow.clear_why(OUTSIDE);
+        self.note(number, why.to_owned());
+    }
+
     /// Returns whether more than one record waits.
     pub(super) fn has_others_waiting(&self) -> bool {
         self.outflow.waiting() > 1
@@ -401,10 +425,10 @@ impl Source {
 
     /// Notes that nothing is heard of the node of somebody who has a record, or that he has had it
     /// for longer than a time while others wait, or for minutes. That may be in order, so the log
-    /// says it later than who looks. It may be any of so many `more` behind it that takes so long.
+    /// says it later than who looks. `more` says what else may hang.
     pub(super) fn note_wait(
         &self,
-        (number, more): (u64, usize),
+        (number, more): (u64, impl FnOnce() -> String),
         (who, peer): (&str, &Peer),
         (wait, longest): (Duration, Duration),
     ) {
@@ -414,12 +438,7 @@ impl Source {
         self.outflow.clear_why(SILENT);
         let longest = if self.has_others_waiting() { longest } else { SLOW_WITH_THE_ONLY };
         if wait >= longest {
-            let mut why = still_has(who, longest);
-            if more > 0 {
-                let others = if more > 1 { format!("any of the {more}") } else { "the one".into() };
-                why += &format!(", and may hang with it, or with {others} that came with it");
-            }
-            self.note_lasting(number, why, SLOW_LASTING);
+            self.note_lasting(number, still_has(who, longest) + &more(), SLOW_LASTING);
         }
     }
 
@@ -578,14 +597,15 @@ fn shortened((mut last, mut left): (u64, Vec<u64>)) -> (u64, Vec<u64>) {
 
 impl Drop for Following {
     fn drop(&mut self) {
-        let Self(outflows, outflow, store) = self;
+        let Self(outflows, outflow, store, feeding) = self;
         outflows.remove(outflow);
-        store.journals().end(&outflow.journal, &outflow.to);
+        store.journals().end(&outflow.journal, &outflow.to, feeding);
     }
 }
 
 /// Says that a node may stand still, or be cut off.
 const SILENT: &str = "nothing is heard of its node";
+const OUTSIDE: &str = "this node is in no cluster yet, and knows no member of the group";
 /// How long somebody may have the only record that waits before that is said: long jobs are usual,
 /// but in a quiet journal nothing else would show an actor that hangs.
 const SLOW_WITH_THE_ONLY: Duration = Duration::from_secs(300);

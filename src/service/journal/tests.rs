@@ -13,7 +13,7 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::{self, SubscriberExt};
 
-use super::{Follow, FollowError, Follower, Journal, Keep, Store};
+use super::{Journal, Keep, Store};
 use crate::Node;
 use crate::node::{Context, Delivery};
 
@@ -100,16 +100,6 @@ async fn the_log_says_once_how_many_records_a_follower_has_missed_and_they_do_no
     }
 }
 
-/// Has somebody follow as soon as the former following has ended.
-async fn again(follow: impl Fn() -> Follow) -> Follower {
-    loop {
-        match follow().start() {
-            Err(FollowError::Twice { .. }) => sleep(Duration::from_millis(5)).await,
-            follower => return follower.unwrap(),
-        }
-    }
-}
-
 #[tokio::test]
 async fn a_member_that_is_still_at_work_with_a_record_is_said_to_be_so() {
     let (node, _store, numbers) = start().await;
@@ -120,7 +110,7 @@ async fn a_member_that_is_still_at_work_with_a_record_is_said_to_be_so() {
     let former = numbers.share(&workers).start().unwrap();
     let record = taken.recv().await.unwrap();
     former.stop();
-    let follower = again(|| numbers.share(&workers)).await;
+    let follower = numbers.share(&workers).start().unwrap();
     until(|| follower.trouble().is_some()).await;
     let trouble = follower.trouble().unwrap();
     assert!(trouble.starts_with("record 1: it is still at work with this record ("), "{trouble}");

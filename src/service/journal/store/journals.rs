@@ -2,28 +2,32 @@
 
 use std::any::TypeId;
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 /// The journals of a store that this process uses.
 #[derive(Default)]
 pub(crate) struct Journals {
     used: Mutex<Used>,
-    /// A follower has ended.
-    ended: Notify,
 }
 
 #[derive(Default)]
 struct Used {
     types: HashMap<Arc<str>, TypeId>,
-    /// The signals that end the followers.
-    followers: HashMap<(Arc<str>, String), CancellationToken>,
+    /// The latest task of each follower.
+    followers: HashMap<(Arc<str>, String), Arc<Feeding>>,
     /// The names of the holds of each journal.
     holds: HashMap<Arc<str>, Vec<Weak<str>>>,
+}
+
+/// The task that feeds a follower.
+#[derive(Default)]
+pub(crate) struct Feeding {
+    pub(crate) stop: CancellationToken,
+    /// Cancelled when it writes nothing more.
+    pub(crate) ended: CancellationToken,
 }
 
 /// Has a follower count for what is kept, also while the tables do not know it, until this is
@@ -43,25 +47,28 @@ impl Journals {
         self.used.lock().types.retain(|name, known| name != journal || *known != message);
     }
 
-    /// Notes a follower, which `stop` ends; returns whether it is a new one.
+    /// Notes that a task feeds a follower, unless another one does. Returns it with the one before,
+    /// if that was told to stop and has yet to end.
     pub(crate) fn begin(
         &self,
         journal: &Arc<str>,
         follower: &str,
-        stop: &CancellationToken,
-    ) -> bool {
-        match self.used.lock().followers.entry((Arc::clone(journal), follower.to_owned())) {
-            Entry::Occupied(_) => false,
-            Entry::Vacant(place) => {
-                place.insert(stop.clone());
-                true
-            }
+    ) -> Option<(Arc<Feeding>, Option<Arc<Feeding>>)> {
+        let (key, mut used) = ((Arc::clone(journal), follower.to_owned()), self.used.lock());
+        if used.followers.get(&key).is_some_and(|it| !it.stop.is_cancelled()) {
+            return None;
         }
+        let feeding = Arc::<Feeding>::default();
+        Some((Arc::clone(&feeding), used.followers.insert(key, feeding)))
     }
 
-    pub(crate) fn end(&self, journal: &Arc<str>, follower: &str) {
-        self.used.lock().followers.remove(&(Arc::clone(journal), follower.to_owned()));
-        self.ended.notify_waiters();
+    pub(crate) fn end(&self, journal: &Arc<str>, follower: &str, feeding: &Arc<Feeding>) {
+        let (key, mut used) = ((Arc::clone(journal), follower.to_owned()), self.used.lock());
+        if used.followers.get(&key).is_some_and(|it| Arc::ptr_eq(it, feeding)) {
+            used.followers.remove(&key);
+        }
+        drop(used);
+        feeding.ended.cancel();
     }
 
     pub(crate) fn hold(&self, journal: &Arc<str>, follower: &str) -> Hold {
@@ -116,13 +123,12 @@ impl Journals {
     pub(crate) async fn stop(&self, journal: &Arc<str>, follower: &str) -> bool {
         let (key, mut was_there) = ((Arc::clone(journal), follower.to_owned()), false);
         loop {
-            let ended = self.ended.notified();
-            match self.used.lock().followers.get(&key) {
-                Some(stop) => stop.cancel(),
-                None => return was_there,
-            }
+            let Some(feeding) = self.used.lock().followers.get(&key).cloned() else {
+                return was_there;
+            };
+            feeding.stop.cancel();
             was_there = true;
-            ended.await;
+            feeding.ended.cancelled().await;
         }
     }
 }

@@ -58,7 +58,7 @@ pub(super) use self::backend::Behind;
 pub(crate) use self::entities::KeptState;
 #[cfg(feature = "entities")]
 pub(crate) use self::entities::slot_of;
-pub(super) use self::journals::{Hold, Journals};
+pub(super) use self::journals::{Feeding, Hold, Journals};
 pub(super) use self::parts::{Progress, begin_of, part_of};
 pub(super) use self::passed::Passed;
 pub(super) use self::steps::{Outcome, Step, Write, is_snapshot_follower, snapshot_follower};
