@@ -89,7 +89,7 @@ impl Membership {
         match self.former_cluster(now) {
             Some(cluster) if theirs.is_none() && settings.is_marked() => {
                 let own = self.own.clone();
-                let cluster = self.as_named_to(from, cluster);
+                let cluster = self.as_named_to(now, from, cluster);
                 self.send(from, MembershipPdu::Returning { from: own, cluster });
             }
             // A first seed of the first version must not take this for a sign that there is no

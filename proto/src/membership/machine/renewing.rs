@@ -36,8 +36,13 @@ impl Membership {
     }
 
     /// Returns what this node tells another one of its former cluster.
-    pub(super) fn as_named_to(&self, node: &UniqueAddress, cluster: ClusterId) -> ClusterId {
-        match (self.was_with(node), self.is_former_remembered) {
+    pub(super) fn as_named_to(
+        &self,
+        now: Instant,
+        node: &UniqueAddress,
+        cluster: ClusterId,
+    ) -> ClusterId {
+        match (self.was_with(now, node), self.is_former_remembered) {
             (true, _) => cluster,
             (false, true) => ClusterId::REMEMBERED_WITHOUT_YOU,
             (false, false) => ClusterId::WITHOUT_YOU,
@@ -47,9 +52,11 @@ impl Membership {
     /// Returns whether a node at that address may have been in this node's former cluster at its
     /// end. Who was not knows an older one, and must not count this node: of that it might have
     /// more than half, while those go on who have won the later decision.
-    fn was_with(&self, node: &UniqueAddress) -> bool {
+    fn was_with(&self, now: Instant, node: &UniqueAddress) -> bool {
         if matches!(self.phase, Phase::Stopped(_)) {
-            return self.gossip.members_at(node.address()).next().is_some();
+            // The same that it will say when it has begun anew.
+            let (former, leavers) = (self.last_view(now), self.unfinished_leavers());
+            return addresses_of(Some(&former), &leavers).contains(node.address());
         }
         // Of very many, not all are known.
         self.lost.len() >= MOST_LOST || self.lost.iter().any(|it| it == node.address())
@@ -155,20 +162,24 @@ impl Membership {
         if self.cluster.is_none() {
             return (self.joiner.former_cluster(), self.former.take());
         }
+        (self.cluster, Some(self.last_view(now)))
+    }
+
+    /// The same, while this node still knows the state in which its membership has ended.
+    fn last_view(&self, now: Instant) -> View {
         let reachability = self.gossip.reachability();
         let goes_on = |member: &Member| {
             let node = member.node();
             *node != self.own && member.status().takes_part() && reachability.is_reachable(node)
         };
-        let former = if self.view().neighbours().any(goes_on) {
+        if self.view().neighbours().any(goes_on) {
             // They have decided about this node, or can.
             self.downing_view(now)
         } else if let Some(view) = self.downing.undecided() {
             view.clone()
         } else {
             self.whole(self.gossip.members().filter(|it| was_up(it)).map(as_up).collect())
-        };
-        (self.cluster, Some(former))
+        }
     }
 
     /// Returns who counted when all members last knew the same, and was declared dead or started
@@ -184,9 +195,9 @@ impl Membership {
 
     /// Returns who is Exiting and may not have got that far itself, as after a shutdown whose time
     /// was up. Started again, it counts itself, and so may others.
-    fn unfinished_leavers(&mut self) -> Vec<ViewMember> {
+    fn unfinished_leavers(&self) -> Vec<ViewMember> {
         if self.cluster.is_none() {
-            return std::mem::take(&mut self.former_leavers);
+            return self.former_leavers.clone();
         }
         let is_done = |node| self.ended.contains(node) || self.exiting_confirmed.contains(node);
         let exiting = self.view().neighbours().filter(|it| it.status() == MemberStatus::Exiting);
@@ -209,12 +220,7 @@ impl Membership {
         destination: Option<Card>,
     ) {
         self.phase = Phase::Joining;
-        let members = former.iter().flat_map(View::members);
-        let staying = members.filter(|member| member.status != ViewStatus::Exiting);
-        let addresses: BTreeSet<_> = staying
-            .chain(&self.former_leavers)
-            .map(|member| member.address.address().clone())
-            .collect();
+        let addresses = addresses_of(former.as_ref(), &self.former_leavers);
         self.lost = addresses.iter().take(MOST_LOST).cloned().collect();
         (self.former, self.can_form_since) = (former, None);
         let returning = cluster.map(|cluster| {
@@ -350,6 +356,13 @@ pub(super) struct Claim {
     former: ClusterId,
     /// Who was in no cluster then, on whom it counts.
     company: BTreeSet<Address>,
+}
+
+/// Returns where those were who may come back to a former cluster: not who has left it in order.
+fn addresses_of(former: Option<&View>, leavers: &[ViewMember]) -> BTreeSet<Address> {
+    let members = former.into_iter().flat_map(View::members);
+    let staying = members.filter(|member| member.status != ViewStatus::Exiting);
+    staying.chain(leavers).map(|member| member.address.address().clone()).collect()
 }
 
 /// Returns whether a member counted when the membership ended; that it was downed itself may be why

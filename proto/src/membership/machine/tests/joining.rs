@@ -458,6 +458,24 @@ fn former_members_that_are_told_of_a_wrong_seed_still_wait_for_each_other() {
 }
 
 #[test]
+fn who_has_left_and_is_started_again_does_not_count_one_that_was_just_downed() {
+    let mut world = World::formed(&[1, 2, 3]);
+    let cluster = world.nodes[&1].cluster().unwrap();
+    world.with(1, |node, now| node.handle_leave(now, &address(1))).unwrap();
+    world.run(5);
+    world.cut_off(&[2], &[1, 3]);
+    world.end_duties();
+    assert_eq!(world.phase(1), Phase::Stopped(StopCause::Left));
+    assert_eq!(world.status(1, 3), Some(MemberStatus::Exiting));
+    world.launch(1, settings(), Profile::default(), Box::new(KeepMajority::default()));
+    let all = seeds(&[1, 2, 3]);
+    world.with(1, |node, now| node.handle_remembered(now, all.clone(), cluster, all)).unwrap();
+    world.run(90);
+    let phases = [Phase::Joining, Phase::Member, Phase::Stopped(StopCause::Downed)];
+    assert_eq!([1, 2, 3].map(|n| world.phase(n)), phases);
+}
+
+#[test]
 fn a_member_that_is_told_of_a_wrong_seed_still_asks_its_own() {
     let mut world = World::new();
     world.cut_off(&[1], &[2]);
