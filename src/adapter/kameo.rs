@@ -396,8 +396,11 @@ impl<A: Actor> Behind for Target<A> {
         let handled = handled.max(progress.passed.load(Ordering::Acquire));
         let left = progress.given.load(Ordering::Acquire).saturating_sub(handled);
         let left = usize::try_from(left).unwrap_or(usize::MAX);
-        // The mark that is there as well stands for the message that it handles.
+        // A mark that is there as well stands for the message that it handles. None fits into a
+        // full mailbox.
+        let is_marked = progress.mark.lock().strong_count() > 0;
         let waiting = mailbox.max_capacity().zip(mailbox.capacity()).map(|(all, free)| all - free);
+        let waiting = waiting.map(|it| it + usize::from(it > 0 && !is_marked));
         let left = waiting.map_or(left, |waiting| waiting.min(left));
         left.saturating_sub(usize::from(progress.is_asking.load(Ordering::Acquire)))
     }

@@ -74,22 +74,35 @@ async fn run_twice(begin: impl Fn(&Node) -> Result<Singleton, SingletonError>, b
     assert_eq!(node.stats().dead_letters_total(), 0);
 }
 
-/// Has the node of a run end before that has done its work: it does no more of it.
+/// Has the node of a run end before that has done its work, as its time is up or it is declared
+/// dead meanwhile: it does no more of it, and the rest is counted.
 async fn cut_short(begin: impl Fn(&Node) -> Result<Singleton, SingletonError>, books: &Books) {
-    let node = start().await;
-    node.cluster().join([node.address()]).await.unwrap();
-    let (till, _singleton) = (node.group("till"), begin(&node).unwrap());
-    let before = books.rests.load(Ordering::SeqCst);
-    let rests = || books.rests.load(Ordering::SeqCst) - before;
-    for _ in 0..50 {
-        till.send_any(&Rest(200)).await.unwrap();
+    for is_downed in [false, true] {
+        let node = start().await;
+        node.cluster().join([node.address()]).await.unwrap();
+        let (till, _singleton) = (node.group("till"), begin(&node).unwrap());
+        let before = books.rests.load(Ordering::SeqCst);
+        let rests = || u64::from(books.rests.load(Ordering::SeqCst) - before);
+        for _ in 0..100 {
+            till.send_any(&Rest(200)).await.unwrap();
+        }
+        until(|| rests() > 0).await;
+        let down = async {
+            if is_downed {
+                until(|| rests() > 1).await;
+                // On a slow machine it has ended by then.
+                drop(node.cluster().down(&node.address()).await);
+            }
+        };
+        let deadline = Duration::from_millis(if is_downed { 3_000 } else { 200 });
+        let (report, ()) = tokio::join!(node.shutdown(deadline), down);
+        let handled = rests();
+        until(|| books.running.load(Ordering::SeqCst) == 0).await;
+        assert!(rests() < 100, "it has gone on");
+        // Those at hand when they were counted may be both.
+        assert!(rests() + report.unhandled >= 100, "{handled}: {report}");
+        assert!(handled + report.unhandled < 110, "{handled}: {report}");
     }
-    until(|| rests() > 0).await;
-    let report = node.shutdown(Duration::from_millis(800)).await;
-    until(|| books.running.load(Ordering::SeqCst) == 0).await;
-    assert!(rests() < 50, "it has gone on");
-    // The one at hand may be both.
-    assert!((50..=52).contains(&(u64::from(rests()) + report.unhandled)), "{}: {report}", rests());
 }
 
 /// Has the node of a run leave its cluster, or be declared dead: each message is handled, or a dead
