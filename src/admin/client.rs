@@ -315,7 +315,11 @@ pub(super) async fn ask_admin(
     let is_away = at.peer().view().state == AssociationState::Backoff;
     let answer = at.ask_if_up::<String, String>(&text, patience(question, of.is_some())).await;
     answer.map_err(|why| match question.is_order() && may_be_taken(&why, is_away) {
-        true => AdminError::Unknown { node: node_of(at), why: why.to_string() },
+        true => {
+            let waits = matches!(why, AskError::Unreached { .. });
+            let waits = if waits { "; it is sent if the same process is reached soon" } else { "" };
+            AdminError::Unknown { node: node_of(at), why: format!("{why}{waits}") }
+        }
         false => refused(at, why),
     })
 }

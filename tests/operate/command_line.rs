@@ -159,8 +159,11 @@ async fn results_options_and_lists_are_shown_and_taken() {
         cx.reply(&(0..count).map(|number| (number > 0).then_some(number)).collect::<Vec<_>>())
     })
     .unwrap();
+    node.spawn("/user/twice", async |number: u64, cx: &mut Context| cx.reply(&(2 * number)))
+        .unwrap();
     let (at, item) = (node.address().to_string(), r#"{"sku":"tea","count":3}"#);
     for (path, manifest, message, expected) in [
+        ("/user/twice", "u64", "7", json!(14)),
         ("/user/cart", "Option<operate.v1.AddItem>", item, json!({"Ok": {"lines": 3}})),
         ("/user/cart", "Option<operate.v1.AddItem>", "null", json!({"Err": "there is none"})),
         ("/user/upto", "operate.v1.AddItem", item, json!([null, 1, 2])),

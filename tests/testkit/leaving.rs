@@ -253,3 +253,22 @@ async fn clusters_that_only_talk_stay_two_though_a_node_is_started_again_at_once
         network.restart(2).await.unwrap();
     }
 }
+
+#[cfg(feature = "admin")]
+#[tokio::test(start_paused = true)]
+async fn who_is_declared_dead_while_it_leaves_is_not_missed() {
+    let network = cluster(5, WhenDowned::Rejoin).await;
+    let [ada, bob] = [0, 1].map(|it| network.node(it).unwrap());
+    // While one of them is missed, nobody can finish leaving.
+    lose_the_last(&network).await;
+    let (cluster, address) = (bob.cluster(), bob.address());
+    tokio::spawn(async move { cluster.leave().await });
+    until(|| ada.cluster().members().iter().any(|it| it.status() == MemberStatus::Leaving)).await;
+    for dead in [&address, &network.address(4).unwrap()] {
+        ada.cluster().down(dead).await.unwrap();
+    }
+    sleep(Duration::from_secs(60)).await;
+    let said = tellwire::admin::Admin::new(&ada, &ada.address()).unwrap().problems().await.unwrap();
+    let is_of_last = |it: &str| it.starts_with(network.address(4).unwrap().as_str());
+    assert!(matches!(&said[..], [it] if is_of_last(it)), "{said:?}");
+}

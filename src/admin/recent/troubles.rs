@@ -22,6 +22,8 @@ pub(in crate::admin) struct Troubles {
     lately: Mutex<VecDeque<(Instant, Trouble)>>,
     /// When members have joined, as far as this node has seen it.
     joined: Mutex<HashMap<Address, Instant>>,
+    /// Members that were told to leave: nobody misses them, however they go.
+    leaving: Mutex<HashSet<Address>>,
 }
 
 #[derive(Clone, PartialEq)]
@@ -40,14 +42,21 @@ impl Troubles {
             | ClusterEvent::WeaklyUp(member)
             | ClusterEvent::Up(member) => {
                 self.joined.lock().entry(member.node().address().clone()).or_insert_with(now);
+                self.leaving.lock().remove(member.node().address());
+            }
+            ClusterEvent::Leaving(member) | ClusterEvent::Exited(member) => {
+                self.leaving.lock().insert(member.node().address().clone());
             }
             ClusterEvent::Removed { member, .. } => {
                 self.joined.lock().remove(member.node().address());
+                self.leaving.lock().remove(member.node().address());
             }
             _ => {}
         }
         match event {
-            ClusterEvent::Downed(member) => {
+            ClusterEvent::Downed(member)
+                if !self.leaving.lock().contains(member.node().address()) =>
+            {
                 let node = node.upgrade();
                 let heard = node.as_ref().and_then(|node| last_heard(node, member));
                 let others = node.map(|node| self.neighbours(&node, heard)).unwrap_or_default();

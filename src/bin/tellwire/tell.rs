@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::value::RawValue;
 use tellwire::RemoteRef;
 use tellwire::admin::entity_at;
+use tellwire::codec::{Bincode, Codec, RemoteMessage};
 use tellwire::node::{Encoded, Observed};
 use tokio::time::timeout;
 
@@ -15,10 +16,10 @@ use crate::output::{json, lines};
 use crate::trouble::Trouble;
 
 pub(crate) async fn tell(connection: &Connection, letter: &Letter) -> Result<(), Trouble> {
-    let (actor, message) = (actor(connection, letter)?, read(&letter.message)?);
+    let (actor, (name, message)) = (actor(connection, letter)?, encode(letter)?);
     let mut dead_letters = connection.node.dead_letters();
     connection.greet().await?;
-    actor.tell_encoded(&wire_name(&letter.manifest), message.get().as_bytes())?;
+    actor.tell_encoded(&name, &message)?;
     if !connection.all_sent().await {
         return Err(Trouble::Silent(format!("{} does not take the message", letter.path)));
     }
@@ -39,15 +40,14 @@ pub(crate) async fn ask(
     letter: &Letter,
     as_json: bool,
 ) -> Result<(), Trouble> {
-    let (mut actor, message) = (actor(connection, letter)?, read(&letter.message)?);
+    let (mut actor, (name, message)) = (actor(connection, letter)?, encode(letter)?);
     connection.greet().await?;
     if let Some(key) = &letter.entity {
         if let Some(home) = connection.home(&letter.path, key).await {
             actor = entity_at(home, key).map_err(Trouble::usage)?;
         }
     }
-    let (name, message) = (wire_name(&letter.manifest), message.get().as_bytes());
-    let reply = actor.ask_encoded(&name, message, connection.wait).await?;
+    let reply = actor.ask_encoded(&name, &message, connection.wait).await?;
     let Some(value) = reply.to_json() else { return Err(unreadable(&reply)) };
     match as_json {
         true => json(&value),
@@ -72,8 +72,24 @@ fn unreadable(reply: &Encoded) -> Trouble {
     Trouble::Refused(format!("the reply is no JSON, but {size} bytes of {name}: {cure}"))
 }
 
-fn wire_name(manifest: &str) -> String {
-    if manifest.contains(':') { manifest.to_owned() } else { format!("json:{manifest}") }
+/// Returns the wire name of a message, and its bytes. Plain values have no JSON on the wire.
+fn encode(letter: &Letter) -> Result<(String, Vec<u8>), Trouble> {
+    let (manifest, message) = (&letter.manifest, read(&letter.message)?);
+    macro_rules! plain {
+        ($($type:ty),*) => {
+            $(if manifest == stringify!($type) {
+                let value = serde_json::from_str(message.get());
+                let value: $type = value.map_err(Trouble::usage)?;
+                let mut bytes = Vec::new();
+                tellwire::codec::encode(&value, &mut bytes).map_err(Trouble::usage)?;
+                let format = <Bincode as Codec<$type>>::NAME;
+                return Ok((format!("{format}:{}", <$type>::MANIFEST), bytes));
+            })*
+        };
+    }
+    plain!(bool, i8, i16, i32, i64, u8, u16, u32, u64, f32, f64, String);
+    let name = if manifest.contains(':') { manifest.clone() } else { format!("json:{manifest}") };
+    Ok((name, message.get().into()))
 }
 
 fn read(message: &str) -> Result<Box<RawValue>, Trouble> {

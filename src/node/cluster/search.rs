@@ -60,7 +60,9 @@ pub(crate) fn explain_silence(core: &Core, explanation: &mut Explanation) {
             let view = peer.view();
             let Some(since) = view.up_since else { return view.last_why.clone() };
             let is_mute = free.is_some_and(|free| !free.contains(address));
-            (is_mute && now() >= since + TO_ANSWER).then(|| MUTE.to_owned())
+            // A link outlasts a cut for a while.
+            let is_heard = now() < peer.heard_at() + TO_ANSWER;
+            (is_mute && is_heard && now() >= since + TO_ANSWER).then(|| MUTE.to_owned())
         });
         let why = undialled(core, address).or(last.flatten())?;
         Some(SilentSeed { address: address.clone(), why })

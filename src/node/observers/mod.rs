@@ -5,6 +5,7 @@
 
 mod counters;
 mod log_limit;
+mod refusals;
 mod streams;
 
 use std::cmp::Reverse;
@@ -52,6 +53,10 @@ struct Logged {
     alarm: Option<NodeEvent>,
     /// Who was refused, if it has called this node: that may be anybody.
     caller: Option<String>,
+    /// What it has [in common](refusals::fault) with others, if it is a refused handshake.
+    fault: Option<String>,
+    /// The node that it names.
+    peer: Option<Address>,
 }
 
 /// Time within which the same failure is not logged again, and within which a node that was refused
@@ -168,11 +173,21 @@ impl Observers {
         let (now, text) = (now(), event.to_string());
         let mut logged = self.logged();
         let alarm = is_alarm.then(|| event.clone());
+        let (fault, peer) = match event {
+            NodeEvent::HandshakeRefused { peer, .. } => (refusals::fault(event), peer.clone()),
+            _ => (None, None),
+        };
+        // Several nodes may be on one host.
+        let is_same = |it: &Logged| {
+            let is_of_one = it.peer.is_none() || peer.is_none() || it.peer == peer;
+            fault.is_some() && it.fault == fault && is_of_one
+        };
+        let said = logged.iter().filter(|(key, it)| *key == cause(&text) || is_same(it));
+        let said = said.filter_map(|(_, it)| it.at).find(|at| now < *at + REPEATED_WITHIN);
+        let at = said.or(Some(now));
         if let Some(known) = logged.get_mut(cause(&text)) {
-            let is_recent = known.at.is_some_and(|at| now < at + REPEATED_WITHIN);
-            let at = if is_recent { known.at } else { Some(now) };
             (known.at, known.last, known.alarm) = (at, now, alarm);
-            return is_recent;
+            return said.is_some();
         }
         // Strangers take no room from the nodes that this one dials, nor one from all others.
         let caller = caller(event);
@@ -187,8 +202,9 @@ impl Observers {
             logged.remove(&commonest);
         }
         let caller = caller.map(str::to_owned);
-        logged.insert(cause(&text).to_owned(), Logged { at: Some(now), last: now, alarm, caller });
-        false
+        logged
+            .insert(cause(&text).to_owned(), Logged { at, last: now, alarm, caller, fault, peer });
+        said.is_some()
     }
 
     /// Returns the failures that somebody has to see to and that go on, each with its last time.
@@ -351,6 +367,26 @@ mod tests {
         let why = format!("the peer refuses the handshake: {}", expired(1));
         observers.repeats(&NodeEvent::HandshakeRefused { peer: None, uid: None, why }, true);
         assert!(observers.repeats(&event, true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_is_logged_once_a_minute_whoever_has_dialled() {
+        let observers =
+            Observers::new("mem://Test@here:1".parse().unwrap(), &ObserveSettings::default());
+        let repeats = |peer: Option<&str>, first: &str| {
+            let peer = peer.map(|it| format!("tls://Test@{it}").parse().unwrap());
+            let why = format!("{first}: the certificate of the peer has expired");
+            observers.repeats(&NodeEvent::HandshakeRefused { peer, uid: None, why }, true)
+        };
+        for _ in 0..2 {
+            assert!(!repeats(Some("10.0.0.3:1"), "reading failed"));
+            assert!(repeats(Some("10.0.0.3:1"), "writing failed") && repeats(None, "10.0.0.3"));
+            assert!(!repeats(Some("shop-4:1"), "10.0.0.4:1: reading failed"));
+            assert!(repeats(None, "10.0.0.4") && !repeats(None, "10.0.0.5"));
+            tokio::time::advance(REPEATED_WITHIN / 2).await;
+            assert!(repeats(None, "10.0.0.3"));
+            tokio::time::advance(REPEATED_WITHIN / 2).await;
+        }
     }
 
     #[tokio::test(start_paused = true)]
