@@ -375,6 +375,8 @@ impl Joiner {
             }
             Stage::Requested { of, .. } => {
                 if of.address() == from.address() {
+                    // That it lets nobody in does not say whether it counts for forming a cluster.
+                    self.answers_mut().forget_answers();
                     self.ask(now);
                 }
             }
@@ -694,6 +696,24 @@ mod tests {
             !pass(&mut joiner, now, now + SECOND * 5 - SECOND / 1_000).contains(&JoinStep::Form)
         );
         assert_eq!(pass(&mut joiner, now, now + SECOND * 5).last(), Some(&JoinStep::Form));
+    }
+
+    #[test]
+    fn who_lets_nobody_in_any_more_is_no_company_for_that() {
+        let (mut joiner, now) = begin(1, &[2, 3]);
+        let former = [1, 2, 3].map(address).into();
+        let returning = super::Returning::new(address(1), CLUSTER, former, now, SECOND * 4);
+        joiner.handle_return(now, Some(returning));
+        // Without a card, it is asked once more.
+        for _ in 0..2 {
+            joiner.handle_ack(now, &unique(3), CLUSTER);
+        }
+        assert_eq!(steps(&mut joiner).last(), Some(&request(&unique(3))));
+        let later = now + SECOND * 9;
+        joiner.handle_nack(later, &unique(3));
+        joiner.handle_returning(later, &unique(2), CLUSTER);
+        let company = [1, 2].map(address).into();
+        assert_eq!(steps(&mut joiner).last(), Some(&JoinStep::FormAgain(company, 0)));
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod explaining;
 mod hostile;
 mod joining;
 mod living;
+mod restarting;
 mod reuniting;
 mod trust;
 

@@ -1,0 +1,75 @@
+//! One node leaves, and is started again with the members that it remembers, at any moment of a
+//! partition.
+
+use super::*;
+
+/// What happens at some tenth of a second.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Act {
+    Cut,
+    Go,
+    Start,
+    Pause(u16),
+    Resume(u16),
+}
+
+/// Returns the clusters that there are in the end, while the network is still parted.
+fn play(seed: u64) -> BTreeSet<ClusterId> {
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let mut all: Vec<u16> = (1..=rng.u16(3..=6)).collect();
+    let mut world = World::formed(&all);
+    let (file, cluster) = (seeds(&all), world.nodes[&1].cluster().unwrap());
+    rng.shuffle(&mut all);
+    let (left, right) = all.split_at(rng.usize(1..all.len()));
+    let goes = all[rng.usize(..all.len())];
+    let (gone_at, slow, slow_at) = (rng.u32(..80), all[rng.usize(..all.len())], rng.u32(100..250));
+    let mut acts = vec![(rng.u32(..80), Act::Cut), (gone_at, Act::Go)];
+    acts.push((gone_at + rng.u32(30..250), Act::Start));
+    if slow != goes {
+        acts.extend([(slow_at, Act::Pause(slow)), (slow_at + rng.u32(1..30), Act::Resume(slow))]);
+    }
+    for tenth in 0..700 {
+        for (_, act) in acts.iter().filter(|(at, _)| *at == tenth) {
+            match *act {
+                Act::Cut => world.cut_off(left, right),
+                Act::Go => {
+                    world.with(goes, |node, now| node.handle_leave(now, &address(goes))).unwrap();
+                }
+                Act::Start => {
+                    let strategy = Box::new(KeepMajority::default());
+                    world.launch(goes, settings(), Profile::default(), strategy);
+                    let (seed, file) = (seeds(&[1, 2]), file.clone());
+                    let start =
+                        |it: &mut Membership, now| it.handle_remembered(now, seed, cluster, file);
+                    world.with(goes, start).unwrap();
+                }
+                Act::Pause(n) => drop(world.paused.insert(n)),
+                Act::Resume(n) => world.resume(n),
+            }
+        }
+        world.run_for(SECOND / 10);
+        world.end_duties();
+        renew(&mut world, goes);
+    }
+    let members = world.nodes.values().filter(|node| node.phase() == Phase::Member);
+    members.filter_map(Membership::cluster).collect()
+}
+
+/// Has those begin anew whose time has come, but for one that may have been told to leave.
+fn renew(world: &mut World, but: u16) {
+    let is_due = |node: &Membership| node.poll_renewal().is_some_and(|at| at <= world.now);
+    let due = world.nodes.iter().filter(|(n, node)| **n != but && is_due(node));
+    for n in due.map(|(n, _)| *n).collect::<Vec<_>>() {
+        world.incarnations += 1;
+        let own = UniqueAddress::new(address(n), Uid::new(world.incarnations));
+        world.with(n, |node, now| node.handle_renewal(now, own));
+    }
+}
+
+#[test]
+fn one_node_that_is_started_again_makes_no_second_cluster() {
+    let twice: Vec<_> = (0..SEEDS).filter(|seed| play(*seed).len() > 1).collect();
+    assert_eq!(twice, [0; 0]);
+}
+
+const SEEDS: u64 = 300;
