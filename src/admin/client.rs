@@ -102,6 +102,13 @@ impl Admin {
         Ok(Self { at: by.resolve(path_at(node)?)?, of: None })
     }
 
+    /// Asks at a path where no node takes questions: its refusal shows that it is there, and one
+    /// that lets only operators ask takes that for no attempt.
+    #[doc(hidden)]
+    pub fn of_no_service(by: &Node, node: &Address) -> Result<Self, ResolveError> {
+        Ok(Self { at: by.resolve(format!("{node}/system/nobody"))?, of: None })
+    }
+
     /// Asks another node, through the one at hand: for members that this node cannot reach. It asks
     /// only members of its own cluster so.
     #[must_use]

@@ -170,7 +170,10 @@ fn refused(unproven: &[NodeEvent], said: &[String]) -> Vec<String> {
             None => reasons.push((vec![who], why)),
         }
     }
-    reasons.retain(|(_, why)| !said.iter().any(|line| line.contains(cause(why))));
+    for (all, why) in &mut reasons {
+        all.retain(|who| !said.iter().any(|line| Cause::of(line).has_refusal(line, who, why)));
+    }
+    reasons.retain(|(all, _)| !all.is_empty());
     let line = |(mut who, why): (Vec<&str>, String)| {
         who.truncate(MOST_LISTED);
         who.sort_unstable();
@@ -346,6 +349,20 @@ mod tests {
         ];
         assert_eq!(distinct(super::refused(&same, &[])), said);
         assert!(covers(said[1], &said[1].replace("June", "July")));
+    }
+
+    #[test]
+    fn the_line_of_a_lost_member_hides_no_others_that_are_refused_for_the_same_reason() {
+        let why = "the certificate of the peer is signed by no authority that this node knows";
+        let lost = of([3], &format!(" was declared dead, and is not back (reading failed: {why})"));
+        let refused = |host: u8| NodeEvent::HandshakeRefused {
+            peer: None,
+            uid: None,
+            why: format!("10.0.0.{host}: {why}"),
+        };
+        let said = super::refused(&[refused(3), refused(4)], std::slice::from_ref(&lost));
+        assert_eq!(said, [format!("a handshake was refused: {why} (10.0.0.4)")]);
+        assert_eq!(distinct([&[lost], &said[..]].concat()).len(), 2);
     }
 
     #[test]

@@ -364,7 +364,14 @@ async fn members_that_take_questions_of_the_operator_alone_are_all_asked() {
     let (issued, mut letters) = (authority.issue(&["laptop"]), first.dead_letters());
     std::fs::write(file("own.pem"), issued.certificate).unwrap();
     std::fs::write(file("own.key"), issued.key).unwrap();
-    tellwire(&["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "members"]).await;
+    let ear = async |_: u64, _: &mut tellwire::node::Context| {};
+    let ear = first.actor("/user/ear", ear).accept::<u64>();
+    ear.only_from(Peers::named(["operator"])).spawn().unwrap();
+    let pass = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key];
+    // Questions that are refused, its own or those of its user, are no lost messages.
+    tellwire(&[&pass[..], &["members"]].concat()).await;
+    tellwire(&[&pass[..], &["tell", "/user/ear", "u64", "7"]].concat()).await;
     let letter = format!("{:?}", within("a dead letter", letters.next()).await);
     assert!(letter.contains("of operator only, not of laptop"), "who has tried: {letter}");
+    assert!(letter.contains("/user/ear") && first.stats().dead_letters_total() == 1, "{letter}");
 }

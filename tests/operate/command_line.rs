@@ -225,11 +225,11 @@ async fn a_follower_that_is_gone_for_good_is_forgotten_by_its_name() {
     let (node, at) = (&shop.nodes[0], shop.address(0));
     let bills = node.journal::<String>("bills", &Store::in_memory()).unwrap();
     let forget = async |journal, name| fails(&["-n", &at, "forget", journal, name]).await;
-    let (code, why) = forget("bills", "group tills").await;
-    assert!(code == 4 && why.contains("has no journal `bills`"), "{code}: {why}");
-    let number = bills.append(&"tea".to_owned()).await.unwrap();
+    let (code, why) = forget("bils", "group tills").await;
+    assert!(code == 4 && why.contains("has no journal `bils`, but `bills`"), "{code}: {why}");
     let (code, why) = forget("bills", "group tills").await;
     assert!(code == 4 && why.contains("nobody follows the journal `bills`"), "{code}: {why}");
+    let number = bills.append(&"tea".to_owned()).await.unwrap();
 
     node.spawn("/user/printer", async |_: String, _: &mut Context| {}).unwrap();
     let printer = bills.follow(&node.resolve("/user/printer").unwrap()).start().unwrap();

@@ -109,6 +109,15 @@ impl<'a> Cause<'a> {
         }
     }
 
+    /// Returns whether its line says already why a peer is refused. One about nodes that are away
+    /// says nothing of others.
+    pub(super) fn has_refusal(&self, line: &str, peer: &str, why: &str) -> bool {
+        match self {
+            Self::Away(..) => self.explains(peer, cause(why)),
+            _ => line.contains(cause(why)),
+        }
+    }
+
     /// Returns whether this says that a node is not there, or what keeps it out.
     fn names(&self, node: &str) -> bool {
         match self {

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::arguments::{Command, Place, split};
 use crate::output::clean;
 use crate::trouble::Trouble;
-use crate::ways::Ways;
+use crate::ways::{Ways, greet};
 
 /// A client of the cluster, and the node that it asks.
 pub(crate) struct Connection {
@@ -86,11 +86,7 @@ impl Connection {
 
     /// Waits until there is a link, so that both sides know which types the other takes.
     pub(crate) async fn greet(&self) -> Result<(), Trouble> {
-        match self.admin.ping().await {
-            Err(error @ AdminError::Ask { .. }) => Err(error.into()),
-            // Whatever it answers, it is there.
-            _ => Ok(()),
-        }
+        greet(&self.node, &self.address).await
     }
 
     pub(crate) fn link(&self) -> Option<AssociationSnapshot> {

@@ -90,7 +90,7 @@ impl Ways {
 /// Asks the node at an address, which says so if that is not its own.
 async fn who_answers(node: &Node, at: &Address) -> Result<Address, Trouble> {
     let mut events = node.events();
-    let answer = Admin::new(node, at).map_err(Trouble::usage)?.ping().await;
+    let answer = greet(node, at).await;
     while let Ok(Some(event)) = timeout(Duration::ZERO, events.next()).await {
         if let Observed::Item(NodeEvent::Introduced { asked, answered }) = event {
             if asked == *at {
@@ -98,10 +98,15 @@ async fn who_answers(node: &Node, at: &Address) -> Result<Address, Trouble> {
             }
         }
     }
-    match answer {
+    answer.map(|()| at.clone())
+}
+
+/// Waits until there is a link, and the node there has dealt with all that came before.
+pub(crate) async fn greet(node: &Node, at: &Address) -> Result<(), Trouble> {
+    match Admin::of_no_service(node, at).map_err(Trouble::usage)?.ping().await {
         Err(error @ AdminError::Ask { .. }) => Err(error.into()),
         // Whatever it answers, it is there.
-        _ => Ok(at.clone()),
+        _ => Ok(()),
     }
 }
 

@@ -242,12 +242,13 @@ impl Tells {
                 tell.answer();
                 continue;
             }
-            let is_of_node = !peer.address.is_nowhere();
-            if tell.reason() == Reason::NotAccepted && tell.asks_a_service() && is_of_node {
-                // So may a question come that it passes on. Whoever has asked is told.
+            if tell.reason() == Reason::NotAccepted && tell.asks_a_service() {
+                // So may a question come that it passes on. Whoever has asked is told, so nothing
+                // is lost.
                 if let Some(held_back) = self.core.log.admit() {
                     let (peer, target) = (&peer.address, &tell.target);
-                    tracing::info!(%peer, target, held_back, "a node may not ask this one, or not yet");
+                    let why = tell.rejected.why.detail.as_deref();
+                    tracing::info!(%peer, target, why, held_back, "a peer may not ask this node, or not yet");
                 }
                 tell.answer();
                 continue;

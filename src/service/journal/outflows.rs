@@ -91,9 +91,9 @@ impl Outflows {
     /// Has the journals of a name forget a follower, or says in words whom they know.
     #[cfg(feature = "admin")]
     pub(crate) async fn forget(&self, journal: &str, follower: &str) -> Result<(), String> {
-        let (mut is_known, mut has_records, mut others) = (false, false, BTreeSet::new());
+        let (mut is_known, mut others) = (false, BTreeSet::new());
+        self.check(journal)?;
         for store in self.open_stores() {
-            has_records |= store.tables().last(journal) > 0;
             let followers = store.followers_of(journal);
             if followers.contains(follower) {
                 let forgotten = store.forget(&journal.into(), follower).await;
@@ -101,15 +101,25 @@ impl Outflows {
             }
             others.extend(followers);
         }
-        let names: Vec<_> = others.iter().take(MOST_NAMED).map(|it| format!("`{it}`")).collect();
-        match names.join(", ") {
+        match listed(others) {
             _ if is_known => Ok(()),
             names if !names.is_empty() => {
                 Err(format!("`{follower}` does not follow the journal `{journal}`, but {names}"))
             }
-            _ if has_records => Err(format!("nobody follows the journal `{journal}`")),
-            _ => Err(format!("it has no journal `{journal}`")),
+            _ => Err(format!("nobody follows the journal `{journal}`")),
         }
+    }
+
+    /// Refuses the name of a journal that no store of the node has, with those that it uses.
+    #[cfg(feature = "admin")]
+    fn check(&self, journal: &str) -> Result<(), String> {
+        let stores = self.open_stores();
+        let opened: BTreeSet<_> = stores.iter().flat_map(|it| it.journals().opened()).collect();
+        if opened.contains(journal) || stores.iter().any(|it| it.tables().last(journal) > 0) {
+            return Ok(());
+        }
+        let others = if opened.is_empty() { "" } else { ", but " };
+        Err(format!("it has no journal `{journal}`{others}{}", listed(opened)))
     }
 
     pub(super) fn open_stores(&self) -> Vec<Store> {
@@ -305,6 +315,13 @@ impl Outflow {
     }
 }
 
+/// Names the first ones of these.
+#[cfg(feature = "admin")]
+fn listed(names: BTreeSet<impl std::fmt::Display>) -> String {
+    let names: Vec<_> = names.iter().take(MOST_NAMED).map(|it| format!("`{it}`")).collect();
+    names.join(", ")
+}
+
 /// Says what keeps somebody from the records behind one of a journal.
 #[cfg(feature = "admin")]
 pub(super) fn not_past(to: &str, (number, of): (u64, &str), why: &str, waiting: &str) -> String {
@@ -324,7 +341,7 @@ const FORGOTTEN: Duration = Duration::from_secs(86_400);
 const LATELY: Duration = Duration::from_secs(60);
 /// Such members of one group that are named.
 const MOST_FAILING: usize = 8;
-/// Followers that are named to who has asked for another one.
+/// Followers or journals that are named to who has asked for another one.
 #[cfg(feature = "admin")]
 const MOST_NAMED: usize = 100;
 /// Nodes that journals are synced with and which are remembered.
