@@ -3,6 +3,8 @@
 #[path = "../common/failing.rs"]
 mod failing;
 
+#[cfg(all(feature = "store", feature = "admin"))]
+mod aside;
 mod barriers;
 mod clocks;
 #[cfg(feature = "entities")]

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::arguments::{Command, Place, split};
 use crate::output::clean;
 use crate::trouble::Trouble;
-use crate::ways::{Ways, greet};
+use crate::ways::Ways;
 
 /// A client of the cluster, and the node that it asks.
 pub(crate) struct Connection {
@@ -35,7 +35,9 @@ struct Pass {
 impl Connection {
     /// Connects to the node that the command names, or else to that of the place.
     pub(crate) async fn open(place: &Place, command: &Command) -> Result<Self, Trouble> {
-        let pass = Pass::read(place)?;
+        let mut pass = Pass::read(place)?;
+        pass.ways.is_for_actors =
+            matches!(command, Command::Tell(_) | Command::Ask(_) | Command::Replay { .. });
         let named = command.address().unwrap_or_else(|| place.node.clone());
         let at = address(&named, &pass).await?;
         let scheme = at.scheme().to_owned();
@@ -86,7 +88,7 @@ impl Connection {
 
     /// Waits until there is a link, so that both sides know which types the other takes.
     pub(crate) async fn greet(&self) -> Result<(), Trouble> {
-        greet(&self.node, &self.address).await
+        self.ways.greet(&self.node, &self.address).await
     }
 
     pub(crate) fn link(&self) -> Option<AssociationSnapshot> {

@@ -26,6 +26,8 @@ pub(crate) struct Ways {
     tls: Option<Tls>,
     /// What to dial for the address of a node.
     found: Arc<Mutex<HashMap<Address, Address>>>,
+    /// Whether the command only talks to actors, which others than operators may do too.
+    pub(crate) is_for_actors: bool,
 }
 
 /// The way to nodes whose addresses have one scheme. They may listen by other ones too.
@@ -37,7 +39,7 @@ struct Scheme {
 
 impl Ways {
     pub(crate) fn new(tls: Option<Tls>) -> Self {
-        Self { tcp: TcpTransport::new(), tls, found: Arc::default() }
+        Self { tcp: TcpTransport::new(), tls, found: Arc::default(), is_for_actors: false }
     }
 
     /// Returns the scheme of nodes that are named without one.
@@ -70,14 +72,14 @@ impl Ways {
     /// Returns the address of the node that answers at this one, and has it dialled here from then
     /// on.
     pub(crate) async fn meet(&self, node: &Node, at: Address) -> Result<Address, Trouble> {
-        let answered = who_answers(node, &at).await?;
+        let answered = self.who_answers(node, &at).await?;
         if answered == at {
             return Ok(at);
         }
         // A name may stand for many nodes, of which one is to answer all that follows.
         let places = self.tcp.places(&at).await;
         for place in places.into_iter().filter(|place| *place != at) {
-            if let Ok(answered) = who_answers(node, &place).await {
+            if let Ok(answered) = self.who_answers(node, &place).await {
                 self.found.lock().insert(answered.clone(), place);
                 return Ok(answered);
             }
@@ -85,28 +87,30 @@ impl Ways {
         self.found.lock().insert(answered.clone(), at);
         Ok(answered)
     }
-}
 
-/// Asks the node at an address, which says so if that is not its own.
-async fn who_answers(node: &Node, at: &Address) -> Result<Address, Trouble> {
-    let mut events = node.events();
-    let answer = greet(node, at).await;
-    while let Ok(Some(event)) = timeout(Duration::ZERO, events.next()).await {
-        if let Observed::Item(NodeEvent::Introduced { asked, answered }) = event {
-            if asked == *at {
-                return Ok(answered);
+    /// Asks the node at an address, which says so if that is not its own.
+    async fn who_answers(&self, node: &Node, at: &Address) -> Result<Address, Trouble> {
+        let mut events = node.events();
+        let answer = self.greet(node, at).await;
+        while let Ok(Some(event)) = timeout(Duration::ZERO, events.next()).await {
+            if let Observed::Item(NodeEvent::Introduced { asked, answered }) = event {
+                if asked == *at {
+                    return Ok(answered);
+                }
             }
         }
+        answer.map(|()| at.clone())
     }
-    answer.map(|()| at.clone())
-}
 
-/// Waits until there is a link, and the node there has dealt with all that came before.
-pub(crate) async fn greet(node: &Node, at: &Address) -> Result<(), Trouble> {
-    match Admin::of_no_service(node, at).map_err(Trouble::usage)?.ping().await {
-        Err(error @ AdminError::Ask { .. }) => Err(error.into()),
-        // Whatever it answers, it is there.
-        _ => Ok(()),
+    /// Waits until there is a link, and the node there has dealt with all that came before.
+    pub(crate) async fn greet(&self, node: &Node, at: &Address) -> Result<(), Trouble> {
+        // Not always: earlier versions make a dead letter of a question for no service.
+        let admin = if self.is_for_actors { Admin::of_no_service } else { Admin::new };
+        match admin(node, at).map_err(Trouble::usage)?.ping().await {
+            Err(error @ AdminError::Ask { .. }) => Err(error.into()),
+            // Whatever it answers, it is there.
+            _ => Ok(()),
+        }
     }
 }
 

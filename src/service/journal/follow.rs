@@ -198,7 +198,7 @@ impl Feed for Single {
                 return self.finish(source).await;
             }
             if let Some(record) = source.asked().await {
-                if !self.reaches(source).await {
+                if !self.reaches(source, record.number).await {
                     source.put_back(record.number);
                     continue;
                 }
@@ -218,7 +218,7 @@ impl Feed for Single {
                 }
                 Ok(records) => {
                     // After a wait, others may be next.
-                    if self.reaches(source).await {
+                    if self.reaches(source, source.confirmed() + 1).await {
                         self.give(source, &records).await;
                     }
                 }
@@ -246,9 +246,9 @@ impl Single {
         }
     }
 
-    /// Returns whether the actor's node is there. If not, waits until it is, or this one is about
-    /// to stop.
-    async fn reaches(&self, source: &mut Source) -> bool {
+    /// Returns whether the actor's node is there. If not, waits with a record until it is, or this
+    /// one is about to stop.
+    async fn reaches(&self, source: &mut Source, number: u64) -> bool {
         let is_up = is_up(&self.service);
         source.outflow.reaches_nobody.store(!is_up, Ordering::Relaxed);
         if is_up {
@@ -256,7 +256,7 @@ impl Single {
         }
         source.nobody_has();
         while let Err(error) = reach(&self.service).await {
-            source.note(source.confirmed() + 1, Trouble::unanswered(&error).to_string());
+            source.note(number, Trouble::unanswered(&error).to_string());
             if source.core.directory.is_closing() {
                 break;
             }
@@ -413,7 +413,7 @@ impl Single {
     ) {
         let last = std::mem::take(&mut self.given);
         self.rest(source, first.number, LINK_LOST.to_owned()).await;
-        self.reaches(source).await;
+        self.reaches(source, first.number).await;
         if self.service.peer().view().peer == node {
             return;
         }

@@ -31,6 +31,8 @@ pub(crate) struct Outflow {
     pub(crate) to: Arc<str>,
     /// How many records it has.
     passed: AtomicU64,
+    /// How many of those were set aside, and are to be tried again.
+    pub(super) asked: AtomicU64,
     /// How many the last sync has found to be gone at the ends of their parts.
     gone: AtomicU64,
     obstacle: Mutex<Option<Obstacle>>,
@@ -178,6 +180,7 @@ impl Outflow {
             journal: Arc::clone(journal),
             to: Arc::clone(to),
             passed: AtomicU64::new(0),
+            asked: AtomicU64::new(0),
             gone: AtomicU64::new(0),
             obstacle: Mutex::default(),
             reaches_nobody: AtomicBool::new(false),
@@ -190,7 +193,8 @@ impl Outflow {
         let Some(store) = self.store.upgrade() else { return 0 };
         let there = store.tables().there(&self.journal);
         // Some may be gone that it has not had.
-        there.end().saturating_sub(self.passed()).min(there.end() + 1 - there.start())
+        let new = there.end().saturating_sub(self.passed()).min(there.end() + 1 - there.start());
+        new + self.asked.load(Ordering::Relaxed)
     }
 
     pub(super) fn passed(&self) -> u64 {
@@ -309,9 +313,9 @@ impl Outflow {
         self.obstacle.lock().take_if(|obstacle| is_past(obstacle.number));
     }
 
-    /// Forgets what was in the way, if it was this.
+    /// Forgets what was in the way, if that was said with these last words.
     pub(super) fn clear_why(&self, why: &str) {
-        self.obstacle.lock().take_if(|obstacle| obstacle.why == why);
+        self.obstacle.lock().take_if(|obstacle| obstacle.why.ends_with(why));
     }
 }
 

@@ -127,6 +127,11 @@ impl Queue {
         has_due
     }
 
+    /// Returns whether a record has rested that this member may try again.
+    pub(super) fn has_due_for(&self, who: Taker) -> bool {
+        self.due(|tries| who.may_repeat(tries)).is_some()
+    }
+
     fn untried(&self) -> Option<&Waiting> {
         self.records.values().find(|it| !it.tries.is_repeated())
     }

@@ -22,7 +22,7 @@ use super::outflows::Passing;
 use super::pdu::{Handled, Record, Trouble};
 use super::queue::{MOST_WAITING, Queue, Taker, Tries};
 use super::reach::reach;
-use super::source::{Feed, Source};
+use super::source::{Feed, NOBODY, Source};
 use crate::node::clock::sleep_until;
 use crate::node::{AskError, RemoteRef};
 use crate::path::ActorPath;
@@ -39,6 +39,9 @@ pub(super) struct Shared {
     done: (u64, Vec<u64>),
     /// One that was set aside, and that the next free member tries again.
     again: Option<Record>,
+    /// Whether the last record that was repeated was such a one: they take turns with those that
+    /// have failed lately.
+    was_again: bool,
     members: HashMap<ActorPath, Member>,
     /// The [bit](Taker::bit) of the member that has come last.
     last_bit: u64,
@@ -133,6 +136,7 @@ impl Shared {
             read: 0,
             done: (0, Vec::new()),
             again: None,
+            was_again: false,
             members,
             last_bit: 1,
             failures: BTreeMap::new(),
@@ -147,6 +151,9 @@ impl Shared {
         *self = Self::new(self.group.clone());
         (self.read, self.done) = (source.confirmed(), source.done().await);
         self.done.1.sort_unstable();
+        let (done, left) = &self.done;
+        let left = left.iter().filter(|number| **number > self.read).count() as u64;
+        source.outflow.pass(done.saturating_sub(left).max(self.read));
     }
 
     /// Waits for what members have, and gives them no more.
@@ -194,11 +201,12 @@ impl Shared {
         let there = self.group.members();
         source.outflow.keep_failing(|member| there.contains(member));
         self.members.retain(|path, member| !member.has.is_empty() || there.contains(path));
-        if let Some(first) = self.queue.first().filter(|_| there.is_empty()) {
-            match &self.fatal {
-                Some((number, why)) => source.note(*number, format!("{why}, and {NOBODY}")),
-                None => source.note_nobody(first, NOBODY),
-            }
+        let first = self.queue.first().or(self.again.as_ref().map(|record| record.number));
+        match (first, &self.fatal) {
+            _ if !there.is_empty() => source.note_somebody(),
+            (Some(_), Some((number, why))) => source.note(*number, format!("{why}, and {NOBODY}")),
+            (Some(first), None) => source.note_nobody(first),
+            (None, _) => {}
         }
         let all = self.enter(&there);
         source.outflow.reaches_nobody.store(all == 0 && !self.is_done(), Ordering::Relaxed);
@@ -223,8 +231,10 @@ impl Shared {
                 last_try: member.rests_until.map(|_| source.tries),
             };
             let repeats = self.queue.repeats_next(self.again.is_some(), who.fails_with_all);
-            let again = self.again.take_if(|_| repeats);
+            let again =
+                self.again.take_if(|_| repeats && !(self.was_again && self.queue.has_due_for(who)));
             member.is_again = again.is_some();
+            self.was_again = if repeats { member.is_again } else { self.was_again };
             member.has = match again {
                 Some(record) => vec![(record, Tries::default())],
                 None => self.queue.take(member.size.min(share), repeats, who),
@@ -334,15 +344,15 @@ impl Shared {
         left.for_each(|(record, tries)| self.queue.add(record, tries));
         let mut left = self.left();
         source.confirm(left.iter().min().map_or(self.read, |first| first - 1));
+        // Some that were handled before this began may not have been read again yet.
+        let (done, left_before) = &self.done;
+        left.extend(left_before.iter().filter(|number| **number > self.read));
+        source.note_done(self.read.max(*done), left);
         // Up to the first one that is left, the group gets on.
         let next = source.confirmed() + 1;
         if let Some(why) = self.failures.get(&next) {
             source.note(next, why.clone());
         }
-        // Some that were handled before this began may not have been read again yet.
-        let (done, left_before) = &self.done;
-        left.extend(left_before.iter().filter(|number| **number > self.read));
-        source.note_done(self.read.max(*done), left);
     }
 
     /// Notes that a link has ended while a member had these records. Returns what the first one has
@@ -516,8 +526,6 @@ impl Member {
     }
 }
 
-/// Says that no member is there.
-const NOBODY: &str = "nobody is in the group";
 const MAY_HANG: &str = ", and may hang with it, or with";
 /// Members that are named beside the one that has had its records for longest.
 const MOST_NAMED: usize = 8;

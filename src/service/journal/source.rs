@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -61,6 +62,8 @@ pub(super) struct Source {
     saved_done: Option<Instant>,
     /// When it was last looked what is to be tried again, as the store counts that.
     asked_times: Option<u64>,
+    /// When those were counted last.
+    counted_times: Option<u64>,
     /// The records that are being tried again.
     again: Vec<u64>,
     /// Until when nothing is tried again, since nobody was there for it.
@@ -142,6 +145,7 @@ impl Source {
             done: None,
             saved_done: None,
             asked_times: None,
+            counted_times: None,
             again: Vec::new(),
             asked_rests: None,
             in_hand: None,
@@ -183,6 +187,7 @@ impl Source {
         self.times.clear();
         self.again.clear();
         (self.done, self.stands_by, self.asked_times) = (None, false, None);
+        self.counted_times = None;
         self.saved = Some((number, Instant::now()));
         self.outflow.pass(number);
         self.confirmed.send_if_modified(|confirmed| std::mem::replace(confirmed, number) != number);
@@ -196,6 +201,7 @@ impl Source {
         let number = noted.unwrap_or(0).max(self.confirmed());
         self.confirmed.send_if_modified(|confirmed| std::mem::replace(confirmed, number) != number);
         // What waits is counted by who feeds it.
+        self.outflow.asked.store(0, Ordering::Relaxed);
         self.outflow.pass(if trouble.is_some() { number } else { u64::MAX });
         match trouble {
             Some(why) => self.note(number + 1, why),
@@ -357,15 +363,31 @@ impl Source {
         }
         let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
         let (follower, but) = (Arc::clone(&self.follower), self.again.clone());
-        match self.core.tasks.block(move || store.tables().asked(&journal, &follower, &but)).await {
-            Some(Ok(Some(record))) => {
-                self.again.push(record.number);
-                return Some(record);
+        let is_counted = self.counted_times == Some(times);
+        let read = move || -> Result<_, StoreError> {
+            let next = store.tables().asked(&journal, &follower, &but)?;
+            let count = match next {
+                Some(_) if is_counted => None,
+                Some(_) => Some(store.tables().count_asked(&journal, &follower)?),
+                None => Some(but.len() as u64),
+            };
+            Ok((next, count))
+        };
+        let Some(Ok((next, count))) = self.core.tasks.block(read).await else {
+            self.rest_asked();
+            return None;
+        };
+        self.counted_times = Some(times);
+        count.into_iter().for_each(|count| self.outflow.asked.store(count, Ordering::Relaxed));
+        match &next {
+            Some(record) => self.again.push(record.number),
+            None => {
+                self.asked_times = Some(times);
+                // One that was in the way may have been discarded.
+                self.clear_up_to(self.confirmed());
             }
-            Some(Ok(None)) => self.asked_times = Some(times),
-            _ => self.rest_asked(),
         }
-        None
+        next
     }
 
     /// Notes what has become of a record that was tried again: it is handled, or set aside again,
@@ -383,17 +405,24 @@ impl Source {
                 self.store.write(vec![Step::Discard { journal, follower, numbers }]).await
             }
             Some(trouble) if trouble.is_its_fault() => self.keep_aside(record, &trouble).await,
-            _ => return self.rest_asked(),
+            trouble => {
+                trouble.into_iter().for_each(|why| self.note(number, why.to_string()));
+                return self.rest_asked();
+            }
         };
-        if written.is_err() {
-            self.rest_asked();
+        self.outflow.clear(|other| other == number);
+        match written {
+            Ok(_) => {
+                let left = self.outflow.asked.load(Ordering::Relaxed).saturating_sub(1);
+                self.outflow.asked.store(left, Ordering::Relaxed);
+            }
+            Err(_) => self.rest_asked(),
         }
     }
 
     /// Notes that nobody has a record that was to be tried again.
     pub(super) fn put_back(&mut self, number: u64) {
         self.again.retain(|other| *other != number);
-        self.outflow.clear(|other| other == number);
         self.asked_times = None;
     }
 
@@ -409,13 +438,18 @@ impl Source {
 
     /// Notes that no member of a group is known. A node that is about to join cannot know any, and
     /// the log gives it time for that.
-    pub(super) fn note_nobody(&self, number: u64, why: &str) {
+    pub(super) fn note_nobody(&self, number: u64) {
         let followed: Option<Arc<Followed>> = self.core.slots.get();
         if followed.is_some_and(|it| it.cluster.phase() == Phase::Joining) {
             return self.note_lasting(number, OUTSIDE.to_owned(), SLOW_LASTING);
         }
         self.outflow.clear_why(OUTSIDE);
-        self.note(number, why.to_owned());
+        self.note(number, NOBODY.to_owned());
+    }
+
+    /// Notes that there are members.
+    pub(super) fn note_somebody(&self) {
+        [NOBODY, OUTSIDE].into_iter().for_each(|why| self.outflow.clear_why(why));
     }
 
     /// Returns whether more than one record waits.
@@ -467,10 +501,15 @@ impl Source {
         }
         self.confirmed.send_if_modified(|confirmed| std::mem::replace(confirmed, number) != number);
         self.outflow.pass(number);
-        self.outflow.clear(|other| other <= number && !self.again.contains(&other));
+        self.clear_up_to(number);
         if self.saved.is_none_or(|(_, at)| at.elapsed() >= SAVE_EVERY) {
             self.save();
         }
+    }
+
+    /// Forgets what was in the way of the records up to one, unless that is being tried again.
+    fn clear_up_to(&self, number: u64) {
+        self.outflow.clear(|other| other <= number && !self.again.contains(&other));
     }
 
     /// Counts the records that are handled, and has it kept from time to time which these are if
@@ -605,6 +644,8 @@ impl Drop for Following {
 
 /// Says that a node may stand still, or be cut off.
 const SILENT: &str = "nothing is heard of its node";
+/// Says that no member is there.
+pub(super) const NOBODY: &str = "nobody is in the group";
 const OUTSIDE: &str = "this node is in no cluster yet, and knows no member of the group";
 /// How long somebody may have the only record that waits before that is said: long jobs are usual,
 /// but in a quiet journal nothing else would show an actor that hangs.

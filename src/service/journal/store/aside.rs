@@ -211,6 +211,16 @@ impl Tables {
         Ok(record)
     }
 
+    /// Counts the records that a follower is to try again.
+    pub(crate) fn count_asked(&self, journal: &str, follower: &str) -> Result<u64, StoreError> {
+        self.with(|database| {
+            let read = database.begin_read()?;
+            let (journal, table) = (number_of(&read, journal)?, optional(&read, ASKED)?);
+            let Some((journal, table)) = journal.zip(table) else { return Ok(0) };
+            Ok(table.range((journal, follower, 0)..=(journal, follower, u64::MAX))?.count() as u64)
+        })
+    }
+
     /// Returns a number that grows whenever something is to be tried again.
     pub(crate) fn asked_times(&self) -> u64 {
         self.asked_times.load(Ordering::Acquire)

@@ -98,6 +98,8 @@ pub(crate) trait Backend: fmt::Display + Send + Sync + 'static {
         follower: &str,
         but: &[u64],
     ) -> Result<Option<Record>, StoreError>;
+    /// Counts the records that a follower is to try again.
+    fn count_asked(&self, journal: &str, follower: &str) -> Result<u64, StoreError>;
     /// Returns the followers of some journals for which records wait, but for those that another
     /// process feeds. It blocks only where nodes share the store.
     fn behind(&self, journals: &[Arc<str>]) -> Result<Vec<Behind>, StoreError>;
@@ -273,6 +275,10 @@ impl Backend for Tables {
 
     fn done(&self, journal: &str, receiver: &str) -> Result<(u64, Vec<u64>), StoreError> {
         Tables::done(self, journal, receiver)
+    }
+
+    fn count_asked(&self, journal: &str, follower: &str) -> Result<u64, StoreError> {
+        Tables::count_asked(self, journal, follower)
     }
 
     fn behind(&self, journals: &[Arc<str>]) -> Result<Vec<Behind>, StoreError> {

@@ -228,6 +228,11 @@ impl Backend for Arc<Shared> {
         Ok(self.ask(DONE, args)?.first().map(done).unwrap_or_default())
     }
 
+    fn count_asked(&self, journal: &str, follower: &str) -> Result<u64, StoreError> {
+        let args = vec![Arg::text(text(journal)), Arg::text(text(follower))];
+        Ok(self.ask(COUNT_ASKED, args)?.first().map_or(0, |row| number(row, 0)))
+    }
+
     fn behind(&self, journals: &[Arc<str>]) -> Result<Vec<Behind>, StoreError> {
         let behind = |row: Row| {
             let journal = plain(row.get(0));
@@ -450,6 +455,9 @@ const COUNT_ASIDE: &str = "SELECT count(*) FROM (SELECT FROM tellwire.aside a \
 const ASKED: &str = "SELECT a.number, a.time, a.format::int8, a.message FROM tellwire.aside a \
     JOIN tellwire.journals j ON j.id = a.journal WHERE j.name = $1 AND a.follower = $2 \
     AND a.asked IS NOT NULL AND a.number <> ALL ($3) ORDER BY a.number LIMIT 1";
+const COUNT_ASKED: &str = "SELECT count(*) FROM tellwire.aside a \
+    JOIN tellwire.journals j ON j.id = a.journal WHERE j.name = $1 AND a.follower = $2 \
+    AND a.asked IS NOT NULL";
 const DONE: &str = "SELECT d.last, d.lacks FROM tellwire.done d \
     JOIN tellwire.journals j ON j.id = d.journal WHERE j.name = $1 AND d.receiver = $2";
 /// The longest time for a read of records: for the largest one on a line of 1 Mbit/s.

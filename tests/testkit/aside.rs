@@ -1,0 +1,117 @@
+//! Records that were set aside and are tried again: whom they hold up, and what is said of them.
+#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
+use std::time::Duration;
+
+use tellwire::admin::Admin;
+use tellwire::node::{Context, LocalActor, Peers};
+use tellwire::service::journal::{Follow, Follower, Journal, Store};
+use tellwire::testkit::Network;
+use tellwire::{Node, NodeBuilder};
+use tokio::time::{sleep, timeout};
+
+struct Shop {
+    _network: Network,
+    node: Node,
+    orders: Journal<u64>,
+}
+
+/// What a printer does with an order.
+type Work = fn(u64) -> Option<Result<(), &'static str>>;
+
+const FAILS: Work = |_| Some(Err("no paper"));
+
+impl Shop {
+    async fn open() -> Self {
+        let open = |_, builder: NodeBuilder| builder.admin(Peers::Any);
+        let network = Network::builder(1).seeds([0]).each(open).start().await.unwrap();
+        network.members().all_up(1).await;
+        let node = network.node(0).unwrap();
+        let orders = node.journal("orders", &Store::in_memory()).unwrap();
+        Self { _network: network, node, orders }
+    }
+
+    /// Starts a printer that takes 0.1 s for an order, and hangs where its work has no outcome.
+    fn printer(&self, path: &str, work: Work) -> LocalActor {
+        let print = async |work: &mut Work, order: u64, _: &mut Context| {
+            sleep(Duration::from_millis(100)).await;
+            let Some(outcome) = work(order) else { return std::future::pending().await };
+            outcome
+        };
+        let printer = self.node.spawn_with(path, work, print).unwrap();
+        self.node.group("printers").join(printer.path().clone()).unwrap();
+        printer
+    }
+
+    fn follow(&self, is_shared: bool) -> Follow {
+        match is_shared {
+            true => self.orders.share(&self.node.group("printers")),
+            false => self.orders.follow(&self.node.resolve("/user/printer").unwrap()),
+        }
+    }
+
+    /// Has so many orders set aside by a printer that is gone then.
+    async fn set_aside(&self, count: u64, is_shared: bool) -> Follower {
+        let printer = self.printer("/user/printer", FAILS);
+        self.orders.append_all(&(1..=count).collect::<Vec<_>>()).await.unwrap();
+        let follower = self.follow(is_shared).tries(1).start().unwrap();
+        assert!(follower.when_confirmed(count).await);
+        printer.stop();
+        printer.stopped().await;
+        follower
+    }
+
+    /// Returns the line about who does not get on, after so many seconds.
+    async fn said_after(&self, seconds: u64) -> String {
+        sleep(Duration::from_secs(seconds)).await;
+        let said = Admin::new(&self.node, &self.node.address()).unwrap().problems().await.unwrap();
+        said.into_iter().find(|it| it.contains("does not get past")).unwrap_or_default()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_that_has_just_failed_does_not_wait_for_all_that_are_tried_again() {
+    let shop = Shop::open().await;
+    shop.set_aside(300, true).await.stop();
+    let (printer, follower) = (shop.printer("/user/printer", FAILS), shop.follow(true).start());
+    let (follower, last) = (follower.unwrap(), shop.orders.append(&0).await.unwrap());
+    sleep(Duration::from_secs(1)).await;
+    printer.stop();
+    printer.stopped().await;
+    assert_eq!(shop.orders.try_again(follower.name(), ..).await, Ok(300));
+    shop.printer("/user/printer", |_| Some(Ok(())));
+    assert_eq!(timeout(Duration::from_secs(5), follower.when_confirmed(last)).await, Ok(true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn they_count_as_waiting_and_what_keeps_them_is_said() {
+    for (is_shared, why) in [(true, "nobody is in the group"), (false, "no actor at this path")] {
+        let shop = Shop::open().await;
+        let follower = shop.set_aside(10, is_shared).await;
+        shop.orders.try_again(follower.name(), ..).await.unwrap();
+        let said = shop.said_after(25).await;
+        assert!(said.ends_with(&format!("{why} (10 records wait)")), "{said}");
+        shop.printer("/user/printer", |order| (order != 4).then_some(Ok(())));
+        let said = shop.said_after(if is_shared { 65 } else { 25 }).await;
+        assert!(said.contains("record 4 ") && said.ends_with("s (7 records wait)"), "{said}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_works_is_not_said_to_be_empty_nor_what_it_has_handled_to_wait() {
+    let shop = Shop::open().await;
+    shop.orders.append_all(&(1..=30).collect::<Vec<_>>()).await.unwrap();
+    let follower = shop.follow(true).start().unwrap();
+    assert!(shop.said_after(5).await.contains("nobody is in the group"));
+    for path in ["/user/one", "/user/other"] {
+        shop.printer(path, |order| (order != 1).then_some(Ok(())));
+    }
+    assert_eq!(shop.said_after(20).await, "");
+    follower.stop();
+    for path in ["/user/one", "/user/other"] {
+        shop.node.group("printers").leave(path).unwrap();
+    }
+    let _again = shop.follow(true).start().unwrap();
+    let said = shop.said_after(5).await;
+    assert!(said.ends_with("nobody is in the group (1 record waits)"), "{said}");
+}
