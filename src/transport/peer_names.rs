@@ -21,7 +21,6 @@ pub(crate) struct Proven {
     /// Whether the certificate is good for a client, and not for a node that is dialled.
     pub(crate) is_of_client: bool,
     /// Its subject, by which nobody gets access.
-    #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "the log of orders shows it"))]
     pub(crate) subject: String,
     pub(crate) fault: FindFault,
 }
