@@ -74,12 +74,14 @@ impl GossipForm {
     /// Returns whether this is the state of a member that is Exiting and has nothing left to do:
     /// before, it marks none.
     pub(crate) fn is_farewell(&self, from: &UniqueAddress) -> bool {
-        let place = self.members.binary_search_by(|member| member.node.cmp(from));
-        let is_exiting = |place: &usize| {
-            self.members.get(*place).is_some_and(|it| it.status == MemberStatus::Exiting)
-        };
-        let place = place.ok().filter(is_exiting).and_then(|place| u32::try_from(place).ok());
+        let place = self.place_if_exiting(from).and_then(|place| u32::try_from(place).ok());
         place.is_some_and(|place| self.seen.contains(&place))
+    }
+
+    /// Returns where a member is among all, if it is Exiting in this state.
+    pub(in crate::membership) fn place_if_exiting(&self, node: &UniqueAddress) -> Option<usize> {
+        let place = self.members.binary_search_by(|member| member.node.cmp(node)).ok()?;
+        (self.members.get(place)?.status == MemberStatus::Exiting).then_some(place)
     }
 }
 

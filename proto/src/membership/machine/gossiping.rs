@@ -7,7 +7,7 @@ use crate::address::UniqueAddress;
 use crate::membership::centres;
 use crate::membership::event::StopCause;
 use crate::membership::exchange::{Envelope, Exchange, Receiver, Refusal, Status, Version};
-use crate::membership::gossip::GossipForm;
+use crate::membership::gossip::{GossipForm, OwnMark};
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::pdu::{Beat, MembershipPdu};
 use crate::membership::profile::Label;
@@ -51,7 +51,13 @@ impl Membership {
     pub(super) fn take_state(&mut self, now: Instant, envelope: Envelope) {
         let from = envelope.from.clone();
         let is_farewell = envelope.gossip.is_farewell(&from);
-        match self.receiver().receive(envelope) {
+        let mut receiver = self.receiver();
+        // Also the state by which it learns that it is Exiting: its mark would be a farewell.
+        let is_exiting = envelope.gossip.place_if_exiting(&self.own).is_some();
+        if is_exiting && self.ending.duties_done_at.is_none() {
+            receiver.mark = OwnMark::Withhold;
+        }
+        match receiver.receive(envelope) {
             Ok(received) => {
                 self.ended.extend(is_farewell.then(|| from.clone()));
                 if received.gossip != self.gossip {

@@ -279,3 +279,16 @@ fn nobody_waits_for_a_member_that_has_heard_that_it_is_dead() {
         assert_eq!(world.nodes[&1].unwarned_until().is_some(), is_cut_off);
     }
 }
+
+#[test]
+fn a_leaver_that_is_removed_since_it_is_cut_off_has_its_time_whether_it_has_led_or_not() {
+    for (leaver, others) in [(1, [2, 3]), (3, [1, 2])] {
+        let mut world = World::formed(&[1, 2, 3]);
+        world.with(leaver, |node, now| node.handle_leave(now, &address(leaver))).unwrap();
+        world.run(5);
+        world.cut_off(&[leaver], &others);
+        world.run(10);
+        world.assert_agreed(&others);
+        assert!(world.nodes[&others[0]].unwarned_until() > Some(world.now), "{leaver}");
+    }
+}
