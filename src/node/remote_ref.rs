@@ -449,12 +449,13 @@ impl RemoteRef {
         };
         let offered = self.peer.outbox.offer_tell(&outgoing);
         let position = offered.map_err(|why| Unsent::of(why, payload.len()))?;
-        match (ask, position) {
-            (Some(ask), Some(position)) => self.peer.note_asks([(ask.correlation, position)]),
-            (None, Some(position)) if self.is_of_service => {
-                self.peer.outbox.note_unmissed(&[position]);
-            }
-            _ => {}
+        let Some(position) = position else { return Ok(()) };
+        if let Some(ask) = ask {
+            self.peer.note_asks([(ask.correlation, position)]);
+        }
+        // Its asks too: they may have been given up long before their link ends.
+        if self.is_of_service {
+            self.peer.outbox.note_unmissed(&[position]);
         }
         Ok(())
     }

@@ -9,7 +9,7 @@
 //! will be interleaved. For the bulk lane the tracker records where among all written frames each
 //! one came.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// The number of a frame in its lane, from 1, over the outbox's life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -218,7 +218,9 @@ impl AckTracker {
         let count = |loss: Loss| {
             let unmissed = self.unmissed.iter().filter(|(_, it)| *it == loss);
             let places = unmissed.filter_map(|(it, _)| self.place_of_unmissed(*it));
-            places.filter(is_lost).count() as u64
+            // An ask of a service is noted once more if its link ends before it does.
+            let mut counted = BTreeSet::new();
+            places.filter(|place| is_lost(place) && counted.insert(*place)).count() as u64
         };
         let (unmissed, none) = (count(Loss::Counts), count(Loss::IsNone));
         self.unmissed_of_lost += unmissed;
@@ -382,7 +384,7 @@ mod tests {
     fn frames_that_nobody_misses_are_told_apart_from_the_other_lost_ones() {
         let mut acks = written(10);
         let passed = Passed { ordinary: 15, bulk: 0 };
-        [7, 12, 14]
+        [7, 12, 14, 14]
             .into_iter()
             .for_each(|it| acks.note_unmissed(Position::Ordinary(it), passed, Loss::Counts));
         acks.acknowledge(5);
