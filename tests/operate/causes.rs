@@ -857,14 +857,44 @@ async fn who_is_refused_under_the_address_of_another_machine_is_named_by_its_own
 }
 
 #[tokio::test]
-async fn the_log_says_from_where_a_client_comes_that_is_refused() {
+async fn clients_that_are_refused_are_one_line_that_says_from_where_they_come() {
     let (log, _guard) = Log::start();
     let host = with_seed("").shared_secret("6f1ed002ab5595859014ebf0951522d9");
     let host = host.start().await.unwrap();
-    let client = Node::builder("Shop").client().shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5");
-    Admin::new(&client.start().await.unwrap(), &host.address()).unwrap().ping().await.unwrap_err();
-    let names_it = |line: &String| line.contains("secrets") && line.contains("at 127.0.0.1");
-    until("the line", || log.lines().iter().any(names_it)).await;
+    for _ in 0..3 {
+        let client =
+            Node::builder("Shop").client().shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5");
+        Admin::new(&client.start().await.unwrap(), &host.address())
+            .unwrap()
+            .ping()
+            .await
+            .unwrap_err();
+    }
+    says(&host, "different shared secrets; it is a client (127.0.0.1)").await;
+    let names_it = |it: &&String| it.starts_with("WARN") && it.ends_with("it is a client");
+    assert_eq!(log.lines().iter().filter(names_it).count(), 1, "{:#?}", log.lines());
+}
+
+#[tokio::test]
+async fn a_refusal_that_was_mended_does_not_come_back_when_its_node_has_left() {
+    let authority = Authority::new("the shop");
+    let start = async |at: String, name, seeds: Vec<String>| {
+        let node =
+            Node::builder("Shop").listen(at).transport(Tls::new(authority.identity(&[name])));
+        node.preset(Preset::Local).admin(Peers::Trusted).seeds(seeds).start().await.unwrap()
+    };
+    let anywhere = || "tls://127.0.0.1:0".to_owned();
+    let seed = start(anywhere(), "127.0.0.1", Vec::new()).await;
+    seed.cluster().join([seed.address()]).await.unwrap();
+    let seeds = vec![seed.address().to_string()];
+    let misnamed = start(anywhere(), "elsewhere.shop", seeds.clone()).await;
+    says(&seed, "elsewhere.shop").await;
+    misnamed.shutdown(Duration::ZERO).await;
+    let mended = start(misnamed.address().endpoint().to_string(), "127.0.0.1", seeds).await;
+    within("a member", mended.cluster().when_up()).await.unwrap();
+    mended.shutdown(LONG).await;
+    until("its removal", || seed.cluster().members().len() == 1).await;
+    assert_eq!(Admin::new(&seed, &seed.address()).unwrap().problems().await.unwrap(), [""; 0]);
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use crate::address::{Address, UniqueAddress};
+use crate::address::{Address, Uid, UniqueAddress};
 use crate::event::{NodeEvent, cause};
 use crate::membership::explain::{Explanation, JoinProgress, SilentSeed};
 use crate::membership::member::MemberStatus;
@@ -126,6 +126,8 @@ fn is_about_proof(why: &str) -> bool {
 /// The last link with a peer.
 struct LastLink {
     peer: Address,
+    /// The incarnation at its other end.
+    uid: Option<Uid>,
     began: Instant,
     is_up: bool,
     /// Whether it is there, and the peer is no member all the same: it has shown the certificate of
@@ -138,7 +140,8 @@ impl LastLink {
         let view = peer.view();
         let (began, is_up) = (view.linked_at?, view.up_since.is_some());
         let is_of_outsider = view.is_outsider();
-        Some(Self { peer: peer.address.clone(), began, is_up, is_of_outsider })
+        let uid = view.peer.as_ref().map(UniqueAddress::uid);
+        Some(Self { peer: peer.address.clone(), uid, began, is_up, is_of_outsider })
     }
 }
 
@@ -148,8 +151,7 @@ fn takes_place_of(node: &Address, other: &Address) -> bool {
 }
 
 /// Returns the handshakes that have failed because one of the nodes cannot prove who it is, unless
-/// that is over: the node was let in since, whatever has become of it. A client concerns nobody
-/// else.
+/// that is over: the node was let in since, whatever has become of it.
 pub(crate) fn unproven(core: &Core, state: &ClusterState) -> Vec<NodeEvent> {
     let mut links: Vec<_> =
         core.peers.remote().iter().filter_map(|peer| LastLink::of(peer)).collect();
@@ -168,7 +170,7 @@ pub(crate) fn unproven(core: &Core, state: &ClusterState) -> Vec<NodeEvent> {
                 let is_new = link.began > at;
                 !link.is_of_outsider
                     && (link.is_up || is_new)
-                    && (is_let_in || is_new && is_member(peer))
+                    && (is_let_in || is_new && (is_member(peer) || link.uid != *uid))
             };
             peer.is_nowhere()
                 || links.iter().any(|link| link.peer == *peer && is_over(link))

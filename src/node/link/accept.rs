@@ -306,10 +306,11 @@ async fn refuse(
         alarm(core, remote, &why);
         return tell_refusal(core, writer, refusal).await;
     }
-    // The address of a client leads nowhere.
-    let why = match remote.filter(|_| hello.is_some_and(|it| it.from.address().is_nowhere())) {
-        Some(remote) => format!("{refusal}; it is a client at {}", host_of(remote)),
-        None => refusal.to_string(),
+    // The address of a client leads nowhere, and is another one each time.
+    let client = remote.filter(|_| hello.is_some_and(|it| it.from.address().is_nowhere()));
+    let (hello, why) = match client {
+        Some(remote) => (None, format!("{}: {refusal}; it is a client", host_of(remote))),
+        None => (hello, refusal.to_string()),
     };
     // Where its address has a name, nobody knows whether that leads there.
     let dialler = tracing::warn_span!("dialled", from = remote.map(host_of));

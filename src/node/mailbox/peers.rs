@@ -79,6 +79,9 @@ impl Peers {
         // The address of a client says nothing of who has tried.
         let detail = match (self, &peer.view().peer_names) {
             (Self::Named(_), Some(names)) => format!("{self}, not of {}", OneLine(names.owner())),
+            (Self::Named(_), None) => {
+                format!("{self}, and has asked for no certificate or got none")
+            }
             _ => self.to_string(),
         };
         Err(DeliverError { reason: Reason::NotAccepted, detail: Some(detail) })

@@ -641,7 +641,10 @@ impl Task {
             let start = if failure == ENDS_EARLY { "" } else { "it does not start here: " };
             Some(format!("{start}{failure}"))
         } else if self.starting.is_some() {
-            Some("it is starting here, and tells wait".to_owned())
+            Some(
+                "it is starting here, and tells wait for up to `association.give_up_after`"
+                    .to_owned(),
+            )
         } else if facts.incarnation.is_none() {
             // It may be about to be declared dead by the other side of a partition.
             let is_member = self.singletons.cluster.phase() == Phase::Member;
