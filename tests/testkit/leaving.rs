@@ -210,6 +210,18 @@ async fn who_waits_for_former_members_says_which_of_them_may_have_been_told_to_l
     assert!(said.contains(&mute), "{said}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn so_does_who_waits_for_its_first_seed() {
+    let network = cluster(3, WhenDowned::Rejoin).await;
+    network.node(0).unwrap().cluster().leave().await.unwrap();
+    network.crash(2).await.unwrap();
+    let bob = network.restart(1).await.unwrap();
+    sleep(Duration::from_secs(30)).await;
+    let said = bob.cluster().explain().await.unwrap().problems().join("\n");
+    let mute = format!("{}: there is a link, and no answer", network.address(0).unwrap());
+    assert!(said.contains(&mute), "{said}");
+}
+
 #[cfg(feature = "admin")]
 #[tokio::test(start_paused = true)]
 async fn both_sides_say_why_a_node_that_was_started_again_is_not_let_in_while_another_is_missed() {

@@ -465,6 +465,11 @@ impl Joiner {
         self.answers().card_within_reach(now)
     }
 
+    /// Returns whether a node has answered lately, whatever it has said.
+    pub(super) fn has_heard(&self, now: Instant, node: &Address) -> bool {
+        self.answers().fresh(now).any(|(_, address, _)| address == node)
+    }
+
     /// Returns the seeds other than this node.
     pub(super) fn other_seeds(&self) -> impl Iterator<Item = &Address> {
         self.seeds.iter().filter(|seed| **seed != self.own)

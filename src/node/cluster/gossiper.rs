@@ -328,7 +328,7 @@ impl Gossiper {
 
     fn explain(&self) -> Explanation {
         let mut explanation = self.machine.explain(now());
-        explain_silence(&self.core, &mut explanation);
+        explain_silence(&self.core, &self.machine, &mut explanation);
         explanation.unheard =
             unheard(&self.core, explanation.members, self.machine.seeds_elsewhere());
         explanation.remarks.extend(self.halves.remark());

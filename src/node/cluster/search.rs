@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::event::{NodeEvent, cause};
 use crate::membership::explain::{Explanation, JoinProgress, SilentSeed};
+use crate::membership::machine::Membership;
 use crate::membership::member::MemberStatus;
 use crate::membership::state::ClusterState;
 use crate::node::clock::now;
@@ -39,27 +40,21 @@ impl SearchWatch {
     }
 }
 
-/// Adds to an explanation what went wrong with the nodes that are asked and have no link.
-pub(crate) fn explain_silence(core: &Core, explanation: &mut Explanation) {
+/// Adds to an explanation what went wrong with the nodes that are asked and do not answer.
+pub(crate) fn explain_silence(core: &Core, machine: &Membership, explanation: &mut Explanation) {
     let asked = match &explanation.joining {
         Some(JoinProgress::Asking { seeds, .. }) => seeds,
         Some(JoinProgress::Returning { asked, .. }) => asked,
         Some(JoinProgress::Barred { out_of_reach }) => out_of_reach,
         _ => return,
     };
-    // Where no member has answered, all that have are among the free ones.
-    let free = match &explanation.joining {
-        Some(JoinProgress::Returning { free, out_of_reach, .. }) if out_of_reach.is_empty() => {
-            let is_client = core.why_no_member(core.address()).is_some();
-            Some(free).filter(|_| !is_client && explanation.refused.is_none())
-        }
-        _ => None,
-    };
+    // To a client nobody listens.
+    let is_heeded = core.why_no_member(core.address()).is_none();
     let silent = asked.iter().filter_map(|address| {
         let last = core.peers.view(address, |peer| {
             let view = peer.view();
             let Some(since) = view.up_since else { return view.last_why.clone() };
-            let is_mute = free.is_some_and(|free| !free.contains(address));
+            let is_mute = is_heeded && !machine.has_heard(now(), address);
             // A link outlasts a cut for a while.
             let is_heard = now() < peer.heard_at() + TO_ANSWER;
             (is_mute && is_heard && now() >= since + TO_ANSWER).then(|| MUTE.to_owned())
@@ -286,7 +281,7 @@ pub(crate) fn hopeless(core: &Core, progress: Option<&JoinProgress>) -> Option<(
 /// What is said of a first seed that [is unproven](is_unproven).
 pub(crate) const UNPROVEN: &str = "it forms no cluster, as its seeds may be in one: mend the \
     certificates or secrets, or tell it to `join` with its own address";
-/// What is said of a former member that has no say in whether there is a cluster.
+/// What is said of a node that has no say in whether there is a cluster.
 const MUTE: &str = "there is a link, and no answer, as from a node that was told to leave";
 /// Time from the begin of a link until an answer is missed.
 const TO_ANSWER: Duration = Duration::from_secs(3);

@@ -321,6 +321,13 @@ impl Membership {
         self.joiner.handle_wait(now);
     }
 
+    /// Returns whether a node that this one asks for a cluster has answered lately.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_heard(&self, now: Instant, node: &Address) -> bool {
+        self.joiner.has_heard(now, node)
+    }
+
     /// Has this node form no cluster before it was a member, unless it is told that it may.
     pub fn ask_first(&mut self) {
         self.asks_first = true;
