@@ -53,7 +53,7 @@ impl PeerNames {
     pub(crate) fn owner(&self) -> String {
         match self.0.get() {
             Some(Proven { names, subject, .. }) if names.is_empty() && !subject.is_empty() => {
-                format!("the certificate of {subject}, without an alternative name")
+                format!("the certificate of {subject}, without an alternative name that counts")
             }
             _ => self.to_string(),
         }
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn who_has_no_name_is_shown_by_the_subject_of_the_certificate() {
         for (names, owner) in [
-            (vec![], "the certificate of CN=alice, without an alternative name"),
+            (vec![], "the certificate of CN=alice, without an alternative name that counts"),
             (vec!["alice.shop".to_owned()], "alice.shop"),
         ] {
             let (known, subject) = (PeerNames::default(), "CN=alice".to_owned());

@@ -279,7 +279,10 @@ impl Shared {
         }
         (state.keys, state.later) = (keys, None);
         let dates = state.keys.facts().map(Facts::dates);
-        tracing::info!(dates, "new links use another certificate");
+        tracing::info!(
+            dates,
+            "the files have changed: new links use their certificate and authorities"
+        );
         Ok(())
     }
 }
