@@ -302,7 +302,7 @@ impl Admin {
     }
 
     async fn ask<A: DeserializeOwned>(&self, question: &Question) -> Result<A, AdminError> {
-        let answer = ask_admin(&self.at, self.of.as_ref(), question).await?;
+        let answer = ask_admin(&self.at, (self.of.as_ref(), None), question).await?;
         serde_json::from_str(&answer).map_err(|error| {
             let node = node_of(&self.at);
             AdminError::Unreadable { node, why: misread(&error) }
@@ -313,10 +313,14 @@ impl Admin {
 /// Asks, and returns the answer as it came.
 pub(super) async fn ask_admin(
     at: &RemoteRef,
-    of: Option<&Address>,
+    (of, by): (Option<&Address>, Option<&str>),
     question: &Question,
 ) -> Result<String, AdminError> {
-    let asked = Asked { of: of.map(ToString::to_string), question: question.clone() };
+    let asked = Asked {
+        of: of.map(ToString::to_string),
+        question: question.clone(),
+        by: by.map(str::to_owned),
+    };
     let text = serde_json::to_string(&asked)
         .map_err(|error| AdminError::Unreadable { node: node_of(at), why: error.to_string() })?;
     // Then nothing is sent.

@@ -66,7 +66,8 @@ async fn silence(nodes: Vec<RemoteRef>) -> Option<String> {
 }
 
 async fn why_silent(node: &RemoteRef) -> Option<String> {
-    let Err(error @ AdminError::Ask { .. }) = ask_admin(node, None, &Question::Ping).await else {
+    let Err(error @ AdminError::Ask { .. }) = ask_admin(node, (None, None), &Question::Ping).await
+    else {
         return None;
     };
     let view = node.peer().view();

@@ -60,7 +60,7 @@ pub use self::report::{
 
 use self::answer::answer;
 use self::passing::pass_on;
-use self::question::{Asked, PATH, Question};
+use self::question::{Asked, PATH};
 use self::recent::Records;
 use self::turns::{Turn, Turns};
 use crate::address::Address;
@@ -125,25 +125,20 @@ impl Questions {
         asked: &str,
         own: &Address,
         by: &str,
-    ) -> Result<((Option<Address>, Question), Turn), String> {
-        let (of, question) = Asked::read(asked, own)?;
-        let turns = if question.waits() { &self.waiting } else { &self.at_once };
+    ) -> Result<((Option<Address>, Asked), Turn), String> {
+        let (of, asked) = Asked::read(asked, own)?;
+        let turns = if asked.question.waits() { &self.waiting } else { &self.at_once };
         // The member that it is passed on to counts it among those of this node, of which one asker
         // must not have all.
         let count = if of.is_some() { 2 } else { 1 };
         let turn = turns.take(by, count).ok_or("too many questions wait already; ask again later");
-        Ok(((of, question), turn?))
+        Ok(((of, asked), turn?))
     }
 }
 
 /// Answers a question, whose turn ends with that.
-async fn work(
-    node: WeakNode,
-    (of, question): (Option<Address>, Question),
-    asker: ReplyTo,
-    turn: Turn,
-) {
-    let by = asker.who();
+async fn work(node: WeakNode, (of, asked): (Option<Address>, Asked), asker: ReplyTo, turn: Turn) {
+    let (by, question) = (asked.who(asker.who()), asked.question);
     let answered = match of {
         // Also for one who is gone: that member has it all the same.
         Some(other) => pass_on(&node, &other, &question, &by).await,
@@ -156,7 +151,7 @@ async fn work(
     match answered {
         // One who has followed events and is gone needs none.
         Ok(_) if !asker.is_heard() => drop(asker),
-        Ok(answer) => drop(asker.reply(&answer)),
+        Ok(answer) => asker.answer(&answer),
         Err(why) => asker.fail_with(why),
     }
     drop(turn);

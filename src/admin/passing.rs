@@ -27,7 +27,8 @@ pub(super) async fn pass_on(
         log_order(&here, by, to.as_str(), question);
         (here.resolve(path_at(to)).map_err(|error| error.to_string())?, here.address())
     };
-    ask_admin(&there, None, question).await.map_err(|error| match error {
+    let by = question.is_order().then_some(by);
+    ask_admin(&there, (None, by), question).await.map_err(|error| match error {
         // Whoever asks is not this node, and can do no more than ask through another member.
         AdminError::NotAllowed { node } => {
             format!("{node} takes no questions of the member {by_way_of}")

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::address::Address;
+use crate::event::OneLine;
 use crate::path::{ActorPath, PathError};
 
 /// A question, to the node that gets it or to another one through it.
@@ -14,21 +15,35 @@ pub(super) struct Asked {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) of: Option<String>,
     pub(super) question: Question,
+    /// Who has given it to the member that passes it on, as that member says.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) by: Option<String>,
 }
 
 impl Asked {
     /// Reads a question to the node with an address. Returns it with the other node that is meant,
     /// if one is; or says in words what is wrong with it.
-    pub(super) fn read(text: &str, own: &Address) -> Result<(Option<Address>, Question), String> {
+    pub(super) fn read(text: &str, own: &Address) -> Result<(Option<Address>, Self), String> {
         if text.len() > LONGEST {
             return Err(format!("a question of more than {LONGEST} bytes"));
         }
-        let Self { of, question } = serde_json::from_str(text).map_err(|error| {
+        let asked: Self = serde_json::from_str(text).map_err(|error| {
             format!("tellwire {VERSION} does not know this question: {}", misread(&error))
         })?;
-        let Some(of) = of else { return Ok((None, question)) };
+        let Some(of) = &asked.of else { return Ok((None, asked)) };
         let of: Address = of.parse().map_err(|error| format!("`{of}`: {error}"))?;
-        Ok((Some(of).filter(|of| of != own), question))
+        Ok((Some(of).filter(|of| of != own), asked))
+    }
+
+    /// Returns who asks, for the log: the peer, and for whom it says that it does.
+    pub(super) fn who(&self, peer: String) -> String {
+        match &self.by {
+            Some(by) => {
+                let by: String = by.chars().take(LONGEST_NAME).collect();
+                format!("{peer}, which says that it passes this on for {}", OneLine(&by))
+            }
+            None => peer,
+        }
     }
 }
 
@@ -176,5 +191,7 @@ pub(super) const PATH: &str = "/system/admin";
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Bytes of a question: more than as many seeds as there may be.
 const LONGEST: usize = 64 * 1024;
+/// Letters of who has given an order: an address, and the owner of a certificate.
+const LONGEST_NAME: usize = 300;
 /// How long a question waits for something to happen, at most.
 const LONGEST_WAIT: Duration = Duration::from_secs(30);

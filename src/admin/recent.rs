@@ -16,7 +16,7 @@ use crate::event::{DeadLetter, NodeEvent, OneLine, cause};
 use crate::membership::event::ClusterEvent;
 use crate::node::clock::{WallClock, now};
 use crate::node::cluster::ClusterUpdate;
-use crate::node::observers::{LogLimit, MOST_OF_ONE, caller};
+use crate::node::observers::{LogLimit, MOST_OF_ONE, caller, for_people};
 use crate::node::{Node, Observed, WeakNode};
 
 /// What is remembered of one node.
@@ -79,7 +79,7 @@ impl Records {
                         None => has_cluster = false,
                     },
                     event = events.next() => match event {
-                        Some(Observed::Item(event)) => self.take(&event),
+                        Some(Observed::Item(event)) => self.take(&for_people(&event)),
                         Some(Observed::Missed(missed)) => self.events.skip(missed),
                         None => return,
                     },

@@ -112,17 +112,16 @@ impl Losses {
         });
     }
 
-    /// Returns whether a message is for a service of the other node, or its answer to one: they say
-    /// again what was lost, so nobody misses it.
+    /// Returns whether a message is a service's own: they say again what was lost, so nobody
+    /// misses it.
     fn is_of_service(&self, undelivered: &Undelivered<'_>) -> bool {
-        match undelivered {
-            Undelivered::Tell { target, manifest, .. } => self.services.is_theirs(target, manifest),
-            Undelivered::Reply { manifest, .. } => self.services.say(manifest),
-        }
+        let (Undelivered::Tell { manifest, .. } | Undelivered::Reply { manifest, .. }) =
+            undelivered;
+        self.services.say(manifest)
     }
 
     /// Records dead letters that were on their way to a peer, and how many of them somebody may
-    /// miss: not those whose senders say it again, nor asks, whose callers are told.
+    /// miss: not asks, whose callers are told.
     fn unsent(
         &self,
         reason: Reason,

@@ -16,7 +16,8 @@ use crate::node::ask::{Completion, watch};
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::error::{AskError, TellError};
-use crate::node::outbox::{AskHeader, Form, Outgoing, WireName, send_budget};
+use crate::node::outbox::acks::Position;
+use crate::node::outbox::{AskHeader, Form, OfferError, Outgoing, WireName, send_budget};
 use crate::node::peer::Peer;
 use crate::node::peer::encode::{Unsent, encode_forms, encode_within, give_back, with_scratch};
 use crate::node::peer::negotiation::Chosen;
@@ -37,8 +38,6 @@ pub struct RemoteRef {
     id: AtomicU16,
     /// The local path of the actor in whose name all is sent.
     sender: Option<Arc<str>>,
-    /// Whether it leads to a service of another node, which is told again what was lost.
-    is_of_service: bool,
     /// The key of the entity that it leads to.
     #[cfg(feature = "entities")]
     key: Option<Arc<str>>,
@@ -46,15 +45,12 @@ pub struct RemoteRef {
 
 impl RemoteRef {
     pub(crate) fn new(core: Arc<Core>, peer: Arc<Peer>, path: ActorPath) -> Self {
-        let is_of_service =
-            peer.inputs.is_some() && core.directory.services().has_path(path.local());
         Self {
             core,
             peer,
             path,
             id: AtomicU16::new(0),
             sender: None,
-            is_of_service,
             #[cfg(feature = "entities")]
             key: None,
         }
@@ -447,17 +443,25 @@ impl RemoteRef {
             can_wait,
             payload,
         };
-        let offered = self.peer.outbox.offer_tell(&outgoing);
+        let offered = match manifest.may_be_of_service() {
+            true => self.offer_for_service(&outgoing),
+            false => self.peer.outbox.offer_tell(&outgoing),
+        };
         let position = offered.map_err(|why| Unsent::of(why, payload.len()))?;
-        let Some(position) = position else { return Ok(()) };
-        if let Some(ask) = ask {
+        if let Some((ask, position)) = ask.zip(position) {
             self.peer.note_asks([(ask.correlation, position)]);
         }
-        // Its asks too: they may have been given up long before their link ends.
-        if self.is_of_service {
-            self.peer.outbox.note_unmissed(&[position]);
-        }
         Ok(())
+    }
+
+    /// Offers what may be a service's own message, wherever to.
+    #[cold]
+    fn offer_for_service(&self, tell: &Outgoing<'_>) -> Result<Option<Position>, OfferError> {
+        let WireName { codec, manifest, .. } = tell.manifest;
+        match self.peer.inputs.is_some() && self.core.directory.services().own(codec, manifest) {
+            true => self.peer.outbox.offer_of_service(tell),
+            false => self.peer.outbox.offer_tell(tell),
+        }
     }
 }
 
@@ -520,7 +524,6 @@ impl Clone for RemoteRef {
             path: self.path.clone(),
             id: AtomicU16::new(self.id.load(Ordering::Relaxed)),
             sender: self.sender.clone(),
-            is_of_service: self.is_of_service,
             #[cfg(feature = "entities")]
             key: self.key.clone(),
         }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use tellwire::admin::Admin;
+use tellwire::event::NodeEvent;
 use tellwire::membership::downing::StableAfter;
 use tellwire::membership::{ClusterSettings, Member, MemberStatus};
 use tellwire::node::{AskError, Context, NodeBuilder, Peers};
@@ -861,14 +862,19 @@ async fn clients_that_are_refused_are_one_line_that_says_from_where_they_come() 
     let (log, _guard) = Log::start();
     let host = with_seed("").shared_secret("6f1ed002ab5595859014ebf0951522d9");
     let host = host.start().await.unwrap();
+    let mut events = host.events();
     for _ in 0..3 {
         let client =
             Node::builder("Shop").client().shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5");
-        Admin::new(&client.start().await.unwrap(), &host.address())
-            .unwrap()
-            .ping()
-            .await
-            .unwrap_err();
+        let client = client.start().await.unwrap();
+        Admin::new(&client, &host.address()).unwrap().ping().await.unwrap_err();
+        // A program is told which one it was.
+        let own = (Some(client.address()), Some(client.unique_address().uid()));
+        let is_named = |event| match event {
+            NodeEvent::HandshakeRefused { peer, uid, .. } => (peer, uid) == own,
+            _ => false,
+        };
+        crate::common::event(&mut events, |event| is_named(event).then_some(())).await;
     }
     says(&host, "different shared secrets; it is a client (127.0.0.1)").await;
     let names_it = |it: &&String| it.starts_with("WARN") && it.ends_with("it is a client");

@@ -55,6 +55,20 @@ async fn each_order_is_logged_however_much_else_is() {
 }
 
 #[tokio::test]
+async fn an_order_that_is_passed_on_is_logged_with_who_has_given_it() {
+    let (log, _guard) = Log::start();
+    let (shop, operator) = (Shop::start(2, |_, builder| builder).await, client().await);
+    shop.when_up(2).await;
+    let admin = Admin::new(&operator, &shop.nodes[0].address()).unwrap();
+    let nobody = "tcp://Shop@127.0.0.1:1".parse().unwrap();
+    admin.of(&shop.nodes[1].address()).down(&nobody).await.unwrap_err();
+    let logged = orders(&log, "this node declares");
+    let names = [shop.nodes[0].address(), operator.address()];
+    let names_both = |line: &String| names.iter().all(|it| line.contains(it.as_str()));
+    assert!(matches!(&logged[..], [line] if names_both(line)), "{logged:?}");
+}
+
+#[tokio::test]
 async fn each_who_records_a_link_is_logged_once_for_messages_and_once_for_what_they_say() {
     let (log, _guard) = Log::start();
     let (node, operators) = (node().await, [client().await, client().await]);

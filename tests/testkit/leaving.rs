@@ -236,7 +236,7 @@ async fn both_sides_say_why_a_node_that_was_started_again_is_not_let_in_while_an
     network.restart(3).await.unwrap();
     sleep(Duration::from_secs(2)).await;
     let (of_member, own) = (problems(0).await, problems(3).await);
-    assert!(of_member.contains("is not back (it runs again, and its own `explain`"), "{of_member}");
+    assert!(of_member.contains("is not back (the process runs; `explain` there"), "{of_member}");
     assert!(own.contains("the members first remove that run"), "{own}");
 }
 
@@ -283,4 +283,31 @@ async fn who_is_declared_dead_while_it_leaves_is_not_missed() {
     let said = tellwire::admin::Admin::new(&ada, &ada.address()).unwrap().problems().await.unwrap();
     let is_of_last = |it: &str| it.starts_with(network.address(4).unwrap().as_str());
     assert!(matches!(&said[..], [it] if is_of_last(it)), "{said:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_the_library_says_to_a_member_that_is_lost_is_nothing_left_undone() {
+    for lost in 0..3 {
+        let network = cluster(3, WhenDowned::Rejoin).await;
+        let nodes = network.nodes();
+        let start = |node: &Node| {
+            let till = |node: &Node, run: tellwire::service::singleton::Run| {
+                node.spawn(run.path, async |_: u64, _: &mut Context| {})
+            };
+            node.singleton_with("till", till).start().unwrap()
+        };
+        let _tills: Vec<_> = nodes.iter().map(start).collect();
+        until(|| nodes.iter().all(|node| node.group("till").members().len() == 1)).await;
+        let stay: Vec<_> = (0..3).filter(|it| *it != lost).map(|it| &nodes[it]).collect();
+        #[cfg(feature = "admin")]
+        for node in &stay {
+            let admin = tellwire::admin::Admin::new(&nodes[lost], &node.address()).unwrap();
+            admin.ping().await.unwrap();
+        }
+        network.isolate(lost).unwrap();
+        let deadline = Duration::from_secs(30);
+        let reports = tokio::join!(stay[0].shutdown(deadline), stay[1].shutdown(deadline));
+        assert_eq!((reports.0.unflushed, reports.1.unflushed), (0, 0), "{lost}");
+        assert!(stay.iter().all(|node| node.stats().dead_letters.is_empty()), "{lost}");
+    }
 }

@@ -335,7 +335,8 @@ impl fmt::Display for JoinProgress {
             Self::Asking { seeds, refused, attempt, forms_in } => {
                 write!(f, "asks the seeds {} (attempt {attempt}); ", list(seeds))?;
                 if *refused > 0 {
-                    write!(f, "{refused} of them are in no cluster; ")?;
+                    let are = if *refused == 1 { "is" } else { "are" };
+                    write!(f, "{refused} of them {are} in no cluster; ")?;
                 }
                 match forms_in {
                     Some(time) => {

@@ -277,7 +277,7 @@ fn lives_at(member: &Member, node: &Address) -> bool {
 }
 
 /// What is said of a lost member to whose next incarnation there is a link.
-const RUNS_AGAIN: &str = "it runs again, and its own `explain` says what keeps it out";
+const RUNS_AGAIN: &str = "the process runs; `explain` there says why it is no member";
 /// Troubles that are remembered.
 const MOST_TROUBLES: usize = 32;
 /// How long a trouble counts, if nobody mends it: somebody who is called has come by then.

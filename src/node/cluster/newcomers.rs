@@ -141,8 +141,14 @@ fn lets_in(pdu: &MembershipPdu) -> bool {
 }
 
 fn report(core: &Core, node: &UniqueAddress, why: &str) {
-    let why =
-        format!("it wants to be a member, and does not answer at its address: {why}; {CAUSES}");
+    let why = match core.privacy(node.address().scheme()) {
+        Some(Privacy::Plaintext) => {
+            format!("it wants to be a member, and may not be dialled: {why}")
+        }
+        _ => {
+            format!("it wants to be a member, and does not answer at its address: {why}; {CAUSES}")
+        }
+    };
     let (peer, uid) = (Some(node.address().clone()), Some(node.uid()));
     core.observers.alarm(NodeEvent::HandshakeRefused { peer, uid, why });
 }

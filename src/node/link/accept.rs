@@ -20,7 +20,7 @@ use crate::frame::{self, ClusterFrame, FrameFault};
 use crate::node::core::Core;
 use crate::node::error::ResolveError;
 use crate::node::link::{HANDSHAKE_LIMIT, proof};
-use crate::node::observers::{Counters, LogLimit};
+use crate::node::observers::{Counters, LogLimit, OF_CLIENT};
 use crate::node::peer::input::{AcceptedLink, Input, LinkReader, LinkWriter, NewLink, check_names};
 use crate::node::seats::{Seat, Seats, within_open_files};
 use crate::transport::{Link, Listener, PeerNames, TransportError, with_causes};
@@ -308,9 +308,9 @@ async fn refuse(
     }
     // The address of a client leads nowhere, and is another one each time.
     let client = remote.filter(|_| hello.is_some_and(|it| it.from.address().is_nowhere()));
-    let (hello, why) = match client {
-        Some(remote) => (None, format!("{}: {refusal}; it is a client", host_of(remote))),
-        None => (hello, refusal.to_string()),
+    let why = match client {
+        Some(remote) => format!("{}: {refusal}{OF_CLIENT}", host_of(remote)),
+        None => refusal.to_string(),
     };
     // Where its address has a name, nobody knows whether that leads there.
     let dialler = tracing::warn_span!("dialled", from = remote.map(host_of));

@@ -119,10 +119,12 @@ impl Reporter<'_> {
         if matches!(error, DialError::Plaintext(_)) {
             // Nobody but its operator can mend that.
             self.peer.view().misfit = Some(why.to_owned());
-            self.handshake_failed(why);
-        } else {
-            self.failed(why);
+            // One that has come by itself is reported when it asks to be a member, and may be gone.
+            if self.peer.view().linked_at.is_none() {
+                return self.handshake_failed(why);
+            }
         }
+        self.failed(why);
     }
 
     /// Reports that a link has failed before it was of any use: the two sides speak different

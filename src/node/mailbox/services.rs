@@ -116,9 +116,8 @@ impl Services {
         }
     }
 
-    /// Returns whether a local path is that of a service, which other nodes have too: it says again
-    /// what was lost.
-    pub(crate) fn has_path(&self, local: &str) -> bool {
+    /// Returns whether a local path is that of a service, which other nodes have too.
+    fn has_path(&self, local: &str) -> bool {
         local.starts_with(SYSTEM) && self.all().any(|service| service.path == Some(local))
     }
 
@@ -129,9 +128,13 @@ impl Services {
 
     /// Returns whether a wire name is that of one of their own messages.
     pub(crate) fn say(&self, wire_name: &str) -> bool {
-        let name = wire_name.split_once(':');
+        wire_name.split_once(':').is_some_and(|(codec, manifest)| self.own(codec, manifest))
+    }
+
+    /// The same for the two parts of a wire name.
+    pub(crate) fn own(&self, codec: &str, manifest: &str) -> bool {
         let mut codecs = self.all().flat_map(|service| service.codecs);
-        codecs.any(|codec| name == Some((codec.codec(), codec.manifest())))
+        codecs.any(|it| it.manifest() == manifest && it.codec() == codec)
     }
 
     /// Returns who alone may send the messages of a type, wherever to, if a service says so.

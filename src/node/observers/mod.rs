@@ -18,6 +18,7 @@ use self::counters::ByReason;
 pub(crate) use self::counters::Counters;
 pub use self::counters::RoundTrips;
 pub(crate) use self::log_limit::LogLimit;
+pub(crate) use self::refusals::{OF_CLIENT, for_people};
 pub use self::streams::{DeadLetterStream, EventStream, Observed};
 pub(crate) use self::streams::{Publisher, Subscription};
 use crate::address::Address;
@@ -143,21 +144,25 @@ impl Observers {
 
     /// Logs an event, as a warning if it is an alarm, and publishes it.
     pub(crate) fn report(&self, event: NodeEvent, is_alarm: bool) {
+        self.log_event(&for_people(&event), is_alarm);
+        self.events.publish(event);
+    }
+
+    fn log_event(&self, event: &NodeEvent, is_alarm: bool) {
         let limit = if is_alarm { &self.log } else { &self.news };
-        if self.repeats(&event, is_alarm) {
+        if self.repeats(event, is_alarm) {
             tracing::debug!("{event}, once more");
         } else if let Some(held_back) = limit.admit() {
             match is_alarm {
                 true => tracing::warn!(held_back, "{event}"),
                 false => tracing::info!(held_back, "{event}"),
             }
-        } else if is_failure(&event) {
+        } else if is_failure(event) {
             self.logged()
                 .get_mut(cause(&event.to_string()))
                 .into_iter()
                 .for_each(|it| it.at = None);
         }
-        self.events.publish(event);
     }
 
     /// Returns whether the same failure was logged within the last minute. A node that looks for

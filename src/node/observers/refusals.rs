@@ -1,9 +1,26 @@
 //! What refused handshakes have in common: two nodes dial each other, and each link fails in words
 //! of its own.
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 
 use crate::event::{NodeEvent, cause};
+
+/// How the reason ends for which a client was refused; it begins with the client's host.
+pub(crate) const OF_CLIENT: &str = "; it is a client";
+
+/// Returns an event as people are told it: a refused client goes by its host, since its address is
+/// another one each time.
+pub(crate) fn for_people(event: &NodeEvent) -> Cow<'_, NodeEvent> {
+    match event {
+        NodeEvent::HandshakeRefused { peer: Some(peer), why, .. }
+            if peer.is_nowhere() && why.ends_with(OF_CLIENT) =>
+        {
+            Cow::Owned(NodeEvent::HandshakeRefused { peer: None, uid: None, why: why.clone() })
+        }
+        _ => Cow::Borrowed(event),
+    }
+}
 
 /// Returns the host with which a handshake has failed and why, whoever has dialled, and whether it
 /// was reading or writing; none for another event.

@@ -160,6 +160,12 @@ impl AckTracker {
         std::mem::take(&mut self.unmissed_of_lost)
     }
 
+    /// Forgets the unmissed frames that were not written, and never will be at their positions.
+    pub(crate) fn forget_unwritten(&mut self) {
+        let written = self.written;
+        self.unmissed.retain(|(position, _)| written.covers(*position));
+    }
+
     /// Returns where an unmissed frame is among all written ones; none if it is not written yet.
     fn place_of_unmissed(&self, position: Position) -> Option<u64> {
         self.written.covers(position).then(|| match position {
@@ -215,14 +221,14 @@ impl AckTracker {
     fn report(&mut self, written: u64) -> u64 {
         let lost = written.saturating_sub(self.received).saturating_sub(self.reported);
         let is_lost = |place: &u64| (self.received + self.reported + 1..=written).contains(place);
-        let count = |loss: Loss| {
+        // An ask of a service is noted once more if its link ends before it does.
+        let mut counted = BTreeSet::new();
+        let mut count = |loss: Loss| {
             let unmissed = self.unmissed.iter().filter(|(_, it)| *it == loss);
             let places = unmissed.filter_map(|(it, _)| self.place_of_unmissed(*it));
-            // An ask of a service is noted once more if its link ends before it does.
-            let mut counted = BTreeSet::new();
             places.filter(|place| is_lost(place) && counted.insert(*place)).count() as u64
         };
-        let (unmissed, none) = (count(Loss::Counts), count(Loss::IsNone));
+        let (none, unmissed) = (count(Loss::IsNone), count(Loss::Counts));
         self.unmissed_of_lost += unmissed;
         self.forget_unmissed(written);
         self.reported += lost;

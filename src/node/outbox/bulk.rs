@@ -200,6 +200,19 @@ impl Bulk {
         self.passed
     }
 
+    /// Returns how many frames that will never be written wait in front of the one with a number.
+    pub(super) fn void_before(&self, number: u64) -> u64 {
+        let (mut at, mut void) = (self.passed, 0);
+        for item in &self.items {
+            at += item.frames as u64;
+            if at >= number {
+                break;
+            }
+            void += if item.is_void() { item.frames as u64 } else { 0 };
+        }
+        void
+    }
+
     /// Returns how many bytes wait here or are reserved.
     pub(super) fn bytes(&self) -> usize {
         self.bytes + self.reserved

@@ -15,7 +15,7 @@ use super::message::{Message, WaitingTell};
 use super::{OfferError, QUANTUM};
 use crate::association::control::{Grant, Standing};
 use crate::lane::Lane;
-use crate::node::outbox::acks::Position;
+use crate::node::outbox::acks::{Loss, Position};
 use crate::node::outbox::send_window::{AccountId, SendWindow};
 use crate::settings::OutboxSettings;
 use crate::wire::{self, FrameKind, RawFrame};
@@ -310,9 +310,13 @@ impl Lanes {
         let paid = first.filter(|tell| flow.credit.spend_for_held(id, tell.payload as u64));
         let Some(tell) = paid else { return (Gone::default(), Some(HeldItem::Chunks(chunks))) };
         let (ask, payload, bytes) = (tell.correlation, tell.payload, chunks.len());
-        let target = names.text(tell.target).to_owned();
+        let (target, is_of_service) =
+            (names.text(tell.target).to_owned(), names.is_of_service(&tell));
         let number = bulk.push(chunks, payload, Some(&target), ordinary.offered());
         asks.extend(ask.map(|ask| (ask, Position::Bulk(number))));
+        if is_of_service {
+            self.note_unmissed(Position::Bulk(number), Loss::IsNone);
+        }
         (Gone { frames: 1, bytes }, None)
     }
 
@@ -324,7 +328,7 @@ impl Lanes {
         asks: &mut Vec<(u64, Position)>,
     ) -> (Gone, Option<HeldItem>) {
         let Self { flow, names, ordinary, bulk, .. } = self;
-        let (mut at, mut frames) = (begin, 0);
+        let (mut at, mut frames, mut of_services) = (begin, 0, Vec::new());
         while at - begin < QUANTUM {
             let waiting = bytes.get(at..).unwrap_or_default();
             let Some((raw, behind)) = wire::split_frame(waiting) else { break };
@@ -344,9 +348,11 @@ impl Lanes {
                 ordinary.append(tell.payload, append).map(Position::Ordinary)
             };
             asks.extend(tell.correlation.zip(position.ok()));
+            of_services.extend(position.ok().filter(|_| names.is_of_service(&tell)));
             at += frame.len();
             frames += 1;
         }
+        of_services.into_iter().for_each(|it| self.note_unmissed(it, Loss::IsNone));
         (Gone { frames, bytes: at - begin }, HeldItem::rest(bytes, at))
     }
 

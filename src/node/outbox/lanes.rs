@@ -9,7 +9,7 @@ use super::ordinary::Ordinary;
 use super::{OfferError, QUANTUM};
 use crate::association::LinkId;
 use crate::lane::Lane;
-use crate::node::outbox::acks::{AckTracker, Passed, Position};
+use crate::node::outbox::acks::{AckTracker, Loss, Passed, Position};
 use crate::node::schedule::cork::Cork;
 use crate::settings::OutboxSettings;
 use crate::wire::FrameKind;
@@ -175,6 +175,15 @@ impl Lanes {
             FrameKind::REPLY => self.replies += 1,
             _ => self.tells += 1,
         }
+    }
+
+    /// Records that nobody misses the frame at `position` if it is lost.
+    pub(super) fn note_unmissed(&mut self, position: Position, loss: Loss) {
+        let mut passed = self.passed();
+        if let Position::Bulk(number) = position {
+            passed.bulk += self.bulk.void_before(number);
+        }
+        self.acks.note_unmissed(position, passed, loss);
     }
 
     pub(super) fn passed(&self) -> Passed {

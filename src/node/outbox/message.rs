@@ -69,6 +69,18 @@ pub(crate) struct WireName {
     pub(crate) manifest: &'static str,
 }
 
+impl WireName {
+    /// Returns false for most names that are not of a service, at next to no cost. Plain types have
+    /// the same beginning, and but for `String` go on in lower case.
+    #[inline]
+    pub(crate) fn may_be_of_service(&self) -> bool {
+        let name = self.manifest.strip_prefix("tellwire.v1.");
+        name.is_some_and(|it| {
+            it.starts_with(|first: char| first.is_ascii_uppercase()) && it != "String"
+        })
+    }
+}
+
 /// A message that an outbox can send.
 pub(super) trait Message {
     const KIND: FrameKind;
@@ -246,6 +258,8 @@ pub(super) struct NameTable {
     manifests: HashMap<(TypeId, u16), Option<TextId>, BuildHasherDefault<IdHasher>>,
     /// The entry of `manifests` that was found last: messages of one type often follow one another.
     last: Option<((TypeId, u16), TextId)>,
+    /// The manifests that are of the node's own services.
+    of_services: Vec<TextId>,
 }
 
 impl NameTable {
@@ -266,6 +280,18 @@ impl NameTable {
                 self.definitions.since(id.index()).next().map_or("", |(_, text)| text)
             }
         }
+    }
+
+    /// Notes that a manifest is that of a service's own message.
+    pub(super) fn note_of_service(&mut self, name: WireName) {
+        if let TextRef::Id(id) = self.find_manifest(name, &mut String::new()) {
+            self.of_services.extend(Some(id).filter(|id| !self.of_services.contains(id)));
+        }
+    }
+
+    /// Returns whether a tell is a service's own message.
+    pub(super) fn is_of_service(&self, tell: &WaitingTell<'_>) -> bool {
+        matches!(tell.manifest, TextRef::Id(id) if self.of_services.contains(&id))
     }
 
     /// Returns all texts in the order of their ids.
@@ -353,6 +379,7 @@ impl<'a> Undelivered<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WaitingTell<'a> {
     pub(super) target: TextRef<'a>,
+    manifest: TextRef<'a>,
     /// The size of the whole payload in bytes, all chunks together.
     pub(super) payload: usize,
     pub(super) correlation: Option<u64>,
@@ -365,10 +392,10 @@ impl<'a> WaitingTell<'a> {
         if frame.kind != FrameKind::TELL {
             return None;
         }
-        if let Some((target, _, payload)) = wire::TellHeader::parse_plain(frame.body) {
+        if let Some((target, manifest, payload)) = wire::TellHeader::parse_plain(frame.body) {
             if raw.kind == FrameKind::TELL {
-                let target = TextRef::Id(target);
-                return Some(Self { target, payload: payload.len(), correlation: None });
+                let (target, manifest) = (TextRef::Id(target), TextRef::Id(manifest));
+                return Some(Self { target, manifest, payload: payload.len(), correlation: None });
             }
         }
         let (header, here) = wire::TellHeader::parse(frame.body).ok()?;
@@ -376,8 +403,8 @@ impl<'a> WaitingTell<'a> {
             FrameKind::CHUNK => total(raw)?.checked_sub(frame.body.len())?,
             _ => 0,
         };
-        let (target, correlation) = (header.target, header.correlation);
-        Some(Self { target, payload: here.len() + beyond, correlation })
+        let wire::TellHeader { target, manifest, correlation, .. } = header;
+        Some(Self { target, manifest, payload: here.len() + beyond, correlation })
     }
 }
 

@@ -105,6 +105,17 @@ impl Outbox {
         self.offer(tell)
     }
 
+    /// Appends a tell or ask of a service. It says again what was lost, so that is no dead letter.
+    pub(crate) fn offer_of_service(
+        &self,
+        tell: &Outgoing<'_>,
+    ) -> Result<Option<Position>, OfferError> {
+        // Before, since it may be held and released at once.
+        self.inner.lock().names.note_of_service(tell.manifest);
+        self.offer(tell)
+            .inspect(|position| position.iter().for_each(|it| self.note_of_service(*it)))
+    }
+
     /// Appends a reply to an ask of the peer.
     pub(crate) fn offer_reply(
         &self,
@@ -282,22 +293,16 @@ impl Outbox {
         last.into_iter().for_each(|position| inner.acks.answer(position, passed));
     }
 
-    /// Records that nobody misses these frames if they are lost: their senders say it again, or
-    /// were told.
+    /// Records that nobody misses these frames if they are lost: their senders were told.
     pub(crate) fn note_unmissed(&self, positions: &[Position]) {
         let mut inner = self.inner.lock();
-        let passed = inner.passed();
-        positions.iter().for_each(|position| {
-            inner.acks.note_unmissed(*position, passed, Loss::Counts);
-        });
+        positions.iter().for_each(|position| inner.note_unmissed(*position, Loss::Counts));
     }
 
-    /// Records that a frame is an answer of the library's own: if it is lost, that is not worth a
-    /// word, as its asker is told that the link has broken.
-    pub(crate) fn note_answer(&self, position: Position) {
-        let mut inner = self.inner.lock();
-        let passed = inner.passed();
-        inner.acks.note_unmissed(position, passed, Loss::IsNone);
+    /// Records that a frame is the library's own: if it is lost, that is not worth a word, as it is
+    /// said again, or its asker is told that the link has broken.
+    pub(crate) fn note_of_service(&self, position: Position) {
+        self.inner.lock().note_unmissed(position, Loss::IsNone);
     }
 
     /// Returns how many of the frames that were settled as lost since the last call nobody misses.
@@ -359,6 +364,7 @@ impl Outbox {
     pub(crate) fn discard(&self, dead: impl FnMut(Undelivered<'_>)) -> Passed {
         let mut inner = self.inner.lock();
         inner.refund();
+        inner.acks.forget_unwritten();
         let held = inner.flow.held.drain();
         let (ordinary, bulk) = (inner.ordinary.drain(), inner.bulk.drain());
         inner.control.clear();

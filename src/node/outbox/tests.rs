@@ -106,6 +106,43 @@ fn an_answer_says_nothing_of_what_a_former_incarnation_had() {
     assert_eq!(outbox.settle_unknown(), 1);
 }
 
+fn offer_of_service(outbox: &Outbox, size: usize) -> Option<Position> {
+    let manifest = WireName { type_id: TypeId::of::<u16>(), form: 0, codec: "c", manifest: "s" };
+    let tell = Outgoing {
+        target: "/system/state",
+        target_id: &AtomicU16::new(0),
+        manifest,
+        sender: None,
+        ask: None,
+        trace: &Trace::default(),
+        key: None,
+        can_wait: false,
+        payload: &vec![1; size],
+    };
+    outbox.offer_of_service(&tell).unwrap()
+}
+
+#[test]
+fn nothing_of_a_service_is_lost_whichever_way_it_has_taken_and_all_of_users_is() {
+    let waiting: [fn(&Outbox); 3] = [
+        |_| {},
+        |outbox| assert_eq!(outbox.new_incarnation().lost, 0),
+        |outbox| _ = outbox.discard(|_| {}),
+    ];
+    for (case, meanwhile) in waiting.into_iter().enumerate() {
+        for size in [7, 300_000] {
+            let outbox = outbox();
+            offer_of_service(&outbox, size);
+            meanwhile(&outbox);
+            offer_tell(&outbox, "/user/till", size).unwrap();
+            offer_of_service(&outbox, size);
+            (0..8).for_each(|account| grant(&outbox, account, u64::from(u32::MAX)));
+            write(&outbox);
+            assert_eq!((outbox.settle_unknown(), outbox.take_unmissed()), (1, 0), "{case}, {size}");
+        }
+    }
+}
+
 #[test]
 fn control_frames_for_a_former_incarnation_are_not_sent_to_the_next() {
     let outbox = outbox();

@@ -211,7 +211,7 @@ impl ReplyTo {
     /// that is lost then is no dead letter.
     pub(crate) fn answer<R: RemoteMessage>(mut self, answer: &R) {
         if let Ok(Some(position)) = self.send(answer) {
-            self.0.peer.outbox.note_answer(position);
+            self.0.peer.outbox.note_of_service(position);
         }
     }
 

@@ -474,7 +474,7 @@ impl Hosting {
                     if let (EntityAnswer::Has(has), Some(hosted)) = (&mut answer, &self.hosted) {
                         has.active = hosted.running.active();
                     }
-                    drop(asker.reply(&answer));
+                    asker.answer(&answer);
                 }
                 None => self.orders.push(OpenOrder { from, order, asker }),
             }

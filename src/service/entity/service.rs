@@ -133,7 +133,7 @@ impl Kinds {
             // Who is none gets no further than the door. Who has stood still as well does not know.
             let is_sure = !self.is_awake.load(Ordering::Acquire) || self.pulse.is_sure();
             let answer = if is_sure { EntityAnswer::Done } else { UNSURE };
-            return asker.into_iter().for_each(|asker| drop(asker.reply(&answer)));
+            return asker.into_iter().for_each(|asker| asker.answer(&answer));
         }
         let node = if from == core.address() {
             Some(core.local())
@@ -147,7 +147,7 @@ impl Kinds {
             }
             (Body::Cargo(cargo), Some(asker)) => {
                 if let Some(answer) = kind.receive(core, &from, cargo) {
-                    drop(asker.reply(&answer));
+                    asker.answer(&answer);
                 }
             }
             (Body::Hold(shards), _) => {
@@ -160,7 +160,7 @@ impl Kinds {
             }
             (Body::Watch(key), Some(asker)) => match kind.running() {
                 Some(running) => running.watch(key.into(), asker),
-                None => drop(asker.reply(&NOT_HERE)),
+                None => asker.answer(&NOT_HERE),
             },
             (Body::Order { .. } | Body::Cargo(_) | Body::Watch(_) | Body::Member, _) => {}
         }

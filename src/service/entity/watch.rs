@@ -56,7 +56,7 @@ impl Watchers {
             let told = take(&mut by_key);
             self.has_some.store(!by_key.is_empty(), Ordering::Release);
             drop(by_key);
-            told.into_iter().flatten().for_each(|(_, it)| drop(it.reply(&EntityAnswer::Done)));
+            told.into_iter().flatten().for_each(|(_, it)| it.answer(&EntityAnswer::Done));
         }
     }
 }

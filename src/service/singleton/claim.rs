@@ -270,9 +270,10 @@ impl Candidate {
         self.numbers
     }
 
-    /// Returns whether it begins nowhere for a while, since who was declared dead may still run it.
-    pub(super) fn waits_for_the_dead(&self, now: Instant) -> bool {
-        is_early(now, self.facts.lost_at, self.margin)
+    /// Returns how long it begins nowhere yet, if who was lost to the cluster may still run it.
+    pub(super) fn waits_for_the_dead(&self, now: Instant) -> Option<Duration> {
+        let lost_at = self.facts.lost_at.filter(|at| is_early(now, Some(*at), self.margin))?;
+        Some(self.margin.saturating_sub(now.saturating_duration_since(lost_at)))
     }
 
     /// Returns whom this node waits for; none unless it claims the singleton.

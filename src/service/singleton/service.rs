@@ -671,17 +671,18 @@ impl Task {
     fn whereabouts(&self) -> String {
         let state = self.singletons.cluster.state();
         let is_lost = |at: &Address| state.unreachable().iter().any(|it| it.address() == at);
-        match self.groups.closed_member(&self.plan.name).filter(is_lost) {
-            Some(host) => out_of_reach(&host),
-            None if self.candidate.waits_for_the_dead(now()) => {
-                "it begins anew in a moment: a member was \
-                 declared dead, which may still run it until it knows"
-                    .to_owned()
-            }
-            None if state.self_member().is_some_and(|own| own.status().is_entering()) => {
+        let host = self.groups.closed_member(&self.plan.name).filter(is_lost);
+        match (host, self.candidate.waits_for_the_dead(now())) {
+            (Some(host), _) => out_of_reach(&host),
+            // In brackets, so that members who say it at other times say the same.
+            (None, Some(left)) => format!(
+                "it waits for a member that was taken out unheard, and may still run it (up to {} s more)",
+                left.as_secs() + 1
+            ),
+            (None, None) if state.self_member().is_some_and(|own| own.status().is_entering()) => {
                 "this node has only just joined, and has not heard where it runs".to_owned()
             }
-            None => NOWHERE.to_owned(),
+            (None, None) => NOWHERE.to_owned(),
         }
     }
 }

@@ -104,12 +104,34 @@ async fn a_node_for_encrypted_links_only_talks_to_nobody_here_in_the_clear() {
         _ => None,
     });
     let why = refused.await;
-    assert!(why.contains("encrypted_only"), "{why}");
+    assert!(why.contains("encrypted_only") && !why.contains("firewall"), "{why}");
     assert_eq!(ada.cluster().members().len(), 1);
     let told = async {
         while !bob.cluster().explain().await.unwrap().to_string().contains("`encrypted_only`") {}
     };
     within("the reason at the other side", told).await;
+
+    // When it has gone, that it may not be dialled is no news.
+    let gone = ada.resolve(bob.path("/user/till").unwrap()).unwrap();
+    bob.shutdown(std::time::Duration::ZERO).await;
+    while !gone
+        .ask_if_up::<_, Doubled>(&Double(4), LONG)
+        .await
+        .unwrap_err()
+        .to_string()
+        .contains("encrypted_only")
+    {}
+    ada.shutdown(LONG).await;
+    while let Some(event) = events.next().await {
+        if let tellwire::node::Observed::Item(NodeEvent::HandshakeRefused {
+            peer,
+            uid: None,
+            why,
+        }) = event
+        {
+            assert_ne!(peer, Some(bob.address()), "{why}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -132,7 +154,7 @@ async fn who_would_have_to_be_dialled_in_the_clear_on_another_machine_is_no_memb
         why = refused => why,
         up = cluster.when_up() => panic!("{up:?}"),
     };
-    assert!(why.contains("does not answer") && why.contains("allow_plaintext"), "{why}");
+    assert!(why.contains("may not be dialled") && why.contains("allow_plaintext"), "{why}");
     assert_eq!(ada.cluster().members().len(), 1);
     assert!(!notebook.has("tcp://till.shop:2551"));
 }

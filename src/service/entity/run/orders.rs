@@ -241,7 +241,7 @@ impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
         if place.as_ref().is_some_and(is_there) {
             self.watchers.add(key, asker);
         } else {
-            drop(asker.reply(&NOT_HERE));
+            asker.answer(&NOT_HERE);
         }
     }
 
