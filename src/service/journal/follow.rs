@@ -213,7 +213,7 @@ impl Feed for Single {
                     source.nobody_has();
                     tokio::select! {
                         changed = commits.changed() => if changed.is_err() { return },
-                        () = sleep_until(source.asked_rests) => {}
+                        () = sleep_until(source.again.rests) => {}
                     }
                 }
                 Ok(records) => {

@@ -121,7 +121,7 @@ impl Feed for Shared {
                 changed = commits.changed() => if changed.is_err() { return },
                 // Members may have come or gone, or somebody has rested.
                 () = sleep(rest), if !is_done || source.outflow.has_failing() => {}
-                () = sleep_until(source.asked_rests) => {}
+                () = sleep_until(source.again.rests) => {}
             }
         }
     }

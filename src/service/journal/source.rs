@@ -4,6 +4,8 @@
 //! the node is about to stop ─▶ nothing new is given ─▶ what is in hand ends ─▶ written ─▶ the node goes on to stop
 //! ```
 
+mod again;
+
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
@@ -15,16 +17,17 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::follow::{FollowError, Follower, LONGEST_PAUSE};
+use self::again::Again;
+use super::follow::{FollowError, Follower};
 use super::missed::Missed;
 use super::outflows::{LASTING, Outflow, Outflows, Passing};
-use super::pdu::{Batch, Bytes, Handled, Record, Trouble};
+use super::pdu::{Batch, Bytes, Record, Trouble};
 use super::reach::is_silent;
 use super::receive::Followed;
 use super::records::Formats;
-use super::store::{Feeding, Outcome, Step, Store, StoreError, Stored, Term, done_by_new};
+use super::store::{Feeding, Step, Store, StoreError, Stored, Term, done_by_new};
 use super::turn::Turn;
-use crate::event::{DeadLetter, Reason};
+use crate::event::Reason;
 use crate::membership::Phase;
 use crate::node::clock::now;
 use crate::node::core::Core;
@@ -60,14 +63,7 @@ pub(super) struct Source {
     done: Option<(u64, Vec<u64>)>,
     /// When the store was told last of that; none if it knows of no such ones.
     saved_done: Option<Instant>,
-    /// When it was last looked what is to be tried again, as the store counts that.
-    asked_times: Option<u64>,
-    /// When those were counted last.
-    counted_times: Option<u64>,
-    /// The records that are being tried again.
-    again: Vec<u64>,
-    /// Until when nothing is tried again, since nobody was there for it.
-    pub(super) asked_rests: Option<std::time::Instant>,
+    pub(super) again: Again,
     /// Has the node wait with its end, as for its actors, while somebody has records.
     in_hand: Option<TaskTrackerToken>,
 }
@@ -144,10 +140,7 @@ impl Source {
             saved: last.map(|last| (last, Instant::now())),
             done: None,
             saved_done: None,
-            asked_times: None,
-            counted_times: None,
-            again: Vec::new(),
-            asked_rests: None,
+            again: Again::default(),
             in_hand: None,
         }
     }
@@ -185,9 +178,8 @@ impl Source {
     pub(super) fn begin_behind(&mut self, number: u64) {
         self.begun += 1;
         self.times.clear();
-        self.again.clear();
-        (self.done, self.stands_by, self.asked_times) = (None, false, None);
-        self.counted_times = None;
+        self.again = Again::default();
+        (self.done, self.stands_by) = (None, false);
         self.saved = Some((number, Instant::now()));
         self.outflow.pass(number);
         self.confirmed.send_if_modified(|confirmed| std::mem::replace(confirmed, number) != number);
@@ -313,123 +305,6 @@ impl Source {
         }
     }
 
-    /// Keeps a record that has failed too often until somebody has it tried again, and makes it a
-    /// dead letter.
-    ///
-    /// # Errors
-    /// The store cannot keep it.
-    pub(super) async fn set_aside(
-        &mut self,
-        actor: &ActorPath,
-        record: &Record,
-        trouble: &Trouble,
-    ) -> Result<(), StoreError> {
-        let (number, tries) = (record.number, self.tries);
-        self.keep_aside(record.clone(), trouble).await?;
-        let manifest = self.formats.name(&self.store, record.format).ok();
-        self.core.observers.dead_letter(trouble.reason, 1, || {
-            let mut letter = DeadLetter::new(trouble.reason);
-            letter.target = Some(actor.clone());
-            letter.manifest = manifest.map(|name| name.to_string());
-            letter.peer = actor.address().cloned();
-            letter.detail =
-                Some(format!("record {number} was set aside after {tries} tries: {trouble}"));
-            letter
-        });
-        Ok(())
-    }
-
-    async fn keep_aside(&self, record: Record, trouble: &Trouble) -> Result<Outcome, StoreError> {
-        let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
-        let (confirmed, why) = (self.confirmed(), trouble.to_string());
-        // One that is tried again lies behind the follower, and the members of a group are not all
-        // at one place.
-        let is_next = self.outflow.by == Passing::Follow && record.number > confirmed;
-        let after = is_next.then_some(confirmed);
-        let step = Step::SetAside { journal, follower, record, why, after };
-        self.store.write(vec![step]).await
-    }
-
-    /// Returns the next record that was set aside and is to be tried again. It comes no second time
-    /// before it [was](Self::tried_again), or is [put back](Self::put_back).
-    pub(super) async fn asked(&mut self) -> Option<Record> {
-        if self.asked_rests.is_some_and(|until| until > now()) {
-            return None;
-        }
-        self.asked_rests = None;
-        let times = self.store.tables().asked_times();
-        if self.asked_times == Some(times) {
-            return None;
-        }
-        let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
-        let (follower, but) = (Arc::clone(&self.follower), self.again.clone());
-        let is_counted = self.counted_times == Some(times);
-        let read = move || -> Result<_, StoreError> {
-            let next = store.tables().asked(&journal, &follower, &but)?;
-            let count = match next {
-                Some(_) if is_counted => None,
-                Some(_) => Some(store.tables().count_asked(&journal, &follower)?),
-                None => Some(but.len() as u64),
-            };
-            Ok((next, count))
-        };
-        let Some(Ok((next, count))) = self.core.tasks.block(read).await else {
-            self.rest_asked();
-            return None;
-        };
-        self.counted_times = Some(times);
-        count.into_iter().for_each(|count| self.outflow.asked.store(count, Ordering::Relaxed));
-        match &next {
-            Some(record) => self.again.push(record.number),
-            None => {
-                self.asked_times = Some(times);
-                // One that was in the way may have been discarded.
-                self.clear_up_to(self.confirmed());
-            }
-        }
-        next
-    }
-
-    /// Notes what has become of a record that was tried again: it is handled, or set aside again,
-    /// or still to be tried if nobody has had it.
-    pub(super) async fn tried_again(&mut self, record: Option<Record>, handled: Handled) {
-        let Some(record) = record else { return };
-        let (number, Handled { through, trouble, .. }) = (record.number, handled);
-        self.put_back(number);
-        // Else one that ends each process would go on with that for ever.
-        let trouble = trouble.map(|it| if it.is_link_lost() { Trouble::fatal() } else { it });
-        let written = match trouble {
-            None if through == number => {
-                let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
-                let numbers = number..=number;
-                self.store.write(vec![Step::Discard { journal, follower, numbers }]).await
-            }
-            Some(trouble) if trouble.is_its_fault() => self.keep_aside(record, &trouble).await,
-            trouble => {
-                trouble.into_iter().for_each(|why| self.note(number, why.to_string()));
-                return self.rest_asked();
-            }
-        };
-        self.outflow.clear(|other| other == number);
-        match written {
-            Ok(_) => {
-                let left = self.outflow.asked.load(Ordering::Relaxed).saturating_sub(1);
-                self.outflow.asked.store(left, Ordering::Relaxed);
-            }
-            Err(_) => self.rest_asked(),
-        }
-    }
-
-    /// Notes that nobody has a record that was to be tried again.
-    pub(super) fn put_back(&mut self, number: u64) {
-        self.again.retain(|other| *other != number);
-        self.asked_times = None;
-    }
-
-    fn rest_asked(&mut self) {
-        self.asked_rests = Some(now() + LONGEST_PAUSE);
-    }
-
     /// Notes what keeps the follower from a record, until it is past that one, and says so in the
     /// log if it lasts.
     pub(super) fn note(&self, number: u64, why: String) {
@@ -509,7 +384,7 @@ impl Source {
 
     /// Forgets what was in the way of the records up to one, unless that is being tried again.
     fn clear_up_to(&self, number: u64) {
-        self.outflow.clear(|other| other <= number && !self.again.contains(&other));
+        self.outflow.clear(|other| other <= number && !self.again.numbers.contains(&other));
     }
 
     /// Counts the records that are handled, and has it kept from time to time which these are if

@@ -1,40 +1,39 @@
 //! The service of one node: a task for each singleton that the node would run, which does what the
 //! machine says.
 
+mod remarks;
+mod runs;
+
 use std::collections::HashMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
 use super::claim::{Age, Answer, Candidate, Claim, ClusterFacts, Numbers, Step, Verdict, is_early};
 use super::right::{News, Right};
-use super::{NOWHERE, Run, SingletonError, StartRun};
+use super::{SingletonError, StartRun};
 use crate::address::{Address, UniqueAddress};
 use crate::event::Reason;
 use crate::lease::OfNode;
-use crate::membership::explain::out_of_reach;
-use crate::membership::{Member, MemberStatus, Phase};
+use crate::membership::{Member, MemberStatus};
 use crate::node::clock::now;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::door;
 use crate::node::errands::Errands;
 use crate::node::mailbox::route::Acceptor;
-use crate::node::{AskError, LocalActor, Node, Peers, RemoteRef, ReplyTo, TellError, WeakNode};
+use crate::node::{AskError, LocalActor, Peers, RemoteRef, ReplyTo, TellError, WeakNode};
 use crate::path::ActorPath;
 use crate::service::group::service::{Groups, OF_SERVICES};
 use crate::service::group::topic::Selector;
-use crate::service::state::Members;
 use crate::service::state::pdu::Content;
 use crate::service::state::service::States;
-use crate::service::watch::Rest;
 
 /// The singletons that one node would run, or has heard of.
 pub(super) struct Singletons {
@@ -403,174 +402,6 @@ impl Task {
         }
     }
 
-    /// Runs it as a number of the members; `shown` is the one that the run is told.
-    fn start_run(&mut self, number: u64, shown: u64) {
-        // First, so that a node which begins to leave right now waits too.
-        let run = self.singletons.runs.token();
-        let Some(node) = self.plan.node.upgrade().filter(|_| !self.is_node_going()) else { return };
-        (self.begun, self.run) = (now(), Some(run));
-        match self.begin(&node, shown) {
-            Ok(actor) => {
-                self.note_number(number);
-                self.starting = actor.starting().map(|started| (shown, started));
-                self.actor = Some(actor);
-                if self.starting.is_none() {
-                    self.started(shown);
-                }
-            }
-            Err(error) => self.give_up_start(error),
-        }
-    }
-
-    /// Lets the members find the run with this number.
-    fn started(&mut self, number: u64) {
-        self.starting = None;
-        let Some(actor) = &self.actor else { return };
-        // What peers hold back for it goes nowhere else.
-        self.core.directory.keep_open(actor.path().local());
-        if let Err(error) = self.groups.seat(&self.plan.name, actor.path().clone()) {
-            return self.give_up_start(error.to_string());
-        }
-        tracing::info!(singleton = self.plan.name, number, "it runs here");
-        self.plan.runs.send_replace(Some(number));
-        self.failure = None;
-    }
-
-    fn give_up_start(&mut self, error: String) {
-        self.note_failure(self.singletons.take_failure(&self.plan.name).unwrap_or(error));
-        match &self.actor {
-            Some(actor) => actor.stop(),
-            None => self.stopped(),
-        }
-    }
-
-    /// Says why it does not start.
-    fn note_failure(&mut self, error: String) {
-        let singleton = &self.plan.name;
-        tracing::warn!(singleton, error, "it does not start here; tried again in a second");
-        self.failure = Some(error);
-    }
-
-    /// Has the factory start the actor.
-    fn begin(&mut self, node: &Node, number: u64) -> Result<LocalActor, String> {
-        let Plan { path, from, start, .. } = &mut self.plan;
-        let run = Run { number, path: path.clone() };
-        let start = AssertUnwindSafe(|| start(node, run));
-        let directory = &self.core.directory;
-        let begun = directory.guarded(path.local(), from.as_ref(), || catch_unwind(start));
-        let begun = begun.map_err(|_| "its factory panicked".to_owned())?;
-        begun.map_err(|error| error.to_string())
-    }
-
-    /// Ends what runs here, after what it has to do unless that has no time, and waits for its end.
-    async fn stop_run(&mut self, at_once: bool) {
-        let Some(actor) = self.actor.take() else { return };
-        self.starting = None;
-        self.plan.runs.send_replace(None);
-        // Nobody tells the singleton of a service anything that would wait.
-        if !at_once && !self.plan.name.starts_with(OF_SERVICES) {
-            self.groups.begin_hand_over(&self.core, &self.plan.name);
-        }
-        let left = self.groups.leave(&self.plan.name, actor.path());
-        if at_once {
-            actor.interrupt();
-        } else {
-            // Who knows that it has left tells it nothing more.
-            if let Some(left) = left {
-                drop(left.reached(Members::All, NOTICE).await);
-            }
-            self.finish(&actor).await;
-        }
-        self.core.unregister(actor.path().local());
-        self.when_stopped(&actor, at_once).await;
-        self.groups.end_hand_over(&self.core, &self.plan.name);
-        tracing::info!(singleton = self.plan.name, "it has stopped here");
-    }
-
-    /// Waits for the end of an actor that gets no more, and interrupts it once it has no time.
-    async fn when_stopped(&mut self, actor: &LocalActor, mut is_interrupted: bool) {
-        let (begun, mut warn_after) = (now(), WARN_AFTER);
-        loop {
-            let singleton = &self.plan.name;
-            if !is_interrupted && !self.has_time() {
-                if self.takes_part() {
-                    tracing::warn!(
-                        singleton,
-                        "it has not finished in the time that leaving may take"
-                    );
-                }
-                actor.interrupt();
-                is_interrupted = true;
-            }
-            if timeout(LOOK_EVERY, actor.stopped()).await.is_ok() {
-                return;
-            }
-            let waited = now().saturating_duration_since(begun);
-            if waited > warn_after {
-                warn_after *= 2;
-                let others =
-                    if self.takes_part() { "starts nowhere else" } else { "may run twice" };
-                tracing::warn!(singleton, ?waited, "it does not stop, and {others}");
-            }
-        }
-    }
-
-    /// Returns whether what runs here may go on with its work. Without a part in the cluster,
-    /// others may run it already.
-    fn has_time(&self) -> bool {
-        self.takes_part() && self.singletons.leaves_by.get().is_none_or(|by| now() < *by)
-    }
-
-    /// Waits until an actor has handled all that it was told. Some of that may wait in front of its
-    /// mailbox, and some is still with its senders, who get more credit as it gets on: each says
-    /// when it has no more. Then only those can come who have waited for room themselves.
-    async fn finish(&mut self, actor: &LocalActor) {
-        let path = actor.path().local();
-        let mut senders = self.core.peers.remote();
-        senders.push(Arc::clone(self.core.peers.own()));
-        let mut rest = Rest::of(&self.core, senders, path);
-        let quiet = QUIET + 4 * rest.round_trip().min(LONGEST_ROUND_TRIP);
-        let (mut last, mut since) = (None, now());
-        while timeout(LOOK_FOR_END, actor.stopped()).await.is_err() {
-            let has_come = rest.has_come();
-            let turns = self.core.directory.turns_if_idle(path);
-            if !has_come || turns.is_none() || turns != last {
-                (last, since) = (turns, now());
-            }
-            let is_done = now().saturating_duration_since(since) >= quiet;
-            if is_done || !self.has_time() {
-                return;
-            }
-        }
-    }
-
-    /// Returns whether this node is a member of a cluster, and may run something there.
-    fn takes_part(&self) -> bool {
-        let has_lost = self.right.as_ref().is_some_and(Right::is_lost);
-        self.singletons.cluster.view().borrow().takes_part() && !has_lost
-    }
-
-    /// Notes that it has ended here, and lets others have it.
-    fn stopped(&mut self) {
-        let was_starting = self.starting.take().is_some();
-        if self.actor.take().is_some() {
-            tracing::info!(singleton = self.plan.name, "it has ended by itself");
-            let is_news = self.failure.is_none() && !self.core.directory.is_closing();
-            let is_early = is_news && (was_starting || now() < self.begun + AT_ITS_START);
-            if let Some(why) = self.singletons.take_failure(&self.plan.name) {
-                self.note_failure(why);
-            } else if is_early {
-                tracing::warn!(singleton = self.plan.name, "{ENDS_EARLY}; tried again in a second");
-                self.failure = Some(ENDS_EARLY.to_owned());
-            }
-        }
-        self.plan.runs.send_replace(None);
-        (self.begins, self.run) = (None, None);
-        self.right.iter_mut().for_each(Right::end_run);
-        let answer = self.candidate.stopped(now());
-        self.askers.drain().for_each(|(_, asker)| asker.answer(&answer));
-    }
-
     /// Looks who is there.
     fn facts(&self) -> ClusterFacts {
         let (cluster, selector) = (&self.singletons.cluster, &self.plan.selector);
@@ -623,68 +454,6 @@ impl Task {
             tracing::debug!(singleton = place.1, number, %error, "the number of a run was not noted");
         }
     }
-
-    /// Notes why it runs nowhere, if that is so.
-    fn remark(&mut self, facts: &ClusterFacts) {
-        let name = &self.plan.name;
-        let state = self.singletons.cluster.state();
-        let fits = |member: &Member| self.plan.selector.includes(member.profile());
-        let remark = if self.actor.is_some() && self.starting.is_none() {
-            None
-        } else if self.groups.has_member(name) {
-            // What kept it from running here is not why it may run nowhere later.
-            self.failure = None;
-            None
-        } else if let Some(host) = self.groups.handing_over(&self.core, name) {
-            Some(format!("it finishes on {host} what it was told, and later tells wait"))
-        } else if let Some(failure) = &self.failure {
-            let start = if failure == ENDS_EARLY { "" } else { "it does not start here: " };
-            Some(format!("{start}{failure}"))
-        } else if self.starting.is_some() {
-            Some(
-                "it is starting here, and tells wait for up to `association.give_up_after`"
-                    .to_owned(),
-            )
-        } else if facts.incarnation.is_none() {
-            // It may be about to be declared dead by the other side of a partition.
-            let is_member = self.singletons.cluster.phase() == Phase::Member;
-            let why = if is_member { "may have to go" } else { "is in no cluster" };
-            Some(format!("this node {why}, so it does not start it"))
-        } else if !state.members().iter().any(fits) {
-            Some(format!("no member has {}", self.plan.selector))
-        } else if let Some(missing) = self.candidate.waits_for().filter(|it| !it.is_empty()) {
-            let missing: Vec<_> =
-                missing.iter().take(MOST_LISTED).map(UniqueAddress::to_string).collect();
-            Some(format!(
-                "it starts here when these have answered, or are removed: {}",
-                missing.join(", ")
-            ))
-        } else {
-            Some(self.whereabouts())
-        };
-        if let Some(standing) = self.singletons.by_name.lock().get_mut(name) {
-            standing.remark = remark;
-        }
-    }
-
-    /// Says where it is, as far as this node knows, if nobody here can tell it anything.
-    fn whereabouts(&self) -> String {
-        let state = self.singletons.cluster.state();
-        let is_lost = |at: &Address| state.unreachable().iter().any(|it| it.address() == at);
-        let host = self.groups.closed_member(&self.plan.name).filter(is_lost);
-        match (host, self.candidate.waits_for_the_dead(now())) {
-            (Some(host), _) => out_of_reach(&host),
-            // In brackets, so that members who say it at other times say the same.
-            (None, Some(left)) => format!(
-                "it waits for a member that was taken out unheard, and may still run it (up to {} s more)",
-                left.as_secs() + 1
-            ),
-            (None, None) if state.self_member().is_some_and(|own| own.status().is_entering()) => {
-                "this node has only just joined, and has not heard where it runs".to_owned()
-            }
-            (None, None) => NOWHERE.to_owned(),
-        }
-    }
 }
 
 fn age(member: &Member) -> Option<Age> {
@@ -708,20 +477,3 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 /// How long the others are waited for, to know that it has left.
 const NOTICE: Duration = Duration::from_secs(1);
-/// The time for those who have waited for room at an actor that has left its group, beside that for
-/// two exchanges with them.
-const QUIET: Duration = Duration::from_millis(200);
-/// The time between two looks at what an actor has to do before its end.
-const LOOK_FOR_END: Duration = Duration::from_millis(20);
-/// A run that ends by itself within this time counts as one that has not started: not all
-/// frameworks tell.
-const AT_ITS_START: Duration = Duration::from_secs(1);
-/// Says that a run was shorter than that. Not each framework tells which of the two it was.
-const ENDS_EARLY: &str = "it has ended right after its start: that has failed, or one of its \
-                          first messages has ended it";
-/// The time after which it is logged that a run does not end, and then less and less often.
-const WARN_AFTER: Duration = Duration::from_secs(10);
-/// Members that are listed in a remark.
-const MOST_LISTED: usize = 8;
-/// A longer round trip was measured across an outage, and says nothing of the next one.
-const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(750);

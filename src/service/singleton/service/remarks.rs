@@ -1,0 +1,77 @@
+//! What a node says of a singleton that runs nowhere, as far as it knows.
+
+use super::Task;
+use super::runs::ENDS_EARLY;
+use crate::address::{Address, UniqueAddress};
+use crate::membership::explain::out_of_reach;
+use crate::membership::{Member, Phase};
+use crate::node::clock::now;
+use crate::service::singleton::NOWHERE;
+use crate::service::singleton::claim::ClusterFacts;
+
+impl Task {
+    /// Notes why it runs nowhere, if that is so.
+    pub(super) fn remark(&mut self, facts: &ClusterFacts) {
+        let name = &self.plan.name;
+        let state = self.singletons.cluster.state();
+        let fits = |member: &Member| self.plan.selector.includes(member.profile());
+        let remark = if self.actor.is_some() && self.starting.is_none() {
+            None
+        } else if self.groups.has_member(name) {
+            // What kept it from running here is not why it may run nowhere later.
+            self.failure = None;
+            None
+        } else if let Some(host) = self.groups.handing_over(&self.core, name) {
+            Some(format!("it finishes on {host} what it was told, and later tells wait"))
+        } else if let Some(failure) = &self.failure {
+            let start = if failure == ENDS_EARLY { "" } else { "it does not start here: " };
+            Some(format!("{start}{failure}"))
+        } else if self.starting.is_some() {
+            Some(
+                "it is starting here, and tells wait for up to `association.give_up_after`"
+                    .to_owned(),
+            )
+        } else if facts.incarnation.is_none() {
+            // It may be about to be declared dead by the other side of a partition.
+            let is_member = self.singletons.cluster.phase() == Phase::Member;
+            let why = if is_member { "may have to go" } else { "is in no cluster" };
+            Some(format!("this node {why}, so it does not start it"))
+        } else if !state.members().iter().any(fits) {
+            Some(format!("no member has {}", self.plan.selector))
+        } else if let Some(missing) = self.candidate.waits_for().filter(|it| !it.is_empty()) {
+            let missing: Vec<_> =
+                missing.iter().take(MOST_LISTED).map(UniqueAddress::to_string).collect();
+            Some(format!(
+                "it starts here when these have answered, or are removed: {}",
+                missing.join(", ")
+            ))
+        } else {
+            Some(self.whereabouts())
+        };
+        if let Some(standing) = self.singletons.by_name.lock().get_mut(name) {
+            standing.remark = remark;
+        }
+    }
+
+    /// Says where it is, as far as this node knows, if nobody here can tell it anything.
+    fn whereabouts(&self) -> String {
+        let state = self.singletons.cluster.state();
+        let is_lost = |at: &Address| state.unreachable().iter().any(|it| it.address() == at);
+        let host = self.groups.closed_member(&self.plan.name).filter(is_lost);
+        match (host, self.candidate.waits_for_the_dead(now())) {
+            (Some(host), _) => out_of_reach(&host),
+            // In brackets, so that members who say it at other times say the same.
+            (None, Some(left)) => format!(
+                "it waits for a member that was taken out unheard, and may still run it (up to {} s more)",
+                left.as_secs() + 1
+            ),
+            (None, None) if state.self_member().is_some_and(|own| own.status().is_entering()) => {
+                "this node has only just joined, and has not heard where it runs".to_owned()
+            }
+            (None, None) => NOWHERE.to_owned(),
+        }
+    }
+}
+
+/// Members that are listed in a remark.
+const MOST_LISTED: usize = 8;
