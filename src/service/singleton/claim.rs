@@ -272,8 +272,7 @@ impl Candidate {
 
     /// Returns how long it begins nowhere yet, if who was lost to the cluster may still run it.
     pub(super) fn waits_for_the_dead(&self, now: Instant) -> Option<Duration> {
-        let lost_at = self.facts.lost_at.filter(|at| is_early(now, Some(*at), self.margin))?;
-        Some(self.margin.saturating_sub(now.saturating_duration_since(lost_at)))
+        (self.facts.lost_at? + self.margin).checked_duration_since(now)
     }
 
     /// Returns whom this node waits for; none unless it claims the singleton.

@@ -21,20 +21,33 @@ impl Membership {
 
     /// Declares members dead by hand, and says what comes of it if they still run.
     pub(super) fn overrule(&mut self, now: Instant, nodes: &[UniqueAddress]) -> Vec<String> {
-        let Some(node) = nodes.iter().find(|node| self.may_run_unwarned(node)) else {
+        // Also one that another member was told to declare dead: that member may be gone soon.
+        let may_run = |node: &&UniqueAddress| match self.is_down(node) {
+            true => **node != self.own && !self.gossip.has_seen(node) && !self.ended.contains(node),
+            false => self.may_run_unwarned(node),
+        };
+        let Some(node) = nodes.iter().find(may_run) else {
             self.down(nodes);
             self.settle(now);
             return Vec::new();
         };
-        let (decided_at, was_outvoted) = (self.decided_at(now, node), self.is_outvoted(now));
         self.unwarned.retain(|_, at| now < *at);
+        let known = self.unwarned.get(node).copied();
+        let decided_at = known.unwrap_or_else(|| self.decided_at(now, node));
+        let was_outvoted = self.is_outvoted(now);
         self.unwarned.insert(node.clone(), decided_at);
         self.down(nodes);
         self.settle(now);
         let (node, wait) = (node.address(), seconds(decided_at - now + self.detection_time()));
+        let singletons = match self.own_status() {
+            Some(MemberStatus::Leaving | MemberStatus::Exiting) => {
+                "this node is leaving, and once it has gone no singleton waits for that".to_owned()
+            }
+            _ => format!("singletons wait up to {wait} for that, as long as this node is a member"),
+        };
         let runs_on = format!(
             "if {node} still runs and is cut off, it goes on until its own side gives up: \
-             singletons wait up to {wait} for that, and its entities may run twice"
+             {singletons}, and its entities may run twice"
         );
         let missing = self.view().unreachable();
         let missing: Vec<_> = missing.into_iter().map(UniqueAddress::address).collect();
@@ -97,14 +110,21 @@ impl Membership {
     }
 
     fn may_run_unwarned(&self, node: &UniqueAddress) -> bool {
-        let is_down = self.gossip.member(node).is_some_and(|it| it.status() == MemberStatus::Down);
-        *node != self.own && !is_down && !self.ended.contains(node)
+        *node != self.own && !self.is_down(node) && !self.ended.contains(node)
+    }
+
+    fn is_down(&self, node: &UniqueAddress) -> bool {
+        self.gossip.member(node).is_some_and(|it| it.status() == MemberStatus::Down)
     }
 
     /// Returns when the strategy would decide about a member, if that is cut off by now.
     fn decided_at(&self, now: Instant, node: &UniqueAddress) -> Instant {
         if self.gossip.reachability().is_reachable(node) {
             return now + self.detection_time() + self.stable_after();
+        }
+        if self.is_down(node) {
+            // It has no part in a forecast any more.
+            return now + self.stable_after();
         }
         // About another data centre it never does.
         self.forecast(now).map_or(now, |forecast| now + forecast.due_in)

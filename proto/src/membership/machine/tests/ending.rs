@@ -5,6 +5,7 @@ use super::{
     address,
 };
 use crate::address::{Uid, UniqueAddress};
+use crate::membership::member::Member;
 
 #[test]
 fn a_member_leaves_without_any_downing() {
@@ -278,6 +279,31 @@ fn nobody_waits_for_a_member_that_has_heard_that_it_is_dead() {
         world.run(3);
         assert_eq!(world.nodes[&1].unwarned_until().is_some(), is_cut_off);
     }
+}
+
+#[test]
+fn each_who_is_told_to_declare_a_member_dead_waits_for_it_and_says_so() {
+    let mut world = World::formed(&[1, 2, 3, 4, 5]);
+    // Nobody is removed while the fourth has not seen it.
+    world.cut_off(&[1, 2, 3], &[4, 5]);
+    let order = |world: &mut World, by| {
+        let said = world.with(by, |node, now| node.handle_down_with_warnings(now, &address(5)));
+        said.unwrap().join("\n")
+    };
+    order(&mut world, 1);
+    let until = world.nodes[&1].unwarned_until();
+    world.run(3);
+    let is_down = |it: &Member| it.status() == MemberStatus::Down;
+    assert!(
+        world.nodes[&2].state().members().iter().any(is_down),
+        "it has heard of the first order"
+    );
+    assert!(order(&mut world, 2).contains("singletons wait up to"));
+    assert!(world.nodes[&2].unwarned_until() >= until);
+    order(&mut world, 1);
+    assert_eq!(world.nodes[&1].unwarned_until(), until, "the same order adds no time");
+    world.with(3, |node, now| node.handle_leave(now, &address(3))).unwrap();
+    assert!(order(&mut world, 3).contains("no singleton waits"));
 }
 
 #[test]
