@@ -13,7 +13,7 @@ use crate::address::{Address, AddressError, Endpoint};
 use crate::association::AssociationState;
 use crate::association::control::ASKING;
 use crate::event::{OneLine, Reason};
-use crate::node::{AskError, Node, NodeBuilder, RemoteRef, ResolveError, StartError};
+use crate::node::{AskError, Node, NodeBuilder, RemoteRef, ResolveError, StartError, TellError};
 
 /// Asks a node about itself and its cluster, as its operator.
 ///
@@ -367,6 +367,8 @@ fn refused(at: &RemoteRef, why: AskError) -> AdminError {
     let node = node_of(at);
     match why {
         AskError::Failed(Reason::UnknownPath | Reason::UnknownManifest) => AdminError::Off { node },
+        // The first release knows no questions.
+        AskError::Tell(TellError::UnknownToPeer { .. }) => AdminError::Off { node },
         AskError::Failed(Reason::NotAccepted) => AdminError::NotAllowed { node },
         // Of what the node in between was told there are only the words.
         AskError::ActorFailed(why) => match why.split_once(MAY_BE_TAKEN) {
