@@ -205,7 +205,7 @@ fn check(core: &Core, hello: &Hello, names: Option<&PeerNames>) -> Result<(), Re
     if names.is_some_and(PeerNames::are_of_client)
         && core.gossip.has_member_at(hello.from.address())
     {
-        let names = "no node: it is for clients alone, and that is a member's address".to_owned();
+        let names = "a member's address in vain: it is for clients alone".to_owned();
         return Err(Refusal::Certificate { claimed: hello.from.address().clone(), names });
     }
     check_names(names, hello.from.address())

@@ -101,18 +101,28 @@ impl Facts {
         time.max(self.from.unix_duration()).min(self.until.unix_duration())
     }
 
+    /// Returns how little use it is: 0 if it is valid and does not end soon.
+    pub(super) fn rank(&self, now: SystemTime) -> u8 {
+        match self.age(now) {
+            None => 0,
+            Some(EXPIRES_SOON) => 1,
+            Some(_) => 2,
+        }
+    }
+
     /// Says why it is not valid now, or will soon not be.
     pub(super) fn age(&self, now: SystemTime) -> Option<&'static str> {
         let (from, until) = (self.from.to_system_time(), self.until.to_system_time());
         match now {
             _ if now < from => Some("is not valid yet"),
             _ if now > until => Some("has expired"),
-            _ if now + SOON > until => Some("expires soon"),
+            _ if now + SOON > until => Some(EXPIRES_SOON),
             _ => None,
         }
     }
 }
 
+pub(super) const EXPIRES_SOON: &str = "expires soon";
 const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
 /// The lengths of keys whose signatures are taken.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;

@@ -97,11 +97,22 @@ fn of(fault: &CertificateError) -> String {
 /// Finds the words for a fault that has no type here: it comes from `webpki`, or has been through
 /// QUIC, which makes a text of it.
 fn rare(fault: &str) -> String {
+    let between = fault.split_once("Intermediate(").and_then(|(_, rest)| rest.split_once(')'));
+    if let Some((why, _)) = between {
+        return format!("{BY_INTERMEDIATE} {}", why.trim_matches(['"', '\\']));
+    }
     let words = RARE.iter().find(|(name, _)| fault.contains(name)).map(|(_, words)| *words);
     let excerpt = || fault.chars().take(LONGEST_EXCERPT).collect::<String>();
     words.map_or_else(|| format!("is of no use: {}", excerpt()), ToOwned::to_owned)
 }
 
+/// What is wrong with the dates of an authority between a certificate and the one that nodes know.
+#[derive(Debug, thiserror::Error)]
+#[error("{self:?}")]
+pub(super) struct Intermediate(pub(super) String);
+
+/// What stands in front of that.
+pub(super) const BY_INTERMEDIATE: &str = "is signed by an intermediate authority whose certificate";
 /// What is said of a certificate whose authority is not known.
 pub(super) const OF_STRANGERS: &str = "is signed by no authority that this node knows";
 

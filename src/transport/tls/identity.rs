@@ -10,7 +10,8 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 
-use super::certificate::{self, Facts};
+use super::certificate::{self, EXPIRES_SOON, Facts};
+use super::error_text::BY_INTERMEDIATE;
 use super::keys::{Faults, Keys};
 use super::pem::{Contents, IdentityError, Sources};
 use crate::address::Address;
@@ -203,7 +204,12 @@ impl Identity {
         let is_said = |age: &&str| fault.as_ref().is_some_and(|why| why.starts_with(age));
         let age = facts.age(SystemTime::now()).filter(|age| !is_said(age));
         let age = age.map(|age| format!("{age}: it is {}", facts.dates()));
-        let all = [fault, age, self.0.misnamed(facts, own)].into_iter().flatten();
+        // Whether one that has ended matters depends on the authorities, and is among the faults.
+        let mut above = keys.intermediates().into_iter();
+        let above = above.find(|it| it.age(SystemTime::now()) == Some(EXPIRES_SOON)).map(|it| {
+            format!("{BY_INTERMEDIATE} {EXPIRES_SOON}: {} is {}", it.title(), it.dates())
+        });
+        let all = [fault, age, above, self.0.misnamed(facts, own)].into_iter().flatten();
         first.chain(all.map(|why| format!("the certificate of this node {why}"))).collect()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
@@ -78,6 +78,12 @@ impl Keys {
     /// Returns what the own certificate says.
     pub(super) fn facts(&self) -> Option<&Facts> {
         self.own.as_ref().map(|own| &own.facts)
+    }
+
+    /// Returns what the certificates say that are shown with the own one.
+    pub(super) fn intermediates(&self) -> Vec<Facts> {
+        let above = self.own.iter().flat_map(|own| own.key.cert.iter().skip(1));
+        above.filter_map(|der| certificates::read(der)).collect()
     }
 
     /// Returns the authorities that are of no use, since their keys are too weak.
@@ -284,12 +290,14 @@ fn chain(
 ) -> Vec<CertificateDer<'static>> {
     let known: Vec<_> =
         known.iter().filter_map(|der| Some((der, certificates::read(der)?))).collect();
-    let (mut chain, mut last) = (vec![own.clone()], facts);
+    let (mut chain, mut last, now) = (vec![own.clone()], facts, SystemTime::now());
     while chain.len() < LONGEST_CHAIN {
         let is_next = |(_, facts): &&(_, Facts)| {
             facts.subject == last.issuer && facts.subject != facts.issuer
         };
-        let Some((der, facts)) = known.iter().find(is_next) else { break };
+        // A renewed one may have been put beside the former one.
+        let next = known.iter().filter(is_next).min_by_key(|(_, it)| it.rank(now));
+        let Some((der, facts)) = next else { break };
         chain.push((*der).clone());
         last = facts;
     }

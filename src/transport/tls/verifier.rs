@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -15,6 +16,7 @@ use rustls::{
 };
 
 use super::certificate::{self, Facts};
+use super::error_text::{self, Intermediate};
 
 /// The authorities whose certificates a node takes.
 #[derive(Debug, Clone)]
@@ -66,13 +68,28 @@ impl Authorities {
     }
 
     /// Tells a signature by a weak key, which is not even looked at, from one by another key than
-    /// that of the authority.
+    /// that of the authority; and the dates of an intermediate authority from those of the
+    /// certificate itself.
     fn judge(
         &self,
         error: Error,
         leaf: &CertificateDer<'_>,
         above: &[CertificateDer<'_>],
     ) -> Error {
+        if let Error::InvalidCertificate(
+            CertificateError::ExpiredContext { time, .. }
+            | CertificateError::NotValidYetContext { time, .. },
+        ) = error
+        {
+            let time = Duration::from_secs(time.as_secs());
+            let is_valid = certificate::read(leaf).is_some_and(|it| it.nearest_valid(time) == time);
+            return match error_text::of_certificate(&error).filter(|_| is_valid) {
+                Some(why) => {
+                    CertificateError::Other(OtherError(Arc::new(Intermediate(why)))).into()
+                }
+                None => error,
+            };
+        }
         if error != CertificateError::BadSignature.into() {
             return error;
         }

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, CustomExtension,
@@ -12,7 +13,7 @@ use rcgen::{
 };
 use tellwire::event::NodeEvent;
 use tellwire::node::Observed;
-use tellwire::transport::{Identity, IdentityError, Quic};
+use tellwire::transport::{Identity, IdentityError, Quic, Tls};
 
 use super::{ask, double, node};
 use crate::common::pki::{Authority, Issued};
@@ -242,7 +243,7 @@ fn a_file_of_no_use_is_named_with_what_is_wrong() {
 fn a_changed_certificate_that_peers_would_refuse_is_not_taken() {
     let (folder, authority) = folder();
     let identity = folder.identity().unwrap();
-    let yesterday = std::time::SystemTime::now() - std::time::Duration::from_secs(24 * 60 * 60);
+    let yesterday = SystemTime::now() - Duration::from_secs(24 * 60 * 60);
     let expired = authority.issue_with(&["127.0.0.1", "new.shop"], |params| {
         params.not_after = yesterday.into();
     });
@@ -275,7 +276,7 @@ fn a_changed_certificate_that_peers_would_refuse_is_not_taken() {
 #[test]
 fn a_certificate_that_has_expired_gives_way_to_none_that_takes_its_use_away() {
     let authority = Authority::new("the shop");
-    let yesterday = std::time::SystemTime::now() - std::time::Duration::from_secs(24 * 60 * 60);
+    let yesterday = SystemTime::now() - Duration::from_secs(24 * 60 * 60);
     let issue = |of: &Authority, name: &str, usages: &[Usage], is_over: bool| {
         of.issue_with(&["127.0.0.1", name], |params| {
             params.extended_key_usages = usages.to_vec();
@@ -347,8 +348,8 @@ async fn a_changed_certificate_has_to_name_the_node_if_the_former_one_does() {
 async fn a_certificate_that_ends_soon_is_reported_once_for_all_networks_and_explained() {
     let authority = Authority::new("the shop");
     let issued = authority.issue_with(&["127.0.0.1"], |params| {
-        let in_a_week = std::time::Duration::from_secs(7 * 24 * 60 * 60);
-        params.not_after = (std::time::SystemTime::now() + in_a_week).into();
+        let in_a_week = Duration::from_secs(7 * 24 * 60 * 60);
+        params.not_after = (SystemTime::now() + in_a_week).into();
     });
     let identity = authority.identity_of(&issued);
     let builder = super::builder(identity.clone()).transport(Quic::new(identity));
@@ -454,11 +455,61 @@ async fn a_certificate_that_no_peer_takes_is_reported_at_the_start_in_words() {
     }
 }
 
+#[tokio::test]
+async fn the_end_of_an_intermediate_authority_is_announced_and_then_named_by_both_sides() {
+    let (root, now) = (Authority::new("the shop"), SystemTime::now());
+    let day = Duration::from_secs(super::DAY);
+    let until = |end: SystemTime| root.below_with("its nodes", |it| it.not_after = end.into());
+    let below = |between: &Authority, beside: &str| {
+        let issued = between.issue(&["127.0.0.1"]);
+        let all = issued.certificate + beside + &between.pem();
+        Identity::from_pem(all, &issued.key, root.pem()).unwrap()
+    };
+    let by = "is signed by an intermediate authority whose certificate";
+    for (end, age) in [(now + 3 * day, "expires soon: CN=its nodes"), (now - day, "has expired")] {
+        let ada = node(below(&until(end), "")).await;
+        let mut events = ada.events();
+        let said = event(&mut events, |event| match event {
+            NodeEvent::Certificate { why } => Some(why),
+            _ => None,
+        });
+        let said = said.await;
+        assert!(said.starts_with(&format!("the certificate of this node {by} {age}")), "{said}");
+    }
+
+    let ended = until(now - day);
+    for scheme in ["tls", "quic"] {
+        let start = async |identity: Identity| {
+            let builder = tellwire::Node::builder("Test").listen(format!("{scheme}://127.0.0.1:0"));
+            let builder = builder.transport(Quic::new(identity.clone()));
+            builder.transport(Tls::new(identity)).start().await.unwrap()
+        };
+        let (ada, bob) =
+            (start(root.identity(&["127.0.0.1"])).await, start(below(&ended, "")).await);
+        let mut events = [ada.events(), bob.events()];
+        bob.resolve(ada.path("/user/till").unwrap()).unwrap().tell(&7_u64).unwrap();
+        for events in &mut events {
+            let said = event(events, |event| match event {
+                NodeEvent::HandshakeRefused { why, .. } => Some(why),
+                _ => None,
+            });
+            let said = said.await;
+            assert!(said.contains(&format!("{by} has expired: it was valid until 2")), "{said}");
+            assert!(said.ends_with('Z'), "{said}");
+        }
+    }
+
+    // The renewed one was appended to the file.
+    let ada = node(root.identity(&["127.0.0.1"])).await;
+    let bob = node(below(&until(now + 90 * day), &ended.pem())).await;
+    assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
+}
+
 #[test]
 fn a_changed_certificate_is_taken_as_soon_as_it_is_valid() {
     let (folder, authority) = folder();
     let identity = folder.identity().unwrap();
-    let soon = std::time::SystemTime::now() + std::time::Duration::from_secs(3);
+    let soon = SystemTime::now() + Duration::from_secs(3);
     let next = authority.issue_with(&["127.0.0.1", "new.shop"], |params| {
         params.not_before = soon.into();
     });
@@ -467,7 +518,7 @@ fn a_changed_certificate_is_taken_as_soon_as_it_is_valid() {
     for _ in 0..2 {
         let reloaded = identity.reload();
         // By the whole seconds that it counts in; the machine may have stood still until then.
-        if std::time::SystemTime::now() + std::time::Duration::from_secs(1) < soon {
+        if SystemTime::now() + Duration::from_secs(1) < soon {
             let refused = reloaded.unwrap_err().to_string();
             assert!(refused.contains("is not valid yet"), "{refused}");
         }
@@ -475,7 +526,7 @@ fn a_changed_certificate_is_taken_as_soon_as_it_is_valid() {
     let patience = std::time::Instant::now() + crate::common::LONG;
     while identity.reload().is_err() {
         assert!(std::time::Instant::now() < patience, "it is never taken");
-        std::thread::sleep(std::time::Duration::from_millis(50));
+        std::thread::sleep(Duration::from_millis(50));
     }
     assert!(format!("{identity:?}").contains("new.shop"), "{identity:?}");
 }
