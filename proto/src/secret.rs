@@ -13,6 +13,8 @@
 //! Each code is an HMAC-SHA256 over both numbers, both nodes and the versions, so it is of use
 //! neither later nor to anybody else.
 
+mod array;
+
 use std::fmt;
 
 use hmac::{Hmac, Mac};
@@ -42,11 +44,23 @@ pub struct SharedSecret {
 #[expect(missing_docs, reason = "the fields are named after what they hold")]
 pub enum ProofPdu {
     /// The acceptor asks for a proof.
-    Challenge { from: UniqueAddress, number: Number },
+    Challenge {
+        from: UniqueAddress,
+        #[serde(deserialize_with = "array::one")]
+        number: Number,
+    },
     /// The dialler gives one for each secret that it knows.
-    Answer { number: Number, codes: Vec<Code> },
+    Answer {
+        #[serde(deserialize_with = "array::one")]
+        number: Number,
+        #[serde(deserialize_with = "array::many")]
+        codes: Vec<Code>,
+    },
     /// The acceptor knows one of them too.
-    Proof { code: Code },
+    Proof {
+        #[serde(deserialize_with = "array::one")]
+        code: Code,
+    },
 }
 
 /// What the proofs of one link are about.

@@ -280,10 +280,15 @@ impl Task {
             self.end_after_standstill(now().saturating_duration_since(waits_since)).await;
             self.end_with_node().await;
             let facts = self.facts();
-            self.remark(&facts);
+            let takes_part = facts.incarnation.is_some();
+            self.remark(takes_part);
             self.candidate.look(now(), self.core.clock.ms(), facts, &mut steps);
             for step in steps {
+                let is_start = matches!(step, Step::Start { .. });
                 self.carry_out(step).await;
+                if is_start {
+                    self.remark(takes_part);
+                }
             }
         }
         self.stop_run(false).await;

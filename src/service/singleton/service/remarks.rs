@@ -7,11 +7,10 @@ use crate::membership::explain::out_of_reach;
 use crate::membership::{Member, Phase};
 use crate::node::clock::now;
 use crate::service::singleton::NOWHERE;
-use crate::service::singleton::claim::ClusterFacts;
 
 impl Task {
     /// Notes why it runs nowhere, if that is so.
-    pub(super) fn remark(&mut self, facts: &ClusterFacts) {
+    pub(super) fn remark(&mut self, takes_part: bool) {
         let name = &self.plan.name;
         let state = self.singletons.cluster.state();
         let fits = |member: &Member| self.plan.selector.includes(member.profile());
@@ -31,7 +30,7 @@ impl Task {
                 "it is starting here, and tells wait for up to `association.give_up_after`"
                     .to_owned(),
             )
-        } else if facts.incarnation.is_none() {
+        } else if !takes_part {
             // It may be about to be declared dead by the other side of a partition.
             let is_member = self.singletons.cluster.phase() == Phase::Member;
             let why = if is_member { "may have to go" } else { "is in no cluster" };
