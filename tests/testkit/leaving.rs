@@ -286,6 +286,21 @@ async fn who_is_declared_dead_while_it_leaves_is_not_missed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn who_is_about_to_come_back_by_itself_is_not_said_to_need_a_restart() {
+    let network = cluster(3, WhenDowned::Rejoin).await;
+    let (first, last) = (network.node(0).unwrap(), network.node(2).unwrap());
+    let before = last.unique_address();
+    first.cluster().down(&last.address()).await.unwrap();
+    let mut answers = Vec::new();
+    while last.unique_address() == before {
+        answers.push(last.cluster().join([first.address()]).await.err().map(|it| it.to_string()));
+        sleep(Duration::from_millis(10)).await;
+    }
+    let says = |words| answers.iter().flatten().any(|it| it.contains(words));
+    assert!(says("begins anew by itself") && !says("restart"), "{answers:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_the_library_says_to_a_member_that_is_lost_is_nothing_left_undone() {
     for lost in 0..3 {
         let network = cluster(3, WhenDowned::Rejoin).await;

@@ -49,10 +49,7 @@ pub(crate) async fn explain(
                 all.push(Said::new(&admin, node, problems, full).await);
             }
             Err(error) if nodes.is_empty() && is_not_allowed(&error) => {
-                // It may not have heard yet that the first one is a member.
-                if !is_entering(&first) {
-                    all.push(Said { node, takes_no_questions: true, ..Said::default() });
-                }
+                all.push(Said { node, takes_no_questions: true, ..Said::default() });
             }
             Err(error) => {
                 let why = match nodes.is_empty() {
@@ -67,6 +64,10 @@ pub(crate) async fn explain(
     }
     // A member that does not answer takes seconds, after which the first one may know more.
     let latest = connection.admin.node().await?;
+    if !is_known_member(&first) || !is_known_member(&latest) {
+        // That may be why they refuse it.
+        all.retain(|said| !said.takes_no_questions);
+    }
     all[0].problems.retain(|problem| !at_first.contains(problem));
     let problems = unsaid(&mut all, found(&latest, expect));
     all[0].problems.splice(0..0, problems);
@@ -172,8 +173,10 @@ async fn blame(
     Ok(known.or_else(silent).into_iter().collect())
 }
 
-fn is_entering(node: &NodeReport) -> bool {
-    node.members.iter().any(|it| it.node == node.node && it.status == "Joining")
+/// Returns whether the others take a node for a member, as far as it can tell.
+fn is_known_member(node: &NodeReport) -> bool {
+    let is_known = |it: &MemberReport| matches!(&*it.status, "WeaklyUp" | "Up" | "Leaving");
+    node.members.iter().any(|it| it.node == node.node && is_known(it))
 }
 
 fn is_leaving(member: &MemberReport) -> bool {

@@ -165,12 +165,16 @@ impl Gossiper {
     /// Returns when this node begins anew, if its membership has ended and it is to have another.
     fn renewal(&self) -> Option<Instant> {
         let Phase::Stopped(cause) = self.machine.phase() else { return None };
+        self.machine.poll_renewal().filter(|_| self.returns_after(cause))
+    }
+
+    /// Returns whether this node is to have another membership when one ends so.
+    fn returns_after(&self, cause: StopCause) -> bool {
         let core = &self.core;
         let rejoins =
             cause != StopCause::Left && core.settings.cluster.when_downed == WhenDowned::Rejoin;
         let is_open = !core.directory.is_closing() && !core.tasks.closing.is_cancelled();
-        let is_wanted = (cause == StopCause::Merged || rejoins) && !self.stays_out && is_open;
-        self.machine.poll_renewal().filter(|_| is_wanted)
+        (cause == StopCause::Merged || rejoins) && !self.stays_out && is_open
     }
 
     /// Begins anew as another incarnation: first all links, then the membership.
@@ -279,6 +283,16 @@ impl Gossiper {
     }
 
     fn join(&mut self, seeds: Vec<Address>) -> Result<(), JoinError> {
+        if self.is_over() {
+            let cause = match self.machine.phase() {
+                Phase::Stopped(cause) => cause,
+                _ => StopCause::Downed,
+            };
+            return Err(match self.returns_after(cause) {
+                true => JoinError::BeginsAnew(cause),
+                false => JoinError::Stopped(cause),
+            });
+        }
         let is_member = |seed| self.machine.gossip().members_at(seed).next().is_some();
         if self.machine.phase() == Phase::Member && !seeds.iter().all(is_member) {
             // They may lead to another cluster, with which this one becomes one.

@@ -92,6 +92,9 @@ pub enum JoinError {
         /// Which seed.
         seed: Address,
     },
+    /// A membership has just ended, and the node is about to begin another: ask again then.
+    #[error("{0}; it begins anew by itself in a moment, and looks for its cluster")]
+    BeginsAnew(StopCause),
 }
 
 /// Why a request about a member is refused. Nothing was changed.

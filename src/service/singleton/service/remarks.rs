@@ -61,7 +61,7 @@ impl Task {
             (Some(host), _) => out_of_reach(&host),
             // In brackets, so that members who say it at other times say the same.
             (None, Some(left)) => format!(
-                "it waits for a member that was taken out unheard, and may still run it (up to {} s more)",
+                "it waits for a member that was taken out unheard, and may still run it ({} s more for that one)",
                 left.as_secs() + 1
             ),
             (None, None) if state.self_member().is_some_and(|own| own.status().is_entering()) => {
