@@ -941,3 +941,15 @@ async fn a_seed_that_appears_in_the_file_and_is_of_no_use_is_named_until_it_is_g
     std::fs::write(file.path(), "").unwrap();
     within("nothing to be wrong", says(|said| said.is_empty())).await;
 }
+
+#[tokio::test]
+async fn who_is_refused_under_the_name_of_a_member_that_runs_is_not_taken_for_mended() {
+    let secret = "6f1ed002ab5595859014ebf0951522d9";
+    let host = with_seed("").shared_secret(secret).start().await.unwrap();
+    let member = with_seed(host.address()).shared_secret(secret).start().await.unwrap();
+    within("the member", member.cluster().when_up()).await.unwrap();
+    let guest = with_seed("").advertise(member.listens_on().to_string()).standalone();
+    let guest = guest.shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5").start().await.unwrap();
+    Admin::new(&guest, &host.address()).unwrap().ping().await.unwrap_err();
+    says(&host, &format!("secrets; it calls itself {} (127.0.0.1)", member.address())).await;
+}

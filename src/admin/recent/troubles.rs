@@ -246,7 +246,9 @@ impl Trouble {
         ];
         let runs_again = node.core().peers.view(address, |peer| {
             let view = peer.view();
-            view.up_since.is_some() && view.peer.as_ref() != Some(member.node())
+            view.up_since.is_some()
+                && !view.is_outsider()
+                && view.peer.as_ref() != Some(member.node())
         });
         let why = met_with(node, address, explanation).why;
         let why = why.or_else(|| (runs_again == Some(true)).then(|| RUNS_AGAIN.to_owned()));

@@ -54,7 +54,7 @@ pub(crate) fn explain_silence(core: &Core, machine: &Membership, explanation: &m
         let last = core.peers.view(address, |peer| {
             let view = peer.view();
             let Some(since) = view.up_since else { return view.last_why.clone() };
-            let is_mute = is_heeded && !machine.has_heard(now(), address);
+            let is_mute = is_heeded && !view.takes_for_client && !machine.has_heard(now(), address);
             // A link outlasts a cut for a while.
             let is_heard = now() < peer.heard_at() + TO_ANSWER;
             (is_mute && is_heard && now() >= since + TO_ANSWER).then(|| MUTE.to_owned())

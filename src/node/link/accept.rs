@@ -19,6 +19,7 @@ use crate::event::NodeEvent;
 use crate::frame::{self, ClusterFrame, FrameFault};
 use crate::node::core::Core;
 use crate::node::error::ResolveError;
+use crate::node::link::dial::places;
 use crate::node::link::{HANDSHAKE_LIMIT, proof};
 use crate::node::observers::{Counters, LogLimit, OF_CLIENT};
 use crate::node::peer::input::{AcceptedLink, Input, LinkReader, LinkWriter, NewLink, check_names};
@@ -190,6 +191,20 @@ fn host_of(remote: &str) -> &str {
     remote.rsplit_once(':').map_or(remote, |(host, _)| host)
 }
 
+/// Returns whether a node that has dialled from a host is known not to be where it says. Its name is
+/// looked up only if this node has to do with that address anyway: anybody can make one up.
+async fn is_posing(core: &Core, node: &UniqueAddress, host: &str) -> bool {
+    let at = node.address();
+    if core.live_incarnation(at).is_some_and(|live| live != *node) {
+        return true;
+    }
+    let places = match core.transports.get(at.scheme()) {
+        Some(transport) if core.peers.get(at).is_some() => places(&**transport, at).await,
+        _ => Vec::new(),
+    };
+    is_elsewhere(at, host) || !places.is_empty() && places.iter().all(|it| is_elsewhere(it, host))
+}
+
 /// Returns whether an address is known to be on another machine than this host.
 fn is_elsewhere(address: &Address, host: &str) -> bool {
     let ip =
@@ -293,10 +308,11 @@ async fn refuse(
         // It has what it wanted.
         return tell_refusal(core, writer, refusal).await;
     }
-    let is_posing = |(hello, remote): &(&Hello, &str)| {
-        refusal.is_about_proof() && is_elsewhere(hello.from.address(), host_of(remote))
+    let poser = match from.filter(|_| refusal.is_about_proof()) {
+        Some((hello, remote)) if is_posing(core, &hello.from, host_of(remote)).await => from,
+        _ => None,
     };
-    if let Some((hello, remote)) = from.filter(is_posing) {
+    if let Some((hello, remote)) = poser {
         // It has proved nothing, so that says nothing of the node whose address it names.
         Counters::add(&core.observers.counters.handshakes_refused, 1);
         let why = match refusal {

@@ -29,9 +29,14 @@ pub(super) async fn dial(core: &Core, to: &Address, limit: Duration) -> Result<L
     }
 }
 
+/// Returns where the name of a peer leads, if that is found out at once.
+pub(super) async fn places(transport: &dyn Transport, to: &Address) -> Vec<Address> {
+    tokio::time::timeout(LOOKUP, transport.places(to)).await.unwrap_or_default()
+}
+
 /// Says where the name of a peer leads; nothing if its address has none.
 async fn way(transport: &dyn Transport, to: &Address) -> String {
-    let places = tokio::time::timeout(LOOKUP, transport.places(to)).await.unwrap_or_default();
+    let places = places(transport, to).await;
     if places.first() == Some(to) {
         return String::new();
     }

@@ -151,6 +151,10 @@ fn refused(alert: AlertDescription, own: &Identity) -> String {
         AlertDescription::ProtocolVersion => {
             "the peer speaks only other versions of TLS, or plain text".to_owned()
         }
+        // Without its number, which would make a new cause of all that a scanner tries.
+        other if other.as_str().is_none() => {
+            "the peer ends the handshake with an alert that TLS does not have".to_owned()
+        }
         other => {
             format!("the peer refuses the handshake or the certificate of this node: {other:?}")
         }
