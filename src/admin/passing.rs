@@ -4,6 +4,7 @@ use super::answer::{log_order, members};
 use super::client::{AdminError, ask_admin};
 use super::question::{Question, path_at};
 use crate::address::Address;
+use crate::membership::{Member, MemberStatus};
 use crate::node::WeakNode;
 
 /// Asks another member, and returns its answer as it came, or says in words why there is none.
@@ -27,9 +28,17 @@ pub(super) async fn pass_on(
         log_order(&here, by, to.as_str(), question);
         (here.resolve(path_at(to)).map_err(|error| error.to_string())?, here.address())
     };
+    let is_member = || {
+        let lives = |it: &Member| it.node().address() == to && it.status() != MemberStatus::Down;
+        node.upgrade().is_none_or(|here| {
+            let members = members(&here);
+            members.is_empty() || members.iter().any(lives)
+        })
+    };
     let by = question.is_order().then_some(by);
     ask_admin(&there, (None, by), question).await.map_err(|error| match error {
         // Whoever asks is not this node, and can do no more than ask through another member.
+        AdminError::NotAllowed { node } if !is_member() => format!("{node} is no member any more"),
         AdminError::NotAllowed { node } => {
             format!("{node} takes no questions of the member {by_way_of}")
         }

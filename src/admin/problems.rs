@@ -16,7 +16,7 @@ use super::recent::Records;
 use super::silence::silent_actors;
 use crate::address::Address;
 use crate::association::AssociationState;
-use crate::event::{NodeEvent, OneLine, cause};
+use crate::event::{CALLED_FROM, NodeEvent, OneLine, cause};
 use crate::membership::MemberStatus;
 use crate::membership::explain::{Accusation, Explanation, Met, Wrong};
 use crate::membership::machine::Phase;
@@ -184,6 +184,7 @@ fn refused(unproven: &[NodeEvent], said: &[String]) -> Vec<String> {
 
 /// Leaves out of a reason where the peer is, so that it is the same for all of whom it holds.
 fn without_place(peer: &Address, why: &str) -> String {
+    let why = why.split(CALLED_FROM).next().unwrap_or(why);
     let place = why.split_once(": ").filter(|(place, _)| place.parse::<SocketAddr>().is_ok());
     let why = place.map_or(why, |(_, why)| why);
     match why.strip_prefix(&peer.endpoint().to_string()) {

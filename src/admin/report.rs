@@ -43,8 +43,10 @@ impl NodeReport {
     #[must_use]
     pub fn members_up(&self) -> usize {
         let reaches_some = |by: &String| {
-            let missed = self.members.iter().filter(|it| it.unreachable_by.contains(by)).count();
-            missed + 1 < self.members.len()
+            // Newcomers say nothing yet.
+            let is_new = |it: &MemberReport| matches!(&*it.status, "Joining" | "WeaklyUp");
+            let reached = self.members.iter().filter(|it| !it.unreachable_by.contains(by));
+            reached.filter(|it| !is_new(it)).count() > 1
         };
         let is_reached = |it: &&MemberReport| {
             it.is_reachable || matches!(&it.unreachable_by[..], [by] if reaches_some(by))

@@ -129,6 +129,7 @@ async fn a_node_of_another_system_is_refused_with_the_reason_on_each_sides(net: 
         _ => None,
     };
     let (here, there) = (event(&mut at_ada, refused).await, event(&mut at_stranger, refused).await);
+    let here = here.split_once("; it has called from ").unwrap().0;
     assert_eq!(here.replace("this node", "it"), there, "each says who is meant");
     assert!(here.contains("`Test`") || here.contains("Other"), "{here}");
     assert_eq!(ada.cluster().members(), []);

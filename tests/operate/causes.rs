@@ -953,3 +953,25 @@ async fn who_is_refused_under_the_name_of_a_member_that_runs_is_not_taken_for_me
     Admin::new(&guest, &host.address()).unwrap().ping().await.unwrap_err();
     says(&host, &format!("secrets; it calls itself {} (127.0.0.1)", member.address())).await;
 }
+
+#[tokio::test]
+async fn one_host_that_is_refused_under_ever_other_addresses_is_one_caller() {
+    let (log, _guard) = Log::start();
+    let mut settings = tellwire::Settings::default();
+    settings.observe.log_lines_per_second = 1_000;
+    let host = with_seed("").settings(settings).shared_secret("6f1ed002ab5595859014ebf0951522d9");
+    let host = host.start().await.unwrap();
+    for number in 0..20 {
+        let guest = with_seed("").advertise(format!("tcp://guest-{number}.test:2551"));
+        let guest = guest.allow_plaintext().shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5");
+        let guest = guest.start().await.unwrap();
+        Admin::new(&guest, &host.address()).unwrap().ping().await.unwrap_err();
+    }
+    let is_of_guest = |text: &str| text.contains("guest-") && text.contains("from 127.0.0.1");
+    assert_eq!(
+        log.lines().iter().filter(|it| it.starts_with("WARN") && is_of_guest(it)).count(),
+        8
+    );
+    let events = Admin::new(&host, &host.address()).unwrap().events(None, Duration::ZERO).await;
+    assert_eq!(events.unwrap().entries.iter().filter(|it| is_of_guest(&it.text)).count(), 8);
+}

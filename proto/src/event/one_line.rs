@@ -71,9 +71,11 @@ impl Write for Line<'_> {
     }
 }
 
-/// Returns what a reason says whenever it is given: the cause, without the present time.
+/// Returns what a reason says whenever it is given: the cause, without the present time and
+/// without where a caller has come from.
 pub fn cause(why: &str) -> &str {
-    why.split(NOW).next().unwrap_or(why)
+    let why = why.split(NOW).next().unwrap_or(why);
+    why.split(CALLED_FROM).next().unwrap_or(why)
 }
 
 /// Returns whether a character shows itself, and nothing else changes by it.
@@ -92,6 +94,9 @@ fn is_plain(character: char) -> bool {
     !character.is_control() && !is_hidden
 }
 
+/// What stands before the IP address of a refused caller, at the end of the reason.
+#[doc(hidden)]
+pub const CALLED_FROM: &str = "; it has called from ";
 /// What stands before the present time in words about a certificate.
 const NOW: &str = ", and now it is ";
 /// Bytes of a text that are shown.

@@ -106,7 +106,7 @@ async fn leave(connection: &Connection, member: &str, as_json: bool) -> Result<(
 
 async fn down(admin: &Admin, member: &str, as_json: bool) -> Result<(), Trouble> {
     let report = admin.node().await?;
-    let address = find(member, &report.members).ok_or_else(|| no_member(member))?;
+    let address = find(member, &report.members).ok_or_else(|| no_member(member, &report))?;
     let warnings = admin.down_with_warnings(&address).await?;
     if as_json {
         return json(&true);
@@ -124,13 +124,19 @@ fn may_leave(named: &str, report: &NodeReport) -> Result<(), Trouble> {
             Err(Trouble::Refused(format!("{named} is {status} already; see `tellwire members`")))
         }
         // The node at hand may still look for its cluster.
-        None if !is_named(named, &report.node) => Err(no_member(named)),
+        None if !is_named(named, &report.node) => Err(no_member(named, report)),
         _ => Ok(()),
     }
 }
 
-fn no_member(named: &str) -> Trouble {
-    Trouble::Refused(format!("{named} is no member; see `tellwire members`"))
+fn no_member(named: &str, report: &NodeReport) -> Trouble {
+    let own = report.address();
+    Trouble::Refused(match report.members.iter().find(|it| it.node == report.node) {
+        Some(it) if it.status != "Down" && report.cluster.is_some() => {
+            format!("{named} is no member, as {own} sees it; see `tellwire members`")
+        }
+        _ => format!("{own} is in no cluster, and cannot tell whether {named} is: ask a member"),
+    })
 }
 
 /// Returns the way to another member, or to the node at hand.

@@ -188,6 +188,11 @@ impl Gossiper {
         self.machine.handle_renewal(now(), own);
     }
 
+    /// Forgets the refusals that are over, while that shows: it does not once their nodes are gone.
+    fn forget_mended(&self) {
+        unproven(&self.core, &self.machine.state());
+    }
+
     fn association(&mut self, event: Observed<NodeEvent>) {
         match event {
             Observed::Item(NodeEvent::NewIncarnation { previous, .. }) => {
@@ -200,6 +205,9 @@ impl Gossiper {
             Observed::Item(NodeEvent::HandshakeRefused { uid: None, .. }) => self.refused(),
             Observed::Item(NodeEvent::AssociationUp { peer }) => {
                 self.redial.found(&self.core, &self.ends.view.borrow().state, &peer);
+                if !peer.address().is_nowhere() {
+                    self.forget_mended();
+                }
             }
             Observed::Item(NodeEvent::AssociationDown { peer, .. }) => self.parted(&peer),
             Observed::Item(_) => {}
@@ -512,6 +520,7 @@ impl Gossiper {
         };
         if events.iter().any(is_change) {
             self.one_way.note_members(&self.core, &self.machine);
+            self.forget_mended();
         }
         for event in events {
             self.act_on(&event);

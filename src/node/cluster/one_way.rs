@@ -80,8 +80,12 @@ impl OneWay {
             return std::future::pending().await;
         };
         let Ok((node, Some(Err(why)))) = dialled else { return };
-        // That it has crashed is for the failure detector to say.
-        if let Some((failures, last)) = self.doubted.get_mut(&node).filter(|_| runs(core, &node)) {
+        // That it has crashed, stands still or is cut off is for the failure detector to say.
+        let is_heard = core.peers.view(node.address(), |peer| now() < peer.heard_at() + DIAL_EVERY);
+        if is_heard != Some(true) || !runs(core, &node) {
+            return;
+        }
+        if let Some((failures, last)) = self.doubted.get_mut(&node) {
             (*failures, *last) = (failures.saturating_add(1), why);
             if *failures == FAILURES {
                 tracing::warn!("{}", words(&node, last));

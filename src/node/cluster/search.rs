@@ -146,8 +146,13 @@ fn takes_place_of(node: &Address, other: &Address) -> bool {
 }
 
 /// Returns the handshakes that have failed because one of the nodes cannot prove who it is, unless
-/// that is over: the node was let in since, whatever has become of it.
+/// that is over: the node was let in since. Those that are over are forgotten, whatever becomes of
+/// their nodes.
 pub(crate) fn unproven(core: &Core, state: &ClusterState) -> Vec<NodeEvent> {
+    let alarms = core.observers.alarms();
+    if alarms.is_empty() {
+        return Vec::new();
+    }
     let mut links: Vec<_> =
         core.peers.remote().iter().filter_map(|peer| LastLink::of(peer)).collect();
     links.retain(|link| !link.peer.is_nowhere());
@@ -176,8 +181,14 @@ pub(crate) fn unproven(core: &Core, state: &ClusterState) -> Vec<NodeEvent> {
         }
         _ => false,
     };
-    let alarms = core.observers.alarms().into_iter();
-    alarms.filter(|(at, event)| !is_over(*at, event)).map(|(_, event)| event).collect()
+    let mut going_on = Vec::new();
+    for (at, event) in alarms {
+        match is_over(at, &event) {
+            true => core.observers.mended(at, &event),
+            false => going_on.push(event),
+        }
+    }
+    going_on
 }
 
 /// Puts those refusals first that matter, since only the first ones are shown: of nodes that are

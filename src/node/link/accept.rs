@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::address::{Address, UniqueAddress};
 use crate::association::control::{ASKING, ControlPdu, Hello, Refusal, VERSION, decode_pdu};
-use crate::event::NodeEvent;
+use crate::event::{CALLED_FROM, NodeEvent};
 use crate::frame::{self, ClusterFrame, FrameFault};
 use crate::node::core::Core;
 use crate::node::error::ResolveError;
@@ -326,7 +326,11 @@ async fn refuse(
     let client = remote.filter(|_| hello.is_some_and(|it| it.from.address().is_nowhere()));
     let why = match client {
         Some(remote) => format!("{}: {refusal}{OF_CLIENT}", host_of(remote)),
-        None => refusal.to_string(),
+        None => match from.filter(|(hello, _)| core.peers.get(hello.from.address()).is_none()) {
+            // It may name another address each time, so it is counted by where it is.
+            Some((_, remote)) => format!("{refusal}{CALLED_FROM}{}", host_of(remote)),
+            None => refusal.to_string(),
+        },
     };
     // Where its address has a name, nobody knows whether that leads there.
     let dialler = tracing::warn_span!("dialled", from = remote.map(host_of));

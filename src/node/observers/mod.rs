@@ -22,7 +22,7 @@ pub(crate) use self::refusals::{OF_CLIENT, for_people};
 pub use self::streams::{DeadLetterStream, EventStream, Observed};
 pub(crate) use self::streams::{Publisher, Subscription};
 use crate::address::Address;
-use crate::event::{DeadLetter, NodeEvent, Reason, cause};
+use crate::event::{CALLED_FROM, DeadLetter, NodeEvent, Reason, cause};
 use crate::node::clock::now;
 use crate::settings::ObserveSettings;
 
@@ -218,6 +218,13 @@ impl Observers {
         self.logged().values().filter_map(alarm).collect()
     }
 
+    /// Notes that one of these is mended, unless it has happened again since that time.
+    pub(crate) fn mended(&self, at: Instant, event: &NodeEvent) {
+        if let Some(logged) = self.logged().get_mut(cause(&event.to_string())) {
+            logged.alarm.take_if(|_| logged.last == at);
+        }
+    }
+
     fn logged(&self) -> MutexGuard<'_, HashMap<String, Logged>> {
         let mut logged = self.logged.lock();
         let now = now();
@@ -274,11 +281,13 @@ fn commonest(logged: &HashMap<String, Logged>) -> Option<String> {
     commonest.map(|(text, _)| text.clone())
 }
 
-/// Returns who was refused: the address that it has named, or else its IP address.
-/// None if this node has dialled it, and not heard who it is.
+/// Returns who was refused: the address that it has named if that is known here, or else its IP
+/// address. None if this node has dialled it, and not heard who it is.
 pub(crate) fn caller(event: &NodeEvent) -> Option<&str> {
     match event {
-        NodeEvent::HandshakeRefused { peer: Some(peer), uid: Some(_), .. } => Some(peer.as_str()),
+        NodeEvent::HandshakeRefused { peer: Some(peer), uid: Some(_), why } => {
+            Some(why.rsplit_once(CALLED_FROM).map_or(peer.as_str(), |(_, host)| host))
+        }
         NodeEvent::HandshakeRefused { peer: None, why, .. } => why.split(": ").next(),
         _ => None,
     }

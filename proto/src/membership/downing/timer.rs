@@ -232,10 +232,13 @@ impl Downing {
     }
 
     /// Returns from when on the other side may have declared this node dead, if it is to go. That
-    /// side may see fewer changes, and then decides before this one.
+    /// side may see fewer changes, and then decides before this one; nor need it know of those that
+    /// have joined here, and make the wait longer.
     #[must_use]
     pub fn gives_way_at(&self) -> Option<Instant> {
-        self.outvoted_since?.checked_add(self.wait(self.view.as_ref()?))
+        let members = self.view.as_ref()?.members().iter();
+        let known = members.filter(|member| member.status.is_counted()).count();
+        self.outvoted_since?.checked_add(self.settings.stable_after.for_members(known))
     }
 
     /// Notes that `by` has quarantined this node: if it is a member, this node goes at once.

@@ -60,10 +60,10 @@ impl Explanation {
                 lone.entry(observer).or_default().push(subject);
             }
         }
-        // Who reaches nobody may be the last one that is left.
+        // Who reaches nobody may be the last one that is left. Newcomers say nothing yet.
         lone.retain(|observer, _| {
             let missed = self.accusations.iter().filter(|it| it.observers.contains(observer));
-            missed.count() + 1 < self.members
+            missed.count() + 1 + self.waiting.len() < self.members
         });
         let mut lone = lone.into_tuple_vec();
         lone.sort_by_key(|(_, subjects)| Reverse(subjects.len()));

@@ -6,6 +6,7 @@ use std::time::Instant;
 use litemap::LiteMap;
 
 use super::Membership;
+use super::downing::has_vote;
 use crate::address::UniqueAddress;
 use crate::membership::centres;
 use crate::membership::event::ClusterEvent;
@@ -23,8 +24,13 @@ impl Membership {
                 Finding::Reachable(peer) => self.observe(&peer, ReachabilityStatus::Reachable),
                 Finding::Starved { silent_for } => {
                     self.downing.handle_stall(now);
-                    let members = self.view().neighbours().count();
-                    let wait = self.settings.downing.stable_after.for_members(members);
+                    let (mut members, mut known) = (0, 0);
+                    for member in self.view().neighbours() {
+                        members += 1;
+                        // The others may not have heard of the rest.
+                        known += usize::from(has_vote(member));
+                    }
+                    let wait = self.settings.downing.stable_after.for_members(known);
                     self.may_be_removed |= members > 1 && silent_for >= wait;
                     self.events.push_back(ClusterEvent::Starved { silent_for });
                     false

@@ -88,6 +88,16 @@ fn a_side_that_goes_gives_way_one_wait_after_its_first_loss() {
 }
 
 #[test]
+fn those_that_join_a_side_that_goes_do_not_put_off_when_it_gives_way() {
+    let start = Instant::now();
+    let mut machine = Downing::new(Box::new(KeepMajority::new()), DowningSettings::default());
+    for sides in ["a | b c", "a d:joining e:joining f:weakly g:joining | b c"] {
+        machine.handle_view(start, view(sides, ""));
+        assert_eq!(machine.gives_way_at(), Some(start + StableAfter::Scaled.for_members(3)));
+    }
+}
+
+#[test]
 fn changes_that_do_not_matter_leave_the_wait_alone() {
     let changes = [
         ("a b c | d", "a b c e:joining | d"),
