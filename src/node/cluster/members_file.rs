@@ -216,10 +216,12 @@ fn remember(view: &ClusterView) -> Option<Remembered> {
     let was_up = |member: &&Member| member.up_number().is_some();
     let own = view.state.self_member().filter(|own| own.status() != MemberStatus::Down)?;
     let is_entering = !was_up(&own);
-    let mut up: Vec<_> = view.state.members().iter().filter(was_up).collect();
-    up.sort_unstable_by(|one, other| one.age_order(other));
-    let members = up.into_iter().map(|member| member.node().address().clone());
-    let members: Vec<_> = members.take(MAX_SEEDS).collect();
+    let mut oldest: Vec<&Member> = Vec::new();
+    for member in view.state.members().iter().filter(was_up) {
+        oldest.insert(oldest.partition_point(|other| other.age_order(member).is_le()), member);
+        oldest.truncate(MAX_SEEDS);
+    }
+    let members: Vec<_> = oldest.iter().map(|member| member.node().address().clone()).collect();
     (!members.is_empty()).then_some(Remembered { cluster, members, is_entering })
 }
 

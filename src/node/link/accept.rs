@@ -191,8 +191,8 @@ fn host_of(remote: &str) -> &str {
     remote.rsplit_once(':').map_or(remote, |(host, _)| host)
 }
 
-/// Returns whether a node that has dialled from a host is known not to be where it says. Its name is
-/// looked up only if this node has to do with that address anyway: anybody can make one up.
+/// Returns whether a node that has dialled from a host is known not to be where it says. Its name
+/// is looked up only if this node has to do with that address anyway: anybody can make one up.
 async fn is_posing(core: &Core, node: &UniqueAddress, host: &str) -> bool {
     let at = node.address();
     if core.live_incarnation(at).is_some_and(|live| live != *node) {
