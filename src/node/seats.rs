@@ -18,6 +18,8 @@ use crate::node::observers::LogLimit;
 /// A bounded number of seats.
 #[derive(Debug)]
 pub(crate) struct Seats {
+    /// What they are for, for the log.
+    of: &'static str,
     most: usize,
     /// What bounds the number, for the log.
     limit: &'static str,
@@ -69,9 +71,14 @@ pub(crate) fn within_open_files(limit: (usize, &'static str)) -> (usize, &'stati
 
 impl Seats {
     /// Makes them for a node that logs so many lines of one kind per second.
-    pub(crate) fn new(most: usize, limit: &'static str, log_lines: u32) -> Arc<Self> {
+    pub(crate) fn new(
+        of: &'static str,
+        most: usize,
+        limit: &'static str,
+        log_lines: u32,
+    ) -> Arc<Self> {
         let log = LogLimit::each_minute(log_lines);
-        Arc::new(Self { most, limit, taken: Mutex::default(), hasher: RandomState::new(), log })
+        Arc::new(Self { of, most, limit, taken: Mutex::default(), hasher: RandomState::new(), log })
     }
 
     /// Takes a seat for a connection from a host that has said nothing yet; none if all others are
@@ -111,8 +118,8 @@ impl Seats {
 
     fn warn(&self, outcome: &str) {
         if let Some(held_back) = self.log.admit() {
-            let Self { most, limit, .. } = self;
-            tracing::warn!(most, limit, held_back, "as many connections as may be: {outcome}");
+            let Self { of, most, limit, .. } = self;
+            tracing::warn!(of, most, limit, held_back, "as many connections as may be: {outcome}");
         }
     }
 }
@@ -186,7 +193,7 @@ mod tests {
 
     #[test]
     fn the_longest_silent_one_gives_way_and_a_busy_one_never_does() {
-        let seats = Seats::new(3, "a test", 0);
+        let seats = Seats::new("a test", 3, "a test", 0);
         let take = || seats.take("host");
         let [first, second, third] = [(); 3].map(|()| take().unwrap());
         first.keep();
@@ -205,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_host_that_has_most_seats_gives_way_before_others_however_old() {
-        let seats = Seats::new(7, "a test", 0);
+        let seats = Seats::new("a test", 7, "a test", 0);
         let slow = ["ada", "bob"].map(|host| seats.take(host).unwrap());
         let crowd: Vec<_> = (0..100).map(|_| seats.take("scanner").unwrap()).collect();
         let _next = seats.take("cy").unwrap();
@@ -216,7 +223,7 @@ mod tests {
     #[cfg(feature = "page")]
     #[test]
     fn who_falls_silent_again_is_the_last_to_give_way() {
-        let seats = Seats::new(2, "a test", 0);
+        let seats = Seats::new("a test", 2, "a test", 0);
         let [first, second] = [(); 2].map(|()| seats.take("host").unwrap());
         first.keep();
         first.fall_silent();
@@ -227,7 +234,7 @@ mod tests {
     #[cfg(feature = "page")]
     #[test]
     fn who_gives_way_in_one_place_does_so_in_both() {
-        let [seats, others] = [2, 1].map(|most| Seats::new(most, "a test", 0));
+        let [seats, others] = [2, 1].map(|most| Seats::new("a test", most, "a test", 0));
         let [first, second] = [(); 2].map(|()| seats.take("host").unwrap());
         first.keep();
         let beside = others.take_beside(&first).unwrap();

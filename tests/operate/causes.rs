@@ -975,3 +975,31 @@ async fn one_host_that_is_refused_under_ever_other_addresses_is_one_caller() {
     let events = Admin::new(&host, &host.address()).unwrap().events(None, Duration::ZERO).await;
     assert_eq!(events.unwrap().entries.iter().filter(|it| is_of_guest(&it.text)).count(), 8);
 }
+
+#[tokio::test]
+async fn that_a_client_has_refused_a_certificate_is_over_when_that_is_renewed() {
+    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let [certificate, key, authorities] = ["cert", "key", "ca"].map(|it| folder.path().join(it));
+    let write = |end: SystemTime| {
+        let issued = authority.issue_with(&["127.0.0.1"], |params| params.not_after = end.into());
+        std::fs::write(&certificate, issued.certificate).unwrap();
+        std::fs::write(&key, issued.key).unwrap();
+    };
+    let day = Duration::from_secs(24 * 60 * 60);
+    std::fs::write(&authorities, authority.pem()).unwrap();
+    write(SystemTime::now() - day);
+    let identity = Identity::from_pem_files(&certificate, &key, &authorities).unwrap();
+    let node = over_tls(identity.clone()).start().await.unwrap();
+    node.cluster().join([node.address()]).await.unwrap();
+    within("the node", node.cluster().when_up()).await.unwrap();
+    let mut events = node.events();
+    let client = Node::builder("Shop").client().transport(Tls::new(authority.identity(&["me"])));
+    let client = client.start().await.unwrap();
+    Admin::new(&client, &node.address()).unwrap().ping().await.unwrap_err();
+    let is_refusal = |event| matches!(event, NodeEvent::HandshakeRefused { .. }).then_some(());
+    crate::common::event(&mut events, is_refusal).await;
+    client.shutdown(Duration::ZERO).await;
+    write(SystemTime::now() + 90 * day);
+    identity.reload().unwrap();
+    assert_eq!(Admin::new(&node, &node.address()).unwrap().problems().await.unwrap(), [""; 0]);
+}

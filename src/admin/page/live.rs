@@ -33,7 +33,7 @@ pub(super) struct Live {
 
 impl OpenPages {
     pub(super) fn new(log_lines: u32) -> Self {
-        Self(Seats::new(MOST_OPEN, "open pages", log_lines))
+        Self(Seats::new("the page", MOST_OPEN, "open pages", log_lines))
     }
 }
 

@@ -129,7 +129,7 @@ fn serve(node: &Node, at: &str) -> std::io::Result<()> {
 /// Serves each browser in a task of the node, which ends with it.
 async fn accept(node: &WeakNode, listener: &TcpListener, router: &Router, log_lines: u32) {
     let (most, limit) = within_open_files((MOST_BROWSERS, "connections to the page"));
-    let seats = Seats::new(most, limit, log_lines);
+    let seats = Seats::new("the page", most, limit, log_lines);
     let log = LogLimit::each_minute(log_lines);
     let Ok(page) = listener.local_addr() else { return };
     loop {

@@ -161,6 +161,7 @@ pub(crate) fn unproven(core: &Core, state: &ClusterState) -> Vec<NodeEvent> {
         members.any(|member| member.node().address() == node)
     };
     let is_over = |at: Instant, event: &NodeEvent| match event {
+        NodeEvent::HandshakeRefused { why, .. } if is_of_former_certificate(core, why) => true,
         NodeEvent::HandshakeRefused { peer: Some(peer), uid, .. } => {
             // One that cannot be dialled is no member, though its own link is up.
             let is_let_in =
@@ -189,6 +190,12 @@ pub(crate) fn unproven(core: &Core, state: &ClusterState) -> Vec<NodeEvent> {
         }
     }
     going_on
+}
+
+/// Returns whether a peer has refused this node for a fault that its certificate has no more.
+fn is_of_former_certificate(core: &Core, why: &str) -> bool {
+    let Some((_, own)) = why.split_once("the peer refuses the handshake: ") else { return false };
+    own.starts_with(CERTIFICATE) && !core.concerns().iter().any(|it| it.contains(cause(own)))
 }
 
 /// Puts those refusals first that matter, since only the first ones are shown: of nodes that are

@@ -22,7 +22,9 @@ use crate::node::error::ResolveError;
 use crate::node::link::dial::places;
 use crate::node::link::{HANDSHAKE_LIMIT, proof};
 use crate::node::observers::{Counters, LogLimit, OF_CLIENT};
-use crate::node::peer::input::{AcceptedLink, Input, LinkReader, LinkWriter, NewLink, check_names};
+use crate::node::peer::input::{
+    AcceptedLink, Input, LinkReader, LinkWriter, NewLink, check_names, listed,
+};
 use crate::node::seats::{Seat, Seats, within_open_files};
 use crate::transport::{Link, Listener, PeerNames, TransportError, with_causes};
 use crate::wire::{FrameDecoder, FrameError, HelloPrefix, other_protocol};
@@ -31,7 +33,7 @@ use crate::wire::{FrameDecoder, FrameError, HelloPrefix, other_protocol};
 pub(crate) fn handshakes(core: &Core) -> Arc<Seats> {
     let (inbound, observe) = (&core.settings.inbound, &core.settings.observe);
     let limit = within_open_files((inbound.max_handshakes, "inbound.max_handshakes"));
-    Seats::new(limit.0, limit.1, observe.log_lines_per_second)
+    Seats::new("handshakes", limit.0, limit.1, observe.log_lines_per_second)
 }
 
 /// Accepts links until the node closes.
@@ -216,14 +218,16 @@ fn is_elsewhere(address: &Address, host: &str) -> bool {
 /// Checks what a dialler claims.
 fn check(core: &Core, hello: &Hello, names: Option<&PeerNames>) -> Result<(), Refusal> {
     core.identity().check(hello)?;
-    // Else it would be taken for the next incarnation whenever that member is slow to answer.
-    if names.is_some_and(PeerNames::are_of_client)
-        && core.gossip.has_member_at(hello.from.address())
-    {
-        let names = "a member's address in vain: it is for clients alone".to_owned();
-        return Err(Refusal::Certificate { claimed: hello.from.address().clone(), names });
+    let claimed = hello.from.address();
+    check_names(names, claimed)?;
+    match names.filter(|it| it.are_of_client() && core.gossip.has_member_at(claimed)) {
+        // Else it would be taken for the next incarnation whenever that member is slow to answer.
+        Some(names) => {
+            let names = listed(names) + ", but is for clients alone, and a member has that address";
+            Err(Refusal::Certificate { claimed: claimed.clone(), names })
+        }
+        None => Ok(()),
     }
-    check_names(names, hello.from.address())
 }
 
 /// Reads the Hello, and nothing else.

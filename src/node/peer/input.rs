@@ -100,11 +100,15 @@ pub(crate) enum DialError {
 pub(crate) fn check_names(names: Option<&PeerNames>, claimed: &Address) -> Result<(), Refusal> {
     match names {
         Some(names) if !names.cover(claimed) => {
-            let names = names.to_string().chars().take(LONGEST_NAMES).collect();
-            Err(Refusal::Certificate { claimed: claimed.clone(), names })
+            Err(Refusal::Certificate { claimed: claimed.clone(), names: listed(names) })
         }
         _ => Ok(()),
     }
+}
+
+/// Returns as much of the names in a certificate as a refusal has room for.
+pub(crate) fn listed(names: &PeerNames) -> String {
+    names.to_string().chars().take(LONGEST_NAMES).collect()
 }
 
 impl std::fmt::Debug for AcceptedLink {
