@@ -301,6 +301,20 @@ async fn who_is_about_to_come_back_by_itself_is_not_said_to_need_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_seed_that_has_left_and_runs_on_is_not_missed_by_a_member_that_comes_later() {
+    let network = cluster(4, WhenDowned::Rejoin).await;
+    network.node(1).unwrap().cluster().leave().await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+    assert!(network.node(3).unwrap().shutdown(Duration::from_secs(30)).await.has_left);
+    let later = network.restart(3).await.unwrap();
+    later.cluster().when_up().await.unwrap();
+    for _ in 0..20 {
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(later.cluster().explain().await.unwrap().unheard, []);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_the_library_says_to_a_member_that_is_lost_is_nothing_left_undone() {
     for lost in 0..3 {
         let network = cluster(3, WhenDowned::Rejoin).await;

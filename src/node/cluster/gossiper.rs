@@ -351,8 +351,7 @@ impl Gossiper {
     fn explain(&self) -> Explanation {
         let mut explanation = self.machine.explain(now());
         explain_silence(&self.core, &self.machine, &mut explanation);
-        explanation.unheard =
-            unheard(&self.core, explanation.members, self.machine.seeds_elsewhere());
+        explanation.unheard = unheard(&self.core, &self.machine);
         explanation.remarks.extend(self.halves.remark());
         let obstacle = self.one_cluster.remark(&self.machine);
         if let Some(JoinProgress::Asking { forms_in, .. }) = &mut explanation.joining {

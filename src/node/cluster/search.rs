@@ -65,14 +65,18 @@ pub(crate) fn explain_silence(core: &Core, machine: &Membership, explanation: &m
     explanation.silent = silent.collect();
 }
 
-/// Returns the seeds among these that do not answer, and what went wrong with each; of a member
-/// that is alone, only if none of them answers.
-pub(crate) fn unheard(core: &Core, members: usize, seeds: Vec<Address>) -> Vec<SilentSeed> {
-    let is_alone = members <= 1;
+/// Returns the seeds that may be in another cluster and do not answer, and what went wrong with
+/// each; of a member that is alone, only if none of them answers.
+pub(crate) fn unheard(core: &Core, machine: &Membership) -> Vec<SilentSeed> {
+    let is_alone = machine.gossip().member_count() <= 1;
+    // It has answered, as one that was a member here before this node came: so it has no link.
+    let was_removed = |node: &UniqueAddress| !is_alone && machine.gossip().has_tombstone(node);
     let silent = |address: Address| {
         let view = core.peers.view(&address, |peer| {
             let view = peer.view();
-            (view.up_since.is_some(), view.last_why.clone())
+            let has_answered =
+                view.up_since.is_some() || view.peer.as_ref().is_some_and(was_removed);
+            (has_answered, view.last_why.clone())
         });
         let (is_up, why) = view.unwrap_or_default();
         let why = undialled(core, &address).or(why).filter(|_| !is_up);
@@ -80,7 +84,7 @@ pub(crate) fn unheard(core: &Core, members: usize, seeds: Vec<Address>) -> Vec<S
         let why = why.or_else(|| (is_alone && !is_up).then(|| "no answer".to_owned()))?;
         Some(SilentSeed { address, why })
     };
-    let silent = seeds.into_iter().map(silent);
+    let silent = machine.seeds_elsewhere().into_iter().map(silent);
     match is_alone {
         true => silent.collect::<Option<_>>().unwrap_or_default(),
         false => silent.flatten().collect(),

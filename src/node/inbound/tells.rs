@@ -253,8 +253,8 @@ impl Tells {
                 tell.answer();
                 continue;
             }
-            if tell.reason() == Reason::UnknownPath && tell.asks_a_service() {
-                // Whoever wants to know whether this node has the service asks it.
+            if (is_late || tell.reason() == Reason::UnknownPath) && tell.asks_a_service() {
+                // Whoever wants to know whether this node has the service, or still has, asks it.
                 tracing::debug!(peer = %peer.address, target = tell.target, "no such service");
                 tell.answer();
                 continue;
