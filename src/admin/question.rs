@@ -37,7 +37,8 @@ impl Asked {
 
     /// Returns who asks, for the log: the peer, and for whom it says that it does.
     pub(super) fn who(&self, peer: String) -> String {
-        match &self.by {
+        // Recordings are counted by who asks for them, which nobody may choose.
+        match self.by.as_ref().filter(|_| self.question.is_order()) {
             Some(by) => {
                 let by: String = by.chars().take(LONGEST_NAME).collect();
                 format!("{peer}, which says that it passes this on for {}", OneLine(&by))

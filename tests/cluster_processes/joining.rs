@@ -130,6 +130,7 @@ async fn clusters_of_different_names_refuse_each_other_with_the_reason_on_each_s
     stage.all_up(&[0]).await;
     stage.join(1, &[0, 1]).await;
     let (here, there) = (stage.refused(0).await, stage.refused(1).await);
+    let here = here.split("; it has called from ").next().unwrap();
     assert_eq!(here.replace("this node", "it"), there, "each says who is meant");
     assert!(here.contains("Shop") || here.contains("Bank"), "{here}");
     stage.all_up(&[0]).await;

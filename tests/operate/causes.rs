@@ -876,6 +876,9 @@ async fn clients_that_are_refused_are_one_line_that_says_from_where_they_come() 
         };
         crate::common::event(&mut events, |event| is_named(event).then_some(())).await;
     }
+    let member = with_seed(host.address()).shared_secret("6f1ed002ab5595859014ebf0951522d9");
+    let member = member.start().await.unwrap();
+    within("a node on their machine", member.cluster().when_up()).await.unwrap();
     says(&host, "different shared secrets; it is a client (127.0.0.1)").await;
     let names_it = |it: &&String| it.starts_with("WARN") && it.ends_with("it is a client");
     assert_eq!(log.lines().iter().filter(names_it).count(), 1, "{:#?}", log.lines());

@@ -12,7 +12,7 @@ use crate::membership::member::MemberStatus;
 use crate::membership::state::ClusterState;
 use crate::node::clock::now;
 use crate::node::core::Core;
-use crate::node::observers::caller;
+use crate::node::observers::{OF_CLIENT, caller};
 use crate::node::peer::Peer;
 use crate::node::peer::input::DialError;
 
@@ -182,7 +182,9 @@ pub(crate) fn unproven(core: &Core, state: &ClusterState) -> Vec<NodeEvent> {
                 || links.iter().any(|link| link.is_up && takes_place_of(&link.peer, peer))
         }
         NodeEvent::HandshakeRefused { peer: None, why, .. } => {
-            links.iter().any(|link| link.began > at && may_be_at(link.peer.host(), why))
+            // That a node gets in says nothing of a client on its machine.
+            !why.ends_with(OF_CLIENT)
+                && links.iter().any(|link| link.began > at && may_be_at(link.peer.host(), why))
         }
         _ => false,
     };

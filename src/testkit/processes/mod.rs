@@ -242,7 +242,10 @@ impl Process {
     /// # Errors
     /// [`ProcessError::System`] if the operating system does not allow it.
     pub async fn kill(&mut self) -> Result<(), ProcessError> {
-        self.child.kill().await.map_err(|source| self.system(source))
+        self.child.kill().await.map_err(|source| self.system(source))?;
+        // A process that is just being started may hold the other end open for a moment.
+        self.stdin = None;
+        Ok(())
     }
 
     /// Suspends it until [`resume`](Self::resume), like a machine that swaps or sleeps.
