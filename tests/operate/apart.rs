@@ -339,6 +339,32 @@ async fn who_tells_a_refused_node_to_form_a_cluster_hears_that_it_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_cannot_be_asked_because_of_its_certificate_is_something_wrong() {
+    let (known, other) = (Authority::new("the shop"), Authority::new("the bank"));
+    let start = async |authority: &Authority, seeds: Vec<String>| {
+        let issued = authority.issue(&["127.0.0.1"]);
+        let identity =
+            Identity::from_pem(issued.certificate, issued.key, known.pem() + &other.pem());
+        let node = Node::builder("Shop").listen("tls://127.0.0.1:0").preset(Preset::Local);
+        let node = node.transport(Tls::new(identity.unwrap())).admin(Peers::named(["operator"]));
+        node.seeds(seeds).start().await.unwrap()
+    };
+    let first = start(&known, Vec::new()).await;
+    let second = start(&other, vec![first.address().to_string()]).await;
+    within("a member", second.cluster().when_up()).await.unwrap();
+    let (issued, folder) = (known.issue(&["operator"]), tempfile::tempdir().unwrap());
+    let [ca, cert, key] = [("ca", known.pem()), ("cert", issued.certificate), ("key", issued.key)]
+        .map(|(name, pem)| {
+            std::fs::write(folder.path().join(name), pem).unwrap();
+            folder.path().join(name).to_str().unwrap().to_owned()
+        });
+    let at = first.address().to_string();
+    let said = tellwire(&["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"]).await;
+    let lines = text(&said.stdout);
+    assert!(said.status.code() == Some(1) && lines.contains("signed by no authority"), "{lines}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn members_that_take_questions_of_the_operator_alone_are_all_asked() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let file = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();

@@ -93,11 +93,19 @@ async fn problems(
     };
     let directly = async {
         let direct = connection.to(node, &[]).await.ok()?;
-        Some((direct.problems().await.ok()?, direct))
+        Some((direct.problems().await, direct))
     };
-    let Ok(Some((said, direct))) = timeout(DIRECTLY, directly).await else { return Err(refused) };
-    *admin = direct;
-    Ok(said)
+    match timeout(DIRECTLY, directly).await {
+        Ok(Some((Ok(said), direct))) => {
+            *admin = direct;
+            Ok(said)
+        }
+        // That is wrong with the member, whereas there need be no way to it from here.
+        Ok(Some((Err(error), _))) if error.to_string().contains("the certificate of the peer") => {
+            Err(error)
+        }
+        _ => Err(refused),
+    }
 }
 
 /// Returns the other members that can be asked.
