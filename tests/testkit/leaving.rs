@@ -315,6 +315,24 @@ async fn a_seed_that_has_left_and_runs_on_is_not_missed_by_a_member_that_comes_l
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_newcomer_that_leaves_while_some_have_not_heard_of_it_holds_nobody_up() {
+    let network = cluster(5, WhenDowned::Rejoin).await;
+    assert!(network.node(4).unwrap().shutdown(Duration::from_secs(30)).await.has_left);
+    sleep(Duration::from_secs(10)).await;
+    (1..4).for_each(|other| network.cut(0, other).unwrap());
+    sleep(Duration::from_secs(1)).await;
+    let newcomer = network.restart(4).await.unwrap();
+    sleep(Duration::from_secs(3)).await;
+    newcomer.cluster().leave().await.unwrap();
+    network.recover();
+    for node in 0..4 {
+        let cluster = network.node(node).unwrap().cluster();
+        let is_up = |it: &tellwire::membership::Member| it.status() == MemberStatus::Up;
+        until(|| cluster.members().len() == 4 && cluster.members().iter().all(is_up)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_the_library_says_to_a_member_that_is_lost_is_nothing_left_undone() {
     for lost in 0..3 {
         let network = cluster(3, WhenDowned::Rejoin).await;

@@ -80,6 +80,18 @@ impl Membership {
         self.stop(now, StopCause::Left);
     }
 
+    /// Ends the membership of a node that leaves before it has come Up, and that some do not know.
+    pub(super) fn go_unseen(&mut self, now: Instant) {
+        let mut others = Vec::new();
+        for member in self.others_within_reach().take(MOST_TOLD_UNSEEN) {
+            others.push(member.node().clone());
+        }
+        for other in &others {
+            self.send(other, MembershipPdu::ExitingConfirmed { node: self.own.clone() });
+        }
+        self.stop(now, StopCause::Left);
+    }
+
     /// Follows what the state says of this node.
     pub(super) fn follow_own_status(&mut self, now: Instant) {
         match self.own_status() {
@@ -205,6 +217,8 @@ impl Membership {
 
 /// Members that are told at once when this node goes.
 const FAREWELLS: usize = 5;
+/// Members that are told when it goes unseen: more, since not all of them may know it.
+const MOST_TOLD_UNSEEN: usize = 16;
 /// Rounds of gossip for which a node that goes waits until another has seen it.
 const MOST_FAREWELL_ROUNDS: u32 = 5;
 /// The leader's rounds for which a node that is Down goes on telling others that they are Down.

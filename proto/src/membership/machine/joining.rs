@@ -239,9 +239,9 @@ impl Membership {
         }
         match self.gossip.member(&self.own) {
             Some(own) if own.status().is_entering() => self.send_join(of, cluster),
-            // Nobody is left to see it off.
+            // Nobody may be left to see it off; those that know it are told.
             Some(own) if own.up_number().is_none() && own.status() == MemberStatus::Leaving => {
-                self.stop(now, StopCause::Left);
+                self.go_unseen(now);
             }
             Some(own) if own.status() == MemberStatus::Up => self.meet_ghost(now, of),
             Some(_) | None => {}

@@ -84,10 +84,19 @@ impl Membership {
     }
 
     /// Notes that an Exiting member has ended its duties.
+    ///
+    /// One that has never come Up may go without being seen off. It marks no state any more, so
+    /// nothing would converge until it is Exiting; and it has no vote that another side counts.
     pub(super) fn confirm_exit(&mut self, node: UniqueAddress) {
-        if self.gossip.contains(&node) {
-            self.exiting_confirmed.insert(node);
+        let Some(member) = self.gossip.member(&node) else { return };
+        if member.up_number().is_none() && node != self.own {
+            // Refused for one that is further along.
+            let is_news = self.gossip.advance(&node, MemberStatus::Leaving).is_ok();
+            if self.gossip.advance(&node, MemberStatus::Exiting).is_ok() || is_news {
+                self.stamp();
+            }
         }
+        self.exiting_confirmed.insert(node);
     }
 
     /// Returns the members at an address.
