@@ -325,7 +325,13 @@ impl RemoteRef {
             encode_within(message, &chosen, self.peer.max_message(), scratch)?;
             let sender = self.sender.as_deref();
             let name = chosen.wire_name();
-            let offered = self.offer_encoded(sender, name, scratch, ask, ask.is_none());
+            let offered = self.offer_encoded(
+                sender,
+                (name, const { may_be_of_service(M::MANIFEST) }),
+                scratch,
+                ask,
+                ask.is_none(),
+            );
             if matches!(offered, Err(Unsent::Full)) {
                 *unsent = Some(EncodedMessage { by: name, bytes: std::mem::take(scratch) });
             }
@@ -363,7 +369,13 @@ impl RemoteRef {
                     bytes
                 }
             };
-            match self.offer_encoded(self.sender.as_deref(), by, &bytes, ask, can_wait) {
+            match self.offer_encoded(
+                self.sender.as_deref(),
+                (by, const { may_be_of_service(M::MANIFEST) }),
+                &bytes,
+                ask,
+                can_wait,
+            ) {
                 Err(Unsent::Full) => room.await,
                 other => {
                     give_back(bytes);
@@ -389,7 +401,13 @@ impl RemoteRef {
         }
         with_scratch(|scratch| {
             encode_within(message, &chosen, self.peer.max_message(), scratch)?;
-            self.offer_encoded(sender, chosen.wire_name(), scratch, ask, can_wait)
+            self.offer_encoded(
+                sender,
+                (chosen.wire_name(), const { may_be_of_service(M::MANIFEST) }),
+                scratch,
+                ask,
+                can_wait,
+            )
         })
     }
 
@@ -427,7 +445,7 @@ impl RemoteRef {
     fn offer_encoded(
         &self,
         sender: Option<&str>,
-        manifest: WireName,
+        (manifest, may_be_of_service): (WireName, bool),
         payload: &[u8],
         ask: Option<AskHeader<'_>>,
         can_wait: bool,
@@ -443,12 +461,13 @@ impl RemoteRef {
             can_wait,
             payload,
         };
-        let offered = match manifest.may_be_of_service() {
+        let offered = match may_be_of_service {
             true => self.offer_for_service(&outgoing),
             false => self.peer.outbox.offer_tell(&outgoing),
         };
         let position = offered.map_err(|why| Unsent::of(why, payload.len()))?;
-        if let Some((ask, position)) = ask.zip(position) {
+        let Some(position) = position else { return Ok(()) };
+        if let Some(ask) = ask {
             self.peer.note_asks([(ask.correlation, position)]);
         }
         Ok(())
@@ -488,7 +507,19 @@ impl RemoteRef {
         if payload.len() > limit {
             return Err(Unsent::because(TellError::TooLarge { size: payload.len(), limit }));
         }
-        self.offer_encoded(sender, name, payload, ask, can_wait)
+        self.offer_encoded(sender, (name, false), payload, ask, can_wait)
+    }
+}
+
+/// Returns false for the manifests of users and of plain types, so that their way asks nothing
+/// about services. Those of plain types begin alike, and but for `String` go on in lower case.
+const fn may_be_of_service(manifest: &str) -> bool {
+    match manifest.as_bytes() {
+        b"tellwire.v1.String" => false,
+        [b't', b'e', b'l', b'l', b'w', b'i', b'r', b'e', b'.', b'v', _, b'.', first, ..] => {
+            first.is_ascii_uppercase()
+        }
+        _ => false,
     }
 }
 

@@ -69,18 +69,6 @@ pub(crate) struct WireName {
     pub(crate) manifest: &'static str,
 }
 
-impl WireName {
-    /// Returns false for most names that are not of a service, at next to no cost. Plain types have
-    /// the same beginning, and but for `String` go on in lower case.
-    #[inline]
-    pub(crate) fn may_be_of_service(&self) -> bool {
-        let name = self.manifest.strip_prefix("tellwire.v1.");
-        name.is_some_and(|it| {
-            it.starts_with(|first: char| first.is_ascii_uppercase()) && it != "String"
-        })
-    }
-}
-
 /// A message that an outbox can send.
 pub(super) trait Message {
     const KIND: FrameKind;
