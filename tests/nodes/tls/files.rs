@@ -499,6 +499,11 @@ async fn the_end_of_an_intermediate_authority_is_announced_and_then_named_by_bot
         }
     }
 
+    // Among the authorities it counts whatever its dates.
+    let ada = node(ended.identity(&["127.0.0.1"])).await;
+    let bob = node(ended.identity(&["127.0.0.1"])).await;
+    assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
+
     // The renewed one was appended to the file.
     let ada = node(root.identity(&["127.0.0.1"])).await;
     let bob = node(below(&until(now + 90 * day), &ended.pem())).await;
