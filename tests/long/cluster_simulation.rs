@@ -25,6 +25,7 @@
 //! | the leader leaves, also while a member has crashed | `leaving::the_leader_leaves_…` |
 //! | a member leaves while the cluster is parted | `leaving::a_member_leaves_while_the_cluster_is_parted` |
 //! | a joiner while a member is unreachable | `joining::a_joiner_is_weakly_up_while_a_member_is_unreachable` |
+//! | new nodes that start, leave and crash while the network is cut | `newcomers` |
 //! | orders to leave, restart, join and down, in partitions and out of them | `orders` |
 //! | two clusters told to join each other | `islands::two_clusters_told_to_join_each_other_stay_two` |
 //! | an hour of 5 % loss, 200 ms jitter and pauses of 2 s | `clocks::nobody_is_removed_in_an_hour_of_loss_jitter_and_pauses` |
@@ -64,6 +65,8 @@ mod islands;
 mod joining;
 #[path = "cluster_simulation/leaving.rs"]
 mod leaving;
+#[path = "cluster_simulation/newcomers.rs"]
+mod newcomers;
 #[path = "cluster_simulation/orders.rs"]
 mod orders;
 #[path = "cluster_simulation/partitions.rs"]

@@ -89,6 +89,8 @@ pub struct SimCluster {
     network: SimNetwork,
     /// The running incarnation of each node.
     processes: BTreeMap<u16, SimProcess>,
+    /// Those that are out of the cluster for good, and [answer](SimSettings::answers_after_end).
+    retired: BTreeMap<u16, SimProcess>,
     /// The reasons of incarnations that ended by themselves, the latest of each node.
     stopped: BTreeMap<u16, StopCause>,
     logs: BTreeMap<u16, EventLog>,
@@ -125,6 +127,7 @@ impl SimCluster {
             queue: Timeline::new(),
             network: SimNetwork::new(settings.network.clone()),
             processes: BTreeMap::new(),
+            retired: BTreeMap::new(),
             stopped: BTreeMap::new(),
             logs: BTreeMap::new(),
             traffic: BTreeMap::new(),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::failure::{Failure, Fault};
 use super::invariants::{Look, agreement};
 use super::network::up_to;
-use super::process::{PduContent, PduInFlight};
+use super::process::{PduContent, PduInFlight, SimProcess};
 use super::{AfterEnd, Farewell, SimCluster, Wire, address};
 use crate::address::{Uid, UniqueAddress};
 use crate::membership::event::ClusterEvent;
@@ -200,7 +200,7 @@ impl SimCluster {
     /// Sends a PDU on its way.
     fn post(&mut self, node: u16, transmit: Transmit) {
         let Transmit { to, pdu, .. } = transmit;
-        let Some(process) = self.processes.get_mut(&node) else { return };
+        let Some(process) = self.answering(node) else { return };
         let mut pdu = pdu;
         if let Some(tamper) = &mut process.tamper {
             tamper(&mut pdu);
@@ -208,16 +208,19 @@ impl SimCluster {
         let (from, target) = (process.own.clone(), to.port());
         self.note(format_args!("{node} -> {target} {}", kind(&pdu)));
         let Some(content) = self.spell(node, pdu) else { return };
-        let Some(uid) = self.own(target).filter(|own| *own.address() == to).map(UniqueAddress::uid)
-        else {
-            return;
-        };
+        let there = self.answering(target).filter(|it| *it.own.address() == to);
+        let Some(uid) = there.map(|it| it.own.uid()) else { return };
         let way = (node, target);
         for arrival in self.network.send(&mut self.rng, self.now, way) {
             let in_flight =
                 PduInFlight { from: from.clone(), way, to: uid, content: content.clone() };
             self.queue.push(arrival, Planned::Arrival(in_flight));
         }
+    }
+
+    /// Returns the process of a node, also one that only answers.
+    fn answering(&mut self, node: u16) -> Option<&mut SimProcess> {
+        self.processes.get_mut(&node).or(self.retired.get_mut(&node))
     }
 
     /// Counts a PDU, and encodes it if the settings say so; one that cannot be encoded is lost.
@@ -242,13 +245,26 @@ impl SimCluster {
     pub(super) fn deliver(&mut self, in_flight: PduInFlight) {
         let (from, to) = in_flight.way;
         let is_open = self.network.carries(from, to);
-        let Some(process) = self.processes.get_mut(&to).filter(|_| is_open) else { return };
+        let is_retired = self.retired.contains_key(&to);
+        let Some(process) = self.answering(to).filter(|_| is_open) else { return };
         if process.own.uid() != in_flight.to {
             return;
         }
         match &mut process.held {
             Some(held) => held.push(in_flight),
+            None if is_retired => self.answer_retired(in_flight),
             None => self.accept(in_flight),
+        }
+    }
+
+    /// Lets a node that is out of the cluster for good answer a PDU.
+    fn answer_retired(&mut self, in_flight: PduInFlight) {
+        let (now, (_, node)) = (self.now, in_flight.way);
+        let Some(pdu) = self.read(node, in_flight.content) else { return };
+        let Some(process) = self.retired.get_mut(&node) else { return };
+        process.membership.handle_pdu(now, &in_flight.from, pdu);
+        while let Some(answer) = self.answering(node).and_then(|it| it.membership.poll_transmit()) {
+            self.post(node, answer);
         }
     }
 
@@ -282,17 +298,17 @@ impl SimCluster {
         let now = self.now;
         self.note(format_args!("{} => {to} {content}", from.address().port()));
         self.act(to, |membership| membership.handle_traffic(now, from));
-        let pdu = match content {
-            PduContent::Pdu(pdu) => *pdu,
-            PduContent::Bytes(bytes) => match pdu::decode(&bytes) {
-                Ok(pdu) => pdu,
-                Err(error) => {
-                    self.note(format_args!("node {to} cannot read it: {error}"));
-                    return;
-                }
-            },
-        };
+        let Some(pdu) = self.read(to, content) else { return };
         self.act(to, |membership| membership.handle_pdu(now, from, pdu));
+    }
+
+    fn read(&mut self, node: u16, content: PduContent) -> Option<MembershipPdu> {
+        match content {
+            PduContent::Pdu(pdu) => Some(*pdu),
+            PduContent::Bytes(bytes) => pdu::decode(&bytes)
+                .inspect_err(|error| self.note(format_args!("node {node} cannot read it: {error}")))
+                .ok(),
+        }
     }
 
     /// Tells a node which incarnation runs at another address; an earlier one there is ignored from
@@ -339,11 +355,17 @@ impl SimCluster {
                 self.stopped.insert(node, cause);
                 match renewal.filter(|_| after_end == AfterEnd::BeginAnew) {
                     Some(at) => self.queue.push(at, Planned::Renewal { node, uid }),
-                    None => drop(self.processes.remove(&node)),
+                    None => self.retire(node),
                 }
             }
             _ => {}
         }
+    }
+
+    /// Takes a node that stays out of the cluster from those that run.
+    fn retire(&mut self, node: u16) {
+        let process = self.processes.remove(&node).filter(|_| self.settings.answers_after_end);
+        self.retired.extend(process.map(|process| (node, process)));
     }
 
     /// Lets a node begin anew with another uid; what was on its way to the old one is lost.
@@ -356,8 +378,7 @@ impl SimCluster {
             return;
         }
         if self.processes.get(&node).is_some_and(|process| process.stays_out) {
-            self.processes.remove(&node);
-            return;
+            return self.retire(node);
         }
         let own = UniqueAddress::new(address(node), Uid::new(self.rng.u64(..)));
         self.note(format_args!("node {node} begins anew as {}", own.uid()));

@@ -23,6 +23,9 @@ pub struct SimSettings {
     /// What a node does whose membership has ended, other than by leaving. Default
     /// [`AfterEnd::Stop`].
     pub after_end: AfterEnd,
+    /// Whether a node that stays out of the cluster still answers, as after `cluster().leave()`,
+    /// until it is crashed or started again. It does not count as running. Default false.
+    pub answers_after_end: bool,
     /// The most time that a timer is late, drawn anew for each. Default 2 ms.
     pub timer_lag: Duration,
     /// The time that the exit tasks of a leaving node take. Default 50 ms.
@@ -43,6 +46,7 @@ impl SimSettings {
             wire: Wire::Spelt,
             farewell: Farewell::Silent,
             after_end: AfterEnd::Stop,
+            answers_after_end: false,
             timer_lag,
             exit_tasks,
             trace_lines: Seeds::trace_lines(),
@@ -71,6 +75,12 @@ impl SimSettings {
     #[must_use]
     pub fn with_after_end(self, after_end: AfterEnd) -> Self {
         Self { after_end, ..self }
+    }
+
+    /// Returns the settings with nodes that still answer when they are out of the cluster, or not.
+    #[must_use]
+    pub fn with_answers_after_end(self, answers_after_end: bool) -> Self {
+        Self { answers_after_end, ..self }
     }
 
     /// Returns the settings with up to so many lines of trace.

@@ -104,7 +104,7 @@ impl SimCluster {
 
     /// Ends a node without warning.
     pub fn crash(&mut self, node: u16) {
-        if self.processes.remove(&node).is_some() {
+        if self.processes.remove(&node).or(self.retired.remove(&node)).is_some() {
             self.disturb(format_args!("node {node} crashes"));
         }
     }

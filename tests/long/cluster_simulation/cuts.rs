@@ -79,7 +79,7 @@ fn one_goes_on(cluster: &mut SimCluster, cuts: &[(u16, u16)]) -> Run {
 }
 
 /// Lets time pass, and returns the longest for which there were several clusters.
-fn longest_apart(cluster: &mut SimCluster, time: Duration) -> Result<Duration, crate::Failure> {
+pub(crate) fn longest_apart(cluster: &mut SimCluster, time: Duration) -> Result<Duration, crate::Failure> {
     let (end, mut since, mut longest) = (cluster.elapsed() + time, None, Duration::ZERO);
     while cluster.elapsed() < end {
         cluster.run_for(secs(1))?;
@@ -108,7 +108,7 @@ fn side_count(cluster: &SimCluster) -> usize {
     count
 }
 
-fn members(cluster: &SimCluster) -> BTreeSet<u16> {
+pub(crate) fn members(cluster: &SimCluster) -> BTreeSet<u16> {
     let is_member =
         |node: &u16| cluster.membership(*node).is_some_and(|it| it.phase() == Phase::Member);
     cluster.running().filter(is_member).collect()
@@ -119,4 +119,4 @@ const RING: [(u16, u16); 5] = [(1, 2), (2, 3), (3, 4), (4, 5), (1, 5)];
 /// Only the line 3, 1, 4, 2, 5 is left.
 const ALL_BUT_A_LINE: [(u16, u16); 6] = [(1, 2), (1, 5), (2, 3), (3, 4), (3, 5), (4, 5)];
 /// Time for which two sides may both be there.
-const MOMENT: Duration = secs(10);
+pub(crate) const MOMENT: Duration = secs(10);

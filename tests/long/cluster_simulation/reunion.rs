@@ -12,6 +12,8 @@ use crate::{Run, SEEDS, agreed, cluster_count, draw, formed, running, secs, sett
 pub(crate) fn check(name: &str, scenario: impl Fn(&mut SimCluster) -> Run) {
     Seeds::from_environment(SEEDS).run(name, |seed| {
         let settings = settings(seed).with_after_end(AfterEnd::BeginAnew);
+        // Some are told to leave and run on, others are shut down.
+        let settings = settings.with_answers_after_end(seed % 5 < 3);
         scenario(&mut SimCluster::new(settings.with_farewell(Farewell::Quarantine)))
     });
 }
