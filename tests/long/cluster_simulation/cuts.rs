@@ -79,7 +79,10 @@ fn one_goes_on(cluster: &mut SimCluster, cuts: &[(u16, u16)]) -> Run {
 }
 
 /// Lets time pass, and returns the longest for which there were several clusters.
-pub(crate) fn longest_apart(cluster: &mut SimCluster, time: Duration) -> Result<Duration, crate::Failure> {
+pub(crate) fn longest_apart(
+    cluster: &mut SimCluster,
+    time: Duration,
+) -> Result<Duration, crate::Failure> {
     let (end, mut since, mut longest) = (cluster.elapsed() + time, None, Duration::ZERO);
     while cluster.elapsed() < end {
         cluster.run_for(secs(1))?;

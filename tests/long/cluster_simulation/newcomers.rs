@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use tellwire::membership::member::MemberStatus;
-use tellwire::testkit::cluster::{Failure, SimCluster};
+use tellwire::testkit::cluster::{Failure, SimCluster, Start};
 
 use crate::cuts::{MOMENT, longest_apart, members};
 use crate::partitions::part;
@@ -96,6 +96,38 @@ fn newcomers_that_reach_both_sides_of_a_partition_hold_nobody_up() {
         cluster.run_for(secs(60))?;
         newcomers.hold_nobody_up(cluster)?;
         reunited(cluster)
+    });
+}
+
+#[test]
+fn whoever_comes_goes_or_crashes_within_seconds_nobody_waits_for_good() {
+    check("whoever_comes_goes_or_crashes_within_seconds_nobody_waits_for_good", |cluster| {
+        let mut newcomers = Newcomers::beside_founders(cluster)?;
+        for _ in 0..draw(cluster, 4..=14) {
+            let [one, other] = [FOUNDERS, LAST].map(|last| draw(cluster, 1..=last));
+            let seeds: Vec<_> = (1..=FOUNDERS).filter(|seed| *seed != other).collect();
+            match draw(cluster, 0..=13) {
+                0 | 1 => drop(part(cluster, [FOUNDERS, LAST][usize::from(one % 2)])),
+                2 if one != other => cluster.cut_one_way(one, other),
+                3 => cluster.crash(one),
+                4 => cluster.pause(other),
+                5 => cluster.down(one, other),
+                6 => cluster.leave(one, other),
+                7 | 8 => newcomers.send_off(cluster, other),
+                9..=11 => {
+                    newcomers.sent_off.remove(&other);
+                    cluster.restart(other, Start::default(), &seeds);
+                }
+                _ => cluster.end_faults(),
+            }
+            let longest = [500, 3_000, 8_000][usize::from(draw(cluster, 0..=2))];
+            wait(cluster, 0..=longest)?;
+        }
+        cluster.end_faults();
+        cluster.run_for(secs(60))?;
+        newcomers.hold_nobody_up(cluster)?;
+        // Too few may be left to form a cluster.
+        if members(cluster).is_empty() { Ok(()) } else { reunited(cluster) }
     });
 }
 

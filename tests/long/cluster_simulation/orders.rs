@@ -11,7 +11,7 @@ use tellwire::testkit::cluster::{Failure, SimCluster, Start};
 
 use crate::partitions::part;
 use crate::reunion::{check, reunited};
-use crate::{Run, agreed, draw, formed, running, secs, wait};
+use crate::{Run, agreed, draw, formed, running, secs, status, wait};
 
 #[test]
 fn whoever_leaves_or_restarts_the_majority_goes_on_and_never_both_sides() {
@@ -47,6 +47,24 @@ fn who_leaves_in_a_partition_ends_the_membership_of_nobody_else() {
         cluster.require("it has left", !running(cluster).contains(&5))?;
         cluster.require("the others go on", are_as(cluster, &before, &[3, 4]))?;
         reunited(cluster)
+    });
+}
+
+#[test]
+fn who_has_left_holds_nobody_up_if_those_that_saw_it_off_are_gone() {
+    check("who_has_left_holds_nobody_up_if_those_that_saw_it_off_are_gone", |cluster| {
+        formed(cluster, 5)?;
+        let leaver = draw(cluster, 2..=5);
+        cluster.leave(leaver, leaver);
+        let is_exiting = |it: &SimCluster| status(it, 1, leaver) == Some(MemberStatus::Exiting);
+        cluster.run_until("the leader lets it exit", secs(30), is_exiting)?;
+        let rest: Vec<_> = (2..=5).filter(|node| *node != leaver).collect();
+        cluster.split(&[&[1, leaver], &rest]);
+        wait(cluster, 500..=8_000)?;
+        cluster.crash(1);
+        cluster.end_faults();
+        agreed(cluster, secs(60))?;
+        cluster.require("the others go on", running(cluster) == rest)
     });
 }
 

@@ -83,18 +83,19 @@ impl Membership {
         }
     }
 
-    /// Notes that an Exiting member has ended its duties.
+    /// Notes that a member has left, and ended its duties.
     ///
-    /// One that has never come Up may go without being seen off. It marks no state any more, so
-    /// nothing would converge until it is Exiting; and it has no vote that another side counts.
+    /// It may not be Exiting here: those that saw it off may be gone, and one that has never come
+    /// Up goes without that. It marks no state any more and may still answer, so nothing would
+    /// converge, nor would it be found unreachable.
     pub(super) fn confirm_exit(&mut self, node: UniqueAddress) {
-        let Some(member) = self.gossip.member(&node) else { return };
-        if member.up_number().is_none() && node != self.own {
-            // Refused for one that is further along.
-            let is_news = self.gossip.advance(&node, MemberStatus::Leaving).is_ok();
-            if self.gossip.advance(&node, MemberStatus::Exiting).is_ok() || is_news {
-                self.stamp();
-            }
+        if !self.gossip.contains(&node) {
+            return;
+        }
+        // Refused for one that is further along.
+        let _ = self.gossip.advance(&node, MemberStatus::Leaving);
+        if self.gossip.advance(&node, MemberStatus::Exiting).is_ok() {
+            self.stamp();
         }
         self.exiting_confirmed.insert(node);
     }
