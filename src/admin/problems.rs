@@ -175,11 +175,20 @@ fn refused(unproven: &[NodeEvent], said: &[String]) -> Vec<String> {
     }
     reasons.retain(|(all, _)| !all.is_empty());
     let line = |(mut who, why): (Vec<&str>, String)| {
+        let more = match who.len().saturating_sub(MOST_LISTED) {
+            0 => String::new(),
+            more => format!(", and {more} more at least"),
+        };
         who.truncate(MOST_LISTED);
         who.sort_unstable();
-        format!("a handshake was refused: {why} ({})", who.join(", "))
+        format!("a handshake was refused: {why} ({}{more})", who.join(", "))
     };
-    reasons.into_iter().take(MOST_LISTED).map(line).collect()
+    let more = reasons.len().saturating_sub(MOST_LISTED);
+    let mut lines: Vec<_> = reasons.into_iter().take(MOST_LISTED).map(line).collect();
+    if more > 0 {
+        lines.push(format!("handshakes were refused for other reasons too ({more}; see the log)"));
+    }
+    lines
 }
 
 /// Leaves out of a reason where the peer is, so that it is the same for all of whom it holds.
@@ -374,6 +383,8 @@ mod tests {
             ["10.0.0.9: z".to_owned()].into_iter().chain(others).map(refused).collect();
         let said = super::refused(&all, &[]);
         assert!(said[0].contains(": z (") && said[0].contains("10.0.0.9"), "{said:?}");
+        assert!(said[0].ends_with(", and 13 more at least)"), "{said:?}");
+        assert!(said[MOST_LISTED].ends_with("other reasons too (13; see the log)"), "{said:?}");
     }
 
     #[test]

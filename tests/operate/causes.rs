@@ -9,7 +9,7 @@ use tellwire::admin::Admin;
 use tellwire::event::NodeEvent;
 use tellwire::membership::downing::StableAfter;
 use tellwire::membership::{ClusterSettings, Member, MemberStatus};
-use tellwire::node::{AskError, Context, NodeBuilder, Peers};
+use tellwire::node::{AskError, Context, NodeBuilder, Observed, Peers};
 use tellwire::service::journal::Store;
 use tellwire::settings::{Preset, WhenDowned};
 use tellwire::testkit::FaultProxy;
@@ -853,8 +853,15 @@ async fn who_is_refused_under_the_address_of_another_machine_is_named_by_its_own
     // Nobody dials it, as it is not let in.
     let guest = with_seed("").advertise("tcp://192.0.2.3:2551").allow_plaintext();
     let guest = guest.shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5").start().await.unwrap();
+    let mut events = host.events();
     Admin::new(&guest, &host.address()).unwrap().ping().await.unwrap_err();
     says(&host, "secrets; it calls itself tcp://Shop@192.0.2.3:2551 (127.0.0.1)").await;
+    // Programs are told what it has said.
+    let event = within("the refusal", events.next()).await;
+    let Some(Observed::Item(NodeEvent::HandshakeRefused { peer, uid, .. })) = event else {
+        panic!("{event:?}");
+    };
+    assert_eq!((peer, uid), (Some(guest.address()), Some(guest.unique_address().uid())));
 }
 
 #[tokio::test]

@@ -261,3 +261,17 @@ async fn a_member_that_was_told_to_end_is_no_warning() {
     until("the line", || lines().next().is_some()).await;
     assert!(lines().all(|line| line.starts_with("INFO")), "{:#?}", Vec::from_iter(lines()));
 }
+
+#[tokio::test]
+async fn a_refused_command_is_one_line() {
+    let (log, _guard) = Log::start();
+    let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Members);
+    let node = builder.start().await.unwrap();
+    let at = node.address().to_string();
+    for count in 1..=2 {
+        assert!(!tellwire(&["--node", &at, "leave", &at]).await.status.success());
+        let lines = log.lines();
+        let said = lines.iter().filter(|line| line.contains("may not ask"));
+        assert_eq!(said.count(), count, "{lines:#?}");
+    }
+}

@@ -248,7 +248,7 @@ pub enum Refusal {
     )]
     StaleIncarnation,
     /// The dialler's incarnation is quarantined.
-    #[error("the node that dials is quarantined until it begins anew")]
+    #[error("the node that dials is quarantined until it begins anew, or is started again")]
     Quarantined,
     /// The refusing node is shutting down.
     #[error("the node is shutting down")]

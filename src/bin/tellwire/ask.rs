@@ -159,7 +159,8 @@ fn members(report: &NodeReport, as_json: bool) -> Result<(), Trouble> {
         .iter()
         .map(|member| {
             let leads = if Some(&member.node) == report.leader.as_ref() { "leader" } else { "" };
-            let status = if member.is_reachable { &*member.status } else { "unreachable" };
+            let is_missed = !member.is_reachable && member.status != "Down";
+            let status = if is_missed { "unreachable" } else { &*member.status };
             vec![
                 member.address().to_owned(),
                 status.to_owned(),

@@ -245,7 +245,11 @@ impl Tells {
             if tell.reason() == Reason::NotAccepted && tell.asks_a_service() {
                 // So may a question come that it passes on. Whoever has asked is told, so nothing
                 // is lost.
-                if let Some(held_back) = self.core.log.admit() {
+                // One use of the command line asks several times.
+                let is_said = peer.address.is_nowhere()
+                    && peer.view().denied.replace(tell.target.clone()).as_ref()
+                        == Some(&tell.target);
+                if let Some(held_back) = (!is_said).then(|| self.core.log.admit()).flatten() {
                     let (peer, target) = (&peer.address, &tell.target);
                     let why = tell.rejected.why.detail.as_deref();
                     tracing::info!(%peer, target, why, held_back, "a peer may not ask this node, or not yet");

@@ -21,7 +21,7 @@ use crate::node::core::Core;
 use crate::node::error::ResolveError;
 use crate::node::link::dial::places;
 use crate::node::link::{HANDSHAKE_LIMIT, proof};
-use crate::node::observers::{Counters, LogLimit, OF_CLIENT};
+use crate::node::observers::{Counters, LogLimit, OF_CLIENT, OF_POSER};
 use crate::node::peer::input::{
     AcceptedLink, Input, LinkReader, LinkWriter, NewLink, check_names, listed,
 };
@@ -318,12 +318,11 @@ async fn refuse(
     };
     if let Some((hello, remote)) = poser {
         // It has proved nothing, so that says nothing of the node whose address it names.
-        Counters::add(&core.observers.counters.handshakes_refused, 1);
         let why = match refusal {
             Refusal::Certificate { .. } => refusal.to_string(),
             _ => format!("{refusal}; it calls itself {}", hello.from.address()),
         };
-        alarm(core, remote, &why);
+        report(core, Some(hello), &refusal, format!("{}: {why}{OF_POSER}", host_of(remote)));
         return tell_refusal(core, writer, refusal).await;
     }
     // The address of a client leads nowhere, and is another one each time.

@@ -18,7 +18,7 @@ use self::counters::ByReason;
 pub(crate) use self::counters::Counters;
 pub use self::counters::RoundTrips;
 pub(crate) use self::log_limit::LogLimit;
-pub(crate) use self::refusals::{OF_CLIENT, for_people};
+pub(crate) use self::refusals::{OF_CLIENT, OF_POSER, for_people};
 pub use self::streams::{DeadLetterStream, EventStream, Observed};
 pub(crate) use self::streams::{Publisher, Subscription};
 use crate::address::Address;

@@ -9,8 +9,11 @@ use crate::event::{NodeEvent, cause};
 /// How the reason ends for which a client was refused; it begins with the client's host.
 pub(crate) const OF_CLIENT: &str = "; it is a client";
 
+/// The same for one that has proved nothing, and names the address of another node.
+pub(crate) const OF_POSER: &str = "; that address is another node's";
+
 /// Returns an event as people are told it: a refused client goes by its host, since its address is
-/// another one each time.
+/// another one each time, and so does who poses as another node.
 pub(crate) fn for_people(event: &NodeEvent) -> Cow<'_, NodeEvent> {
     match event {
         NodeEvent::HandshakeRefused { peer: Some(peer), why, .. }
@@ -18,6 +21,12 @@ pub(crate) fn for_people(event: &NodeEvent) -> Cow<'_, NodeEvent> {
         {
             Cow::Owned(NodeEvent::HandshakeRefused { peer: None, uid: None, why: why.clone() })
         }
+        NodeEvent::HandshakeRefused { uid: Some(_), why, .. } => match why.strip_suffix(OF_POSER) {
+            Some(why) => {
+                Cow::Owned(NodeEvent::HandshakeRefused { peer: None, uid: None, why: why.into() })
+            }
+            None => Cow::Borrowed(event),
+        },
         _ => Cow::Borrowed(event),
     }
 }

@@ -124,6 +124,8 @@ pub(crate) struct AssociationView {
     /// The nonce of the last Ping, and when it was sent.
     pub(crate) pinged: Option<(u64, Instant)>,
     pub(crate) last_why: Option<String>,
+    /// The service that the peer, a client, was last not let ask.
+    pub(crate) denied: Option<String>,
     /// Why the peer will never talk to this node as both are; none if it may.
     pub(crate) misfit: Option<String>,
     /// Whether the peer and this node could not prove to each other who they are, the last time:
@@ -501,6 +503,7 @@ impl Default for AssociationView {
             round_trip: None,
             pinged: None,
             last_why: None,
+            denied: None,
             misfit: None,
             is_unproven: false,
             other_system: None,

@@ -71,7 +71,7 @@ pub(super) enum Step {
     /// Run it.
     Start { number: u64 },
     /// End it: let it finish what it has, unless this node is out of the cluster, and has no time.
-    Stop { at_once: bool },
+    Stop { at_once: bool, why: &'static str },
 }
 
 /// What becomes of a claim of another node.
@@ -134,12 +134,11 @@ impl Candidate {
         match &mut self.phase {
             Phase::Running { .. } if is_out => {
                 self.phase = Phase::Ending;
-                steps.push(Step::Stop { at_once: true });
+                steps.push(Step::Stop { at_once: true, why: "this node is out of its cluster" });
             }
-            // Another cluster that has become one with this one had a later run.
             Phase::Running { number } if *number < self.facts.number => {
                 self.phase = Phase::Ending;
-                steps.push(Step::Stop { at_once: false });
+                steps.push(Step::Stop { at_once: false, why: LATER_RUN });
             }
             Phase::Running { .. } | Phase::Ending => {}
             Phase::Idle if may_run && self.rests_until.is_none_or(|until| until <= now) => {
@@ -238,7 +237,7 @@ impl Candidate {
             }
             Phase::Running { .. } => {
                 self.phase = Phase::Ending;
-                steps.push(Step::Stop { at_once: false });
+                steps.push(Step::Stop { at_once: false, why: "another member takes it over" });
             }
             // What others have said to this node's claim is void now.
             Phase::Claiming { .. } => self.rest(now),
@@ -321,6 +320,9 @@ impl RemoteMessage for Answer {
     type Codec = Bincode;
 }
 
+/// Why a run ends whose number is not the highest.
+const LATER_RUN: &str =
+    "it has had a later run elsewhere, as in a cluster that has joined this one";
 /// The time before members are asked again that have not answered.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// The time before a run that has ended by itself is followed by the next one.

@@ -291,7 +291,7 @@ impl Task {
                 }
             }
         }
-        self.stop_run(false).await;
+        self.stop_run(false, "it was told to stop on this node").await;
         self.right.iter_mut().for_each(Right::end_run);
         self.groups.stand_down(&self.core, &self.plan.name);
         let standing = Standing { numbers: self.candidate.into_numbers(), ..Standing::default() };
@@ -319,7 +319,7 @@ impl Task {
         {
             let singleton = &self.plan.name;
             tracing::warn!(singleton, ?stood, "this process has stood still, so it stops here");
-            self.carry_out(Step::Stop { at_once: true }).await;
+            self.carry_out(Step::Stop { at_once: true, why: "this process has stood still" }).await;
         }
     }
 
@@ -332,7 +332,7 @@ impl Task {
     async fn end_with_node(&mut self) {
         self.stand_by();
         if self.is_node_going() && self.actor.is_some() {
-            self.carry_out(Step::Stop { at_once: false }).await;
+            self.carry_out(Step::Stop { at_once: false, why: "this node leaves, or ends" }).await;
         }
     }
 
@@ -346,8 +346,8 @@ impl Task {
                 }
                 None => self.start_run(number, number),
             },
-            Step::Stop { at_once } => {
-                self.stop_run(at_once).await;
+            Step::Stop { at_once, why } => {
+                self.stop_run(at_once, why).await;
                 self.stopped();
             }
         }
@@ -398,11 +398,11 @@ impl Task {
             }
             (News::Taken { .. }, None) => self.stopped(),
             (News::Lost, _) => {
-                let singleton = &self.plan.name;
-                tracing::warn!(singleton, "its lease could not be renewed, so it stops here");
-                self.failure = Some("its lease could not be renewed".to_owned());
+                let (singleton, why) = (&self.plan.name, "its lease could not be renewed");
+                tracing::warn!(singleton, "{why}, so it stops here");
+                self.failure = Some(why.to_owned());
                 // Others may have it in 5 s.
-                self.carry_out(Step::Stop { at_once: true }).await;
+                self.carry_out(Step::Stop { at_once: true, why }).await;
             }
         }
     }

@@ -216,6 +216,11 @@ fn in_words(error: &pem::Error) -> String {
         pem::Error::IllegalSectionStart { .. } => {
             "a line that begins with `-----BEGIN` does not end with `-----`".to_owned()
         }
+        pem::Error::Base64Decode(_) => {
+            "the text between `-----BEGIN` and `-----END` is no Base64: something was added, or is \
+             missing"
+                .to_owned()
+        }
         other => other.to_string(),
     }
 }

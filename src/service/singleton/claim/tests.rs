@@ -208,7 +208,7 @@ impl World {
                         (0..self.nodes.len()).filter(|it| self.nodes[*it].runs).collect();
                     assert_eq!(running, [node], "two run at once");
                 }
-                Step::Stop { at_once } => {
+                Step::Stop { at_once, .. } => {
                     let time = if at_once { 1 } else { self.random.u64(1..1_500) };
                     self.nodes[node].stops_at = Some(self.now + ms(time));
                 }
@@ -395,7 +395,8 @@ fn a_run_gives_way_to_a_higher_one_when_another_cluster_had_a_later_one() {
     oldest.look(now, 6, facts.clone(), &mut steps);
     oldest.stopped(now);
     oldest.look(now, 6, facts, &mut steps);
-    let (stop, start) = (Step::Stop { at_once: false }, |number| Step::Start { number });
+    let (stop, start) =
+        (Step::Stop { at_once: false, why: super::LATER_RUN }, |number| Step::Start { number });
     assert_eq!(steps, [start(5), stop, start(9)]);
 }
 

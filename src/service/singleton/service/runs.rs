@@ -76,7 +76,7 @@ impl Task {
     }
 
     /// Ends what runs here, after what it has to do unless that has no time, and waits for its end.
-    pub(super) async fn stop_run(&mut self, at_once: bool) {
+    pub(super) async fn stop_run(&mut self, at_once: bool, why: &str) {
         let Some(actor) = self.actor.take() else { return };
         self.starting = None;
         self.plan.runs.send_replace(None);
@@ -97,7 +97,7 @@ impl Task {
         self.core.unregister(actor.path().local());
         self.when_stopped(&actor, at_once).await;
         self.groups.end_hand_over(&self.core, &self.plan.name);
-        tracing::info!(singleton = self.plan.name, "it has stopped here");
+        tracing::info!(singleton = self.plan.name, why, "it has stopped here");
     }
 
     /// Waits for the end of an actor that gets no more, and interrupts it once it has no time.
