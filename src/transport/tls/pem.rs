@@ -234,9 +234,10 @@ fn label(text: &str) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// Returns the lines of blocks that stand on one, as after `echo $KEY`; any other line as it is.
+/// Returns the lines of blocks that stand on one, as after `echo $KEY`, or `cat` of a file without
+/// a last line end; any other line as it is.
 fn lines_of(line: &str) -> String {
-    if !line.starts_with(BEGIN) || line.matches(DASHES).count() % 2 == 1 {
+    if !line.starts_with(BEGIN) && !line.starts_with(END) || line.matches(DASHES).count() % 2 == 1 {
         return format!("{line}\n");
     }
     let as_line = |(place, part): (usize, &str)| match place % 2 {
@@ -253,8 +254,9 @@ fn text(bytes: &[u8]) -> String {
         [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),
         _ => String::from_utf8_lossy(bytes).into_owned(),
     };
-    // Variables of the environment often hold line ends in this form.
-    let text = text.trim_start_matches('\u{feff}').replace("\\n", "\n");
+    // Each of several files that were put together may have begun with a BOM. Variables of the
+    // environment often hold line ends as two letters.
+    let text = text.replace('\u{feff}', "").replace("\\n", "\n");
     text.lines().map(|line| lines_of(line.trim())).collect()
 }
 
@@ -285,6 +287,14 @@ mod tests {
         match blocks.keys.len() {
             0 => Err(blocks.missing(&contents, PRIVATE_KEY).to_string()),
             keys => Ok(keys),
+        }
+    }
+
+    #[test]
+    fn files_that_were_put_together_are_all_read() {
+        let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        for file in [key.trim_end().to_owned(), format!("\u{feff}{key}")] {
+            assert_eq!(read(&file.repeat(3)), Ok(3));
         }
     }
 
