@@ -13,9 +13,12 @@ use crate::{DECODED, Note, Target, elsewhere, note};
 #[tokio::test]
 async fn a_silent_peer_is_closed_after_the_handshake_time() {
     let target = Target::start_with(|s| s.association.handshake_timeout = SHORT).await;
+    let mut events = target.node.events();
     let mut raw = Raw::connect(&target.node, chooser(1)).await;
     assert_eq!(raw.next().await, None);
     assert_eq!(target.node.stats().handshakes_refused, 1);
+    let event = format!("{:?}", tokio::time::timeout(Duration::from_secs(30), events.next()).await);
+    assert!(event.contains("HandshakeRefused") && event.contains("has not said who"), "{event}");
 }
 
 #[tokio::test]

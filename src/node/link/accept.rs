@@ -166,11 +166,16 @@ fn note_unheard(core: &Core, remote: &str, error: &HelloError) {
     }
 }
 
-/// Lets a line about a link that broke through, once a minute for each host and reason.
+/// Lets a line about a link that broke through, once a minute for each host and reason. It is an
+/// event too, since it is counted.
 fn admit_line(core: &Core, remote: &str, error: &HelloError) -> Option<Option<u64>> {
     let why = format!("{}: {error}", host_of(remote));
     let event = NodeEvent::HandshakeRefused { peer: None, uid: None, why };
-    (!core.observers.repeats(&event, false)).then(|| core.log.admit()).flatten()
+    if core.observers.repeats(&event, false) {
+        return None;
+    }
+    core.observers.publish_event(event);
+    core.log.admit()
 }
 
 /// Reports a node at whose address another one answers, unless it is this one, which looks there.
