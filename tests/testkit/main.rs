@@ -16,6 +16,8 @@ mod leases;
 mod leaving;
 mod members;
 mod network;
+#[cfg(feature = "admin")]
+mod orders;
 mod probes;
 mod proxy;
 mod round_trips;

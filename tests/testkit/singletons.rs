@@ -15,16 +15,16 @@ use tokio::time::{Instant, sleep};
 
 /// What all runs have in common.
 #[derive(Debug, Default)]
-struct Books {
+pub(crate) struct Books {
     is_running: AtomicBool,
     last: AtomicU64,
-    faults: Mutex<Vec<String>>,
+    pub(crate) faults: Mutex<Vec<String>>,
 }
 
-struct Only(Arc<Books>);
+pub(crate) struct Only(Arc<Books>);
 
 impl Only {
-    fn begin(run: &Run, books: &Arc<Books>) -> Self {
+    pub(crate) fn begin(run: &Run, books: &Arc<Books>) -> Self {
         let fault = |what: &str| books.faults.lock().unwrap().push(format!("{what}: {run:?}"));
         if books.is_running.swap(true, Ordering::SeqCst) {
             fault("two run at once");

@@ -19,8 +19,8 @@ use super::topic::{Selector, Topic, View};
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::codec::{Bincode, Codec};
 use crate::event::Reason;
-use crate::membership::MemberStatus;
 use crate::membership::profile::Profile;
+use crate::membership::{MemberStatus, Phase};
 use crate::node::clock::now;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
@@ -431,7 +431,10 @@ impl Groups {
         let is_lost = |node: &UniqueAddress| {
             state.unreachable().contains(node) && (state.has_lost(node) || !has_link(node))
         };
-        let members = state.members().iter().filter(|it| it.status() != MemberStatus::Down);
+        // A node whose membership has ended knows only who was there.
+        let is_out = matches!(self.cluster.phase(), Phase::Stopped(_));
+        let members = state.members().iter();
+        let members = members.filter(|it| !is_out && it.status() != MemberStatus::Down);
         let members = members.map(|member| {
             let (node, profile) = (member.node(), Arc::clone(member.profile()));
             let is_open =

@@ -39,7 +39,7 @@ pub enum Fault {
         /// The state of the nodes instead.
         standing: String,
     },
-    /// A node takes step after step while no time passes.
+    /// A node takes step after step while no time passes, or its timer stays due.
     Spinning {
         /// The node.
         node: u16,

@@ -134,6 +134,10 @@ impl SimCluster {
         if !process.is_paused() {
             self.fire(node);
         }
+        // A real node would be woken again at once, and again.
+        if due < self.now && self.processes.get(&node).is_some_and(|it| it.armed == Some(due)) {
+            self.fail(Fault::Spinning { node });
+        }
     }
 
     fn handle_exited(&mut self, node: u16, uid: Uid) {

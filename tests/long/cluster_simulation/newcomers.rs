@@ -9,7 +9,7 @@ use tellwire::testkit::cluster::{Failure, SimCluster, Start};
 use crate::cuts::{MOMENT, longest_apart, members};
 use crate::partitions::part;
 use crate::reunion::{check, reunited};
-use crate::{Run, draw, formed, running, secs, wait};
+use crate::{Run, draw, formed, running, secs, status, wait};
 
 #[test]
 fn newcomers_in_a_partition_neither_save_the_smaller_side_nor_end_the_larger() {
@@ -96,6 +96,30 @@ fn newcomers_that_reach_both_sides_of_a_partition_hold_nobody_up() {
         cluster.run_for(secs(60))?;
         newcomers.hold_nobody_up(cluster)?;
         reunited(cluster)
+    });
+}
+
+#[test]
+fn a_newcomer_of_which_nobody_has_heard_joins_those_that_stay() {
+    check("a_newcomer_of_which_nobody_has_heard_joins_those_that_stay", |cluster| {
+        formed(cluster, 2)?;
+        cluster.cut(1, 2);
+        cluster.boot([3], &[2]);
+        cluster.run_until("it is let in", secs(5), |it| members(it).contains(&3))?;
+        cluster.restart(2, Start::default(), &[1, 3]);
+        cluster.isolate(3);
+        cluster.mend(1, 2);
+        let is_back = |it: &SimCluster| status(it, 1, 2) == Some(MemberStatus::Up);
+        cluster.run_until("the other one is back", secs(20), is_back)?;
+        cluster.recover();
+        let before = cluster.own(2).cloned();
+        cluster.leave(1, 1);
+        let is_alone = |it: &SimCluster| {
+            members(it).contains(&3) && it.gossip(3).is_some_and(|it| it.member_count() == 1)
+        };
+        cluster.run_until("they agree", secs(90), |it| it.agrees() || is_alone(it))?;
+        cluster.require("the newcomer makes no cluster of its own", !is_alone(cluster))?;
+        cluster.require("who was Up goes on", cluster.own(2) == before.as_ref())
     });
 }
 

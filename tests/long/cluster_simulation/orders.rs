@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tellwire::UniqueAddress;
+use tellwire::membership::event::ClusterEvent;
 use tellwire::membership::machine::Phase;
 use tellwire::membership::member::{Member, MemberStatus};
 use tellwire::testkit::cluster::{Failure, SimCluster, Start};
@@ -65,6 +66,31 @@ fn who_has_left_holds_nobody_up_if_those_that_saw_it_off_are_gone() {
         cluster.end_faults();
         agreed(cluster, secs(60))?;
         cluster.require("the others go on", running(cluster) == rest)
+    });
+}
+
+#[test]
+fn those_that_form_a_cluster_anew_follow_no_lost_leader_and_miss_no_leaver() {
+    check("those_that_form_a_cluster_anew_follow_no_lost_leader_and_miss_no_leaver", |cluster| {
+        formed(cluster, 5)?;
+        wait(cluster, 3_000..=10_000)?;
+        cluster.pause(5);
+        cluster.leave(1, 1);
+        let is_known = |it: &SimCluster| {
+            (2..=4).all(|node| status(it, node, 1) == Some(MemberStatus::Leaving))
+        };
+        cluster.run_until("three know that it leaves", secs(20), is_known)?;
+        cluster.crash(1);
+        (2..=5).for_each(|node| cluster.isolate(node));
+        cluster.resume(5);
+        cluster.run_for(secs(40))?;
+        let is_before = |it: &&ClusterEvent| !matches!(it, ClusterEvent::Downed(_));
+        let names_leader = |it: &ClusterEvent| matches!(it, ClusterEvent::LeaderChanged(Some(_)));
+        let has_leader = cluster.events(3).skip_while(is_before).any(names_leader);
+        cluster.require("nobody leads for one that is alone and Down", !has_leader)?;
+        reunited(cluster)?;
+        let missed = cluster.membership(3).map(|it| it.explain(cluster.now()).missing);
+        cluster.require("nobody is missed", missed.is_some_and(|it| it.is_empty()))
     });
 }
 

@@ -112,7 +112,7 @@ impl Membership {
 
     /// Returns whether this node decides about others: not any more once it is Down itself. It may
     /// have to know later from what that was decided.
-    fn may_decide(&self) -> bool {
+    pub(super) fn may_decide(&self) -> bool {
         self.is_member() && self.ending.rounds_while_down.is_none()
     }
 

@@ -133,7 +133,8 @@ impl Membership {
         }
     }
 
-    /// Answers a member that does not know yet that this node has stopped.
+    /// Answers a member that does not know yet that this node has stopped. Each that monitors it
+    /// is told: the process may run on, and its other traffic counts as a sign of life.
     pub(super) fn answer_stopped(&mut self, now: Instant, pdu: &MembershipPdu, cause: StopCause) {
         let from = pdu.sender();
         match pdu {
@@ -146,9 +147,6 @@ impl Membership {
                 return;
             }
             MembershipPdu::Join { .. } => return self.send_nack(from),
-            MembershipPdu::Heartbeat(_) if self.cluster.is_none() => {
-                return self.disown_membership(now, from);
-            }
             MembershipPdu::Heartbeat(_) | MembershipPdu::Status(_) | MembershipPdu::Gossip(_) => {}
             MembershipPdu::InitJoinAck { .. }
             | MembershipPdu::InitJoinNack { .. }
@@ -162,18 +160,23 @@ impl Membership {
             | MembershipPdu::Promise { .. }
             | MembershipPdu::Move { .. } => return,
         }
-        self.refusals.note(RefusedPdu::NoMember);
-        if pdu.fence() != self.cluster || !self.gossip.contains(from) {
-            return;
-        }
+        let is_of_cluster = pdu.fence() == self.cluster;
+        let is_known = is_of_cluster && self.gossip.contains(from);
         match cause {
-            StopCause::Left if self.may_warn(now, from) => {
-                self.send(from, MembershipPdu::ExitingConfirmed { node: self.own.clone() });
+            // Also to a newcomer of which this node has never heard.
+            StopCause::Left if is_of_cluster => {
+                if self.may_warn(now, from) {
+                    self.send(from, MembershipPdu::ExitingConfirmed { node: self.own.clone() });
+                }
             }
-            StopCause::Downed => self.tell_state(now, from),
-            StopCause::Merged => self.tell_move(now, from),
-            StopCause::Left | StopCause::Removed => {}
+            StopCause::Downed if is_known => self.tell_state(now, from),
+            StopCause::Merged if is_known => self.tell_move(now, from),
+            _ if matches!(pdu, MembershipPdu::Heartbeat(_)) => {
+                return self.disown_membership(now, from);
+            }
+            _ => {}
         }
+        self.refusals.note(RefusedPdu::NoMember);
     }
 
     /// Returns whether the others that are Down know it, or cannot be told, or have been waited for

@@ -93,12 +93,14 @@ impl Membership {
 
     fn present(&self, before: &ReportedState) -> ReportedState {
         let accused = self.gossip.reachability().all_unreachable();
+        // What a node says of others counts no more once it is Down, but it still knows it.
+        let is_heard = |it: &&_| self.gossip.reachability().is_reachable_from(&self.own, it);
         ReportedState {
             members: Arc::clone(self.gossip.shared_members()),
             reachability: Arc::clone(self.gossip.shared_reachability()),
             unreachable: self.unreachable(),
             lost_centres: centres::unreachable(&self.view(), &before.lost_centres),
-            leader: leader::leader(&self.view()).cloned(),
+            leader: leader::leader(&self.view()).filter(is_heard).cloned(),
             accused: accused.into_iter().cloned().collect(),
         }
     }

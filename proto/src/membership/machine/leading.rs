@@ -85,17 +85,18 @@ impl Membership {
 
     /// Notes that a member has left, and ended its duties.
     ///
-    /// It may not be Exiting here: those that saw it off may be gone, and one that has never come
-    /// Up goes without that. It marks no state any more and may still answer, so nothing would
-    /// converge, nor would it be found unreachable.
+    /// One that has never come Up may go without being seen off. It marks no state any more, so
+    /// nothing would converge until it is Exiting; and it has no vote that another side counts. Of
+    /// any other one that has to come by gossip, with its last acts as a leader. If it does not,
+    /// that one is [found silent](Self::handle_traffic).
     pub(super) fn confirm_exit(&mut self, node: UniqueAddress) {
-        if !self.gossip.contains(&node) {
-            return;
-        }
-        // Refused for one that is further along.
-        let _ = self.gossip.advance(&node, MemberStatus::Leaving);
-        if self.gossip.advance(&node, MemberStatus::Exiting).is_ok() {
-            self.stamp();
+        let Some(member) = self.gossip.member(&node) else { return };
+        if member.up_number().is_none() {
+            // Refused for one that is further along.
+            let _ = self.gossip.advance(&node, MemberStatus::Leaving);
+            if self.gossip.advance(&node, MemberStatus::Exiting).is_ok() {
+                self.stamp();
+            }
         }
         self.exiting_confirmed.insert(node);
     }

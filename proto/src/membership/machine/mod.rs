@@ -285,12 +285,13 @@ impl Membership {
 
     /// Notes that any frame came from that peer.
     ///
-    /// Members that are Down or Exiting are judged by their heartbeats alone: such a node may have
-    /// ended its membership and still have other things to say.
+    /// Members that are Down or Exiting, or have said that they have left, are judged by their
+    /// heartbeats alone: such a node may have ended its membership and still have other things to
+    /// say.
     pub fn handle_traffic(&mut self, now: Instant, from: &UniqueAddress) {
         match self.gossip.member(from).map(Member::status) {
-            Some(status) if !status.is_ending() => self.heartbeats.handle_traffic(now, from),
-            Some(_) => {}
+            Some(status) if status.is_ending() || self.exiting_confirmed.contains(from) => {}
+            Some(_) => self.heartbeats.handle_traffic(now, from),
             None => self.meet(now, from),
         }
     }
@@ -355,7 +356,9 @@ impl Membership {
             return joiner;
         }
         let Rounds { gossip, leader, probe, late_by: _ } = self.rounds;
-        let machines = [joiner, self.heartbeats.poll_timeout(), self.downing.poll_timeout()];
+        // A decision that is never made would stay due.
+        let decision = self.downing.poll_timeout().filter(|_| self.may_decide());
+        let machines = [joiner, self.heartbeats.poll_timeout(), decision];
         machines.into_iter().chain([gossip, leader, probe]).flatten().min()
     }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::Membership;
 use super::joining::MOST_REFUSED;
 use crate::address::Address;
-use crate::membership::downing::View;
+use crate::membership::downing::{View, ViewStatus};
 use crate::membership::event::JoinRefusal;
 use crate::membership::explain::Missing;
 use crate::membership::pdu::{Admission, MembershipPdu};
@@ -148,6 +148,13 @@ impl Membership {
         let removed = self.gossip.tombstones().map(|(removed, _)| removed.address());
         let mut here: BTreeSet<_> = members.chain(removed).collect();
         let mut missing: Vec<_> = former.former().filter(|node| !here.contains(node)).collect();
+        // Nobody misses who was told to leave.
+        let views = self.former.iter().flat_map(View::members).chain(&self.former_leavers);
+        for member in views {
+            let has_left = matches!(member.status, ViewStatus::Leaving | ViewStatus::Exiting)
+                || self.former_leavers.contains(member);
+            missing.retain(|node| !has_left || *node != member.address.address());
+        }
         // Who was about to come up there may have moved, and its old address was not removed yet.
         let known = self.former.iter().flat_map(View::members);
         let settled: Vec<_> = known.filter(|member| !member.status.is_arriving()).collect();

@@ -1,0 +1,275 @@
+//! Whole nodes get orders at any moment of any trouble. Once that is over they are one cluster with
+//! one singleton, and none of them says that anything is wrong.
+//!
+//! `TELLWIRE_SEEDS` runs more stories, and `TELLWIRE_SEED` one of them again.
+#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fastrand::Rng;
+use tellwire::Node;
+use tellwire::admin::Admin;
+use tellwire::membership::{MemberStatus, Phase};
+use tellwire::node::{NodeBuilder, Peers};
+use tellwire::service::singleton::Singleton;
+use tellwire::settings::Preset;
+use tellwire::testkit::cluster::Seeds;
+use tellwire::testkit::{Leases, Network};
+use tokio::runtime::Builder;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use crate::singletons::{Books, Only};
+
+#[test]
+fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
+    // A newcomer's only acquaintances are one that is started again, and one that leaves.
+    play("whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end", 2088, async |story| {
+        for _ in 0..story.rng.u8(3..=10) {
+            match story.rng.u8(0..10) {
+                0..=2 => story.change_network(),
+                3 => story.declare_dead().await,
+                4 => story.crash().await,
+                5 | 6 => story.send_off(),
+                _ => story.start().await,
+            }
+            story.wait().await;
+        }
+        story.mend().await;
+        if story.is_leased {
+            story.has_run_once_at_a_time();
+        }
+    });
+}
+
+#[test]
+fn whoever_leaves_in_trouble_the_singleton_never_runs_twice() {
+    // A node is Down when its own decision is due.
+    play("whoever_leaves_in_trouble_the_singleton_never_runs_twice", 1838, async |story| {
+        for _ in 0..story.rng.u8(2..=6) {
+            match story.rng.u8(0..3) {
+                0 => story.change_network(),
+                _ => story.send_off(),
+            }
+            story.wait().await;
+        }
+        story.network.recover();
+        sleep(LONG).await;
+        story.has_run_once_at_a_time();
+    });
+}
+
+/// Plays the usual stories, and one with a `rare` turn unless a variable says which.
+fn play(name: &str, rare: u64, plot: impl AsyncFn(&mut Story)) {
+    let play = |seed| {
+        let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
+        runtime.unwrap().block_on(async { plot(&mut Story::begin(seed).await).await });
+        Ok(())
+    };
+    Seeds::from_environment(SEEDS).run(name, play);
+    if Seeds::from_environment(0) == Seeds::from_environment(1) {
+        return;
+    }
+    play(rare).unwrap();
+}
+
+/// A cluster, and what was done to it.
+struct Story {
+    rng: Rng,
+    size: usize,
+    /// Whether the cluster and the singleton have a lease.
+    is_leased: bool,
+    network: Network,
+    books: Arc<Books>,
+    singletons: BTreeMap<usize, Singleton>,
+    /// The nodes that were told to leave or to end since they were started: whether to end, and
+    /// that order.
+    sent_off: BTreeMap<usize, (bool, JoinHandle<()>)>,
+    told: Vec<String>,
+}
+
+impl Story {
+    async fn begin(seed: u64) -> Self {
+        let mut rng = Rng::with_seed(seed);
+        let (size, is_leased) = (rng.usize(2..=6), rng.u8(0..3) == 0);
+        let jitter = Duration::from_millis(rng.choice([0, 20, 150]).unwrap());
+        let leases = Leases::new();
+        let each = move |_, node: NodeBuilder| {
+            let node = node.preset(Preset::Lan).admin(Peers::Any);
+            if is_leased { node.lease(leases.another_way()) } else { node }
+        };
+        let network = Network::builder(size).seed(seed).seeds(0..size.min(3)).each(each);
+        let network =
+            network.jitter(jitter).invariants(Vec::new()).trace_lines(0).start().await.unwrap();
+        network.members().all_up(size).await;
+        let mut story = Self {
+            rng,
+            size,
+            is_leased,
+            network,
+            books: Arc::default(),
+            singletons: BTreeMap::new(),
+            sent_off: BTreeMap::new(),
+            told: vec![format!("TELLWIRE_SEED={seed}: {size} nodes, with a lease: {is_leased}")],
+        };
+        (0..size).for_each(|node| story.offer_singleton(node));
+        sleep(Duration::from_secs(5)).await;
+        story
+    }
+
+    fn offer_singleton(&mut self, number: usize) {
+        let (node, books) = (self.network.node(number).unwrap(), Arc::clone(&self.books));
+        let singleton = node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books));
+        let singleton = if self.is_leased { singleton.leased() } else { singleton };
+        self.singletons.insert(number, singleton.start().unwrap());
+    }
+
+    /// Draws two nodes.
+    fn pair(&mut self) -> (usize, usize) {
+        let one = self.rng.usize(..self.size);
+        (one, (one + self.rng.usize(1..self.size)) % self.size)
+    }
+
+    fn change_network(&mut self) {
+        let (one, other) = self.pair();
+        let (here, there): (Vec<_>, Vec<_>) = (0..self.size).partition(|_| self.rng.bool());
+        let (done, told) = match self.rng.u8(0..6) {
+            0 | 1 => (self.network.split(&[&here, &there]), format!("split {here:?} {there:?}")),
+            2 => (self.network.cut(one, other), format!("cut {one} {other}")),
+            3 => (self.network.cut_one_way(one, other), format!("cut from {one} to {other}")),
+            _ => {
+                self.network.recover();
+                (Ok(()), "recover".to_owned())
+            }
+        };
+        done.unwrap();
+        self.told.push(told);
+    }
+
+    async fn declare_dead(&mut self) {
+        let (by, dead) = self.pair();
+        let Ok(node) = self.network.node(by) else { return };
+        let done = node.cluster().down(&self.network.address(dead).unwrap()).await;
+        self.told.push(format!("{by} declares {dead} dead: {done:?}"));
+    }
+
+    async fn crash(&mut self) {
+        let node = self.rng.usize(..self.size);
+        self.told.push(format!("crash {node}"));
+        self.network.crash(node).await.unwrap();
+    }
+
+    /// Tells a node to leave and run on, or to end.
+    fn send_off(&mut self) {
+        let (number, ends) = (self.rng.usize(..self.size), self.rng.bool());
+        let Some(node) = self.staying().remove(&number) else { return };
+        self.told.push(format!("{} {number}", if ends { "shut down" } else { "leave" }));
+        let order = async move {
+            match ends {
+                true => drop(node.shutdown(Duration::from_secs(30)).await),
+                false => drop(node.cluster().leave().await),
+            }
+        };
+        self.sent_off.insert(number, (ends, tokio::spawn(order)));
+    }
+
+    /// Starts a node that is out, or else any, again.
+    async fn start(&mut self) {
+        let (staying, any) = (self.staying(), self.rng.usize(..self.size));
+        let out = Vec::from_iter((0..self.size).filter(|node| !staying.contains_key(node)));
+        let node = self.rng.choice(out).unwrap_or(any);
+        self.restart(node).await;
+    }
+
+    async fn restart(&mut self, node: usize) {
+        self.told.push(format!("start {node}"));
+        self.sent_off.remove(&node);
+        self.network.restart(node).await.unwrap();
+        self.offer_singleton(node);
+    }
+
+    async fn wait(&mut self) {
+        let longest = self.rng.choice([500, 3_000, 10_000, 30_000]).unwrap();
+        let time = Duration::from_millis(self.rng.u64(..longest));
+        self.told.push(format!("wait {time:?}"));
+        sleep(time).await;
+    }
+
+    /// Returns the nodes that run, and were not sent off.
+    fn staying(&self) -> BTreeMap<usize, Node> {
+        let staying = (0..self.size).filter(|node| !self.sent_off.contains_key(node));
+        staying.filter_map(|node| Some((node, self.network.node(node).ok()?))).collect()
+    }
+
+    /// Mends the network, and then starts the nodes that are out.
+    async fn mend(&mut self) {
+        self.network.recover();
+        sleep(LONG).await;
+        for (number, (ends, order)) in &self.sent_off {
+            let phase = self.network.node(*number).ok().map(|node| node.cluster().phase());
+            let is_out = *ends || matches!(phase, None | Some(Phase::Stopped(_)));
+            self.require(order.is_finished() && is_out, &("is not out", number, phase));
+        }
+        let staying = self.staying();
+        if staying.values().any(|node| node.cluster().phase() == Phase::Member) {
+            self.are_one_cluster().await;
+        }
+        self.leave_each_other_alone().await;
+        for node in (0..self.size).filter(|node| !staying.contains_key(node)) {
+            self.restart(node).await;
+        }
+        sleep(LONG).await;
+        self.are_one_cluster().await;
+        for node in self.staying().values() {
+            let problems = Admin::new(node, &node.address()).unwrap().problems().await.unwrap();
+            self.require(problems.is_empty(), &(node.address(), problems));
+        }
+    }
+
+    /// Checks that those that stay are Up, and no others, and that all reach the one singleton.
+    async fn are_one_cluster(&self) {
+        let staying = self.staying();
+        for node in staying.values() {
+            let members = node.cluster().members();
+            let is_up = members.iter().all(|member| member.status() == MemberStatus::Up);
+            let explanation = node.cluster().explain().await.unwrap().to_string();
+            self.require(is_up && members.len() == staying.len(), &explanation);
+            let answer = node.group("only").ask_any::<u32, u32>(&1, Duration::from_secs(5)).await;
+            self.require(answer.is_ok(), &(answer, explanation));
+        }
+        let runs = staying.keys().filter(|node| self.singletons[*node].runs_here().is_some());
+        let runs = Vec::from_iter(runs);
+        self.require(runs.len() == 1, &("it runs on", &runs));
+    }
+
+    /// Checks that those that are out know no groups of others, and knock nowhere.
+    async fn leave_each_other_alone(&self) {
+        let out = self.sent_off.iter().filter(|(_, (ends, _))| !ends);
+        let out = Vec::from_iter(out.filter_map(|(node, _)| self.network.node(*node).ok()));
+        let refused = || out.iter().map(|node| node.stats().handshakes_refused).sum::<u64>();
+        let before = refused();
+        sleep(Duration::from_secs(20)).await;
+        self.require(refused() == before, &"one that is out is refused again and again");
+        for node in &out {
+            let known = node.group("only").members();
+            self.require(known.is_empty(), &(node.address(), known));
+        }
+    }
+
+    fn has_run_once_at_a_time(&self) {
+        let faults = self.books.faults.lock().unwrap().clone();
+        self.require(faults.is_empty(), &faults);
+    }
+
+    #[track_caller]
+    fn require(&self, is_so: bool, instead: &dyn std::fmt::Debug) {
+        assert!(is_so, "{}\ninstead: {instead:?}", self.told.join("; "));
+    }
+}
+
+/// Stories of each kind.
+const SEEDS: u64 = 6;
+/// Time in which all is decided, and nothing is said any more of what is over.
+const LONG: Duration = Duration::from_secs(75);
