@@ -45,6 +45,23 @@ fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
 }
 
 #[test]
+fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
+    play("whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end", 0, async |story| {
+        story.waits = &[200, 1_000, 2_000, 6_000];
+        for _ in 0..story.rng.u8(6..=20) {
+            match story.rng.u8(0..12) {
+                0 | 1 => story.change_network(),
+                2 => story.declare_dead().await,
+                3..=5 => story.send_off(),
+                _ => story.start().await,
+            }
+            story.wait().await;
+        }
+        story.mend().await;
+    });
+}
+
+#[test]
 fn whoever_leaves_in_trouble_the_singleton_never_runs_twice() {
     // A node is Down when its own decision is due.
     play("whoever_leaves_in_trouble_the_singleton_never_runs_twice", 1838, async |story| {
@@ -87,6 +104,8 @@ struct Story {
     /// The nodes that were told to leave or to end since they were started: whether to end, and
     /// that order.
     sent_off: BTreeMap<usize, (bool, JoinHandle<()>)>,
+    /// The longest pauses between two orders, in milliseconds: one is drawn each time.
+    waits: &'static [u64],
     told: Vec<String>,
 }
 
@@ -112,6 +131,7 @@ impl Story {
             books: Arc::default(),
             singletons: BTreeMap::new(),
             sent_off: BTreeMap::new(),
+            waits: &[500, 3_000, 10_000, 30_000],
             told: vec![format!("TELLWIRE_SEED={seed}: {size} nodes, with a lease: {is_leased}")],
         };
         (0..size).for_each(|node| story.offer_singleton(node));
@@ -191,7 +211,7 @@ impl Story {
     }
 
     async fn wait(&mut self) {
-        let longest = self.rng.choice([500, 3_000, 10_000, 30_000]).unwrap();
+        let longest = *self.rng.choice(self.waits).unwrap();
         let time = Duration::from_millis(self.rng.u64(..longest));
         self.told.push(format!("wait {time:?}"));
         sleep(time).await;
