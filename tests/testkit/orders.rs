@@ -46,7 +46,8 @@ fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
 
 #[test]
 fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
-    play("whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end", 0, async |story| {
+    // A Welcome is lost, and the only member that is left is no seed.
+    play("whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end", 1869, async |story| {
         story.waits = &[200, 1_000, 2_000, 6_000];
         for _ in 0..story.rng.u8(6..=20) {
             match story.rng.u8(0..12) {

@@ -44,9 +44,15 @@ impl Drop for Only {
 
 impl Actor<u32> for Only {
     async fn receive(&mut self, number: u32, cx: &mut Context) {
+        if number == SLOW {
+            sleep(Duration::from_secs(1)).await;
+        }
         drop(cx.reply(&number));
     }
 }
+
+/// A message that takes a second.
+const SLOW: u32 = u32::MAX;
 
 #[tokio::test(start_paused = true)]
 async fn of_a_partition_that_grows_only_the_side_that_stays_runs_it() {
@@ -94,6 +100,40 @@ async fn it_waits_for_a_member_that_is_cut_off_and_declared_dead_by_hand() {
         sleep(Duration::from_millis(later)).await;
         nodes[others[by]].cluster().down(&nodes[first].address()).await.unwrap();
         runs_on(&singletons, others.iter().copied()).await;
+        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn it_waits_for_the_last_member_of_a_cluster_whose_nodes_are_all_started_again() {
+    for (seed, later) in [(1, 0), (2, 500), (3, 2_000), (4, 5_000)] {
+        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+        let network = Network::builder(3).seed(seed).seeds([0, 1, 2]).each(lan);
+        let network = network.start().await.unwrap();
+        network.members().all_up(3).await;
+        let books = Arc::<Books>::default();
+        let start = |node: &Node| {
+            let books = Arc::clone(&books);
+            node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books)).start().unwrap()
+        };
+        let last = network.node(2).unwrap();
+        let mut singletons = vec![start(&last)];
+        runs_on(&singletons, 0..1).await;
+        for _ in 0..12 {
+            last.group("only").send_any(&SLOW).await.unwrap();
+        }
+        let [first, second, last] = [0, 1, 2].map(|node| {
+            let node = network.node(node).unwrap();
+            tokio::spawn(async move { node.shutdown(Duration::from_secs(30)).await })
+        });
+        assert!(first.await.unwrap().has_left && second.await.unwrap().has_left);
+        sleep(Duration::from_millis(later)).await;
+        for node in 0..2 {
+            singletons.push(start(&network.restart(node).await.unwrap()));
+        }
+        runs_on(&singletons, 1..3).await;
+        let report = last.await.unwrap();
+        assert!(report.has_left && report.unhandled == 0, "{report:?}");
         assert_eq!(*books.faults.lock().unwrap(), [""; 0], "seed {seed}");
     }
 }

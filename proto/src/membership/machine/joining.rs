@@ -58,7 +58,13 @@ impl Membership {
             MembershipPdu::Returning { from, cluster } => {
                 self.joiner.handle_returning(now, &from, cluster);
             }
-            MembershipPdu::Heartbeat(beat) => self.disown_membership(now, &beat.from),
+            MembershipPdu::Heartbeat(beat) => {
+                // The Welcome may be lost, and this one the only member that is left.
+                if !self.joiner.asks(beat.from.address()) {
+                    self.joiner.handle_contact(beat.from.address());
+                }
+                self.disown_membership(now, &beat.from);
+            }
             MembershipPdu::Status(_)
             | MembershipPdu::Gossip(_)
             | MembershipPdu::HeartbeatReply(_)
@@ -144,10 +150,23 @@ impl Membership {
         if let Some(card) = self.card().filter(|_| fits) {
             self.send_card(from, card);
         }
-        if self.own_status().is_none_or(MemberStatus::is_ending) {
+        if !self.lets_in() {
             return self.send_nack(from);
         }
         self.send_ack(now, from, own, admission);
+    }
+
+    /// Returns whether this node lets others in. One that is Exiting leaves that to those that
+    /// stay. If nobody does, it goes on until its duties are done: else the others would form a
+    /// cluster beside it, and start what it still runs.
+    fn lets_in(&self) -> bool {
+        match self.own_status() {
+            Some(MemberStatus::Exiting) => {
+                let is_last = !self.gossip.members().any(|member| member.status().takes_part());
+                is_last && self.ending.duties_done_at.is_none()
+            }
+            status => status.is_some_and(|it| it != MemberStatus::Down),
+        }
     }
 
     /// Takes the question of a fellow member, which therefore does not know this node as one. If
@@ -164,7 +183,7 @@ impl Membership {
 
     /// Adds a node as a joining member, and welcomes it; once more if the first Welcome was lost.
     pub(super) fn let_in(&mut self, now: Instant, node: &UniqueAddress, profile: Profile) {
-        if self.own_status().is_none_or(MemberStatus::is_ending) {
+        if !self.lets_in() {
             return self.send_nack(node);
         }
         match self.gossip.add(Member::joining(node.clone(), profile)) {
