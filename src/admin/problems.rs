@@ -42,6 +42,7 @@ pub(super) async fn problems(
     problems.extend(silent.iter().map(|it| format!("{} does not answer ({})", it.path, it.sign)));
     problems.extend(journals::problems(node).await);
     problems.extend(different_fields(node));
+    problems.extend(different_secrets(node));
     // Of a node that is outside is said already what keeps it there.
     let unproven = explanation.filter(|it| it.silent.is_empty() && it.refused.is_none());
     let unproven = unproven.map(|it| refused(&it.unproven, &problems));
@@ -145,6 +146,26 @@ fn different_fields(node: &Node) -> Vec<String> {
         )
     };
     differing.into_iter().take(MOST_LISTED).map(line).collect()
+}
+
+/// Says which peers are let in only because the secret is optional.
+fn different_secrets(node: &Node) -> Option<String> {
+    let mut peers = Vec::new();
+    for peer in node.core().peers.remote() {
+        let view = peer.view();
+        let is_node = view.state == AssociationState::Up && !peer.address.is_nowhere();
+        if is_node && view.has_other_secret && peers.len() < MOST_LISTED {
+            peers.push(peer.address.to_string());
+        }
+    }
+    (!peers.is_empty()).then(|| {
+        format!(
+            "some nodes have different shared secrets, and will refuse each other once these are \
+             not optional ({} has another one than {})",
+            node.address(),
+            peers.join(", ")
+        )
+    })
 }
 
 /// Says why handshakes fail, each reason once, unless another line has it.

@@ -336,6 +336,8 @@ async fn who_tells_a_refused_node_to_form_a_cluster_hears_that_it_does() {
     assert!(said.contains("does not let it in") && said.contains("a cluster of its own"), "{said}");
     let said = prints(&["-n", &shop.address(1), "join", &shop.address(0)]).await;
     assert!(!said.contains("a cluster of its own"), "{said}");
+    shop.nodes[1].cluster().leave().await.unwrap();
+    assert_eq!(shop.nodes[1].cluster().explain().await.unwrap().refused, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,7 +16,7 @@ use tellwire::testkit::FaultProxy;
 use tellwire::testkit::raw::RawPeer;
 use tellwire::transport::{Identity, TcpTransport, Tls};
 use tellwire::wire::FrameKind;
-use tellwire::{Node, Uid, UniqueAddress};
+use tellwire::{Node, SharedSecret, Uid, UniqueAddress};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -1012,4 +1012,29 @@ async fn that_a_client_has_refused_a_certificate_is_over_when_that_is_renewed() 
     write(SystemTime::now() + 90 * day);
     identity.reload().unwrap();
     assert_eq!(Admin::new(&node, &node.address()).unwrap().problems().await.unwrap(), [""; 0]);
+}
+
+#[tokio::test]
+async fn secrets_that_differ_are_said_once_while_they_are_optional() {
+    let (log, _guard) = Log::start();
+    let [own, other] = ["6f1ed002ab5595859014ebf0951522d9", "1d3e7d2c6ab14f51b0a0fb2ad06ad1f5"];
+    let optional = |secret| SharedSecret::new(secret).optional();
+    let host = with_seed("").shared_secret(optional(own)).start().await.unwrap();
+    for _ in 0..20 {
+        let client = Node::builder("Shop").client().shared_secret(other).start().await.unwrap();
+        Admin::new(&client, &host.address()).unwrap().ping().await.unwrap_err();
+        client.shutdown(Duration::ZERO).await;
+    }
+    says(&host, "different shared secrets; it is a client (127.0.0.1)").await;
+    assert!(host.stats().handshakes_refused > 0);
+    let lines = log.lines();
+    let is_warning = |line: &&String| line.starts_with("WARN") && line.contains("client-");
+    assert_eq!(lines.iter().filter(is_warning).count(), 1, "{lines:#?}");
+
+    let member = with_seed(host.address().endpoint()).shared_secret(optional(other));
+    let member = member.start().await.unwrap();
+    within("a member", member.cluster().when_up()).await.unwrap();
+    for (one, other) in [(&host, &member), (&member, &host)] {
+        says(one, &format!("has another one than {})", other.address())).await;
+    }
 }

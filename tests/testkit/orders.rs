@@ -47,19 +47,23 @@ fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
 #[test]
 fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
     // A Welcome is lost, and the only member that is left is no seed.
-    play("whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end", 1869, async |story| {
-        story.waits = &[200, 1_000, 2_000, 6_000];
-        for _ in 0..story.rng.u8(6..=20) {
-            match story.rng.u8(0..12) {
-                0 | 1 => story.change_network(),
-                2 => story.declare_dead().await,
-                3..=5 => story.send_off(),
-                _ => story.start().await,
+    play(
+        "whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end",
+        1869,
+        async |story| {
+            story.waits = &[200, 1_000, 2_000, 6_000];
+            for _ in 0..story.rng.u8(6..=20) {
+                match story.rng.u8(0..12) {
+                    0 | 1 => story.change_network(),
+                    2 => story.declare_dead().await,
+                    3..=5 => story.send_off(),
+                    _ => story.start().await,
+                }
+                story.wait().await;
             }
-            story.wait().await;
-        }
-        story.mend().await;
-    });
+            story.mend().await;
+        },
+    );
 }
 
 #[test]

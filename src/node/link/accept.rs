@@ -23,7 +23,7 @@ use crate::node::link::dial::places;
 use crate::node::link::{HANDSHAKE_LIMIT, proof};
 use crate::node::observers::{Counters, LogLimit, OF_CLIENT, OF_POSER};
 use crate::node::peer::input::{
-    AcceptedLink, Input, LinkReader, LinkWriter, NewLink, check_names, listed,
+    AcceptedLink, Input, LinkReader, LinkWriter, NewLink, Shown, check_names, listed,
 };
 use crate::node::seats::{Seat, Seats, within_open_files};
 use crate::transport::{Link, Listener, PeerNames, TransportError, with_causes};
@@ -92,7 +92,7 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
         () = seat.lost() => Err(HelloError::GaveWay),
     };
     match heard {
-        Ok((hello, Ok(proved))) => {
+        Ok((hello, Ok(shown))) => {
             seat.keep();
             // Once, it may be the last dial of one that has ended since.
             let is_rival = core.is_rival(&hello.from);
@@ -106,9 +106,21 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
                 }
                 None => {}
             }
-            let handshake = Some(seat);
-            let new =
-                NewLink { reader, writer, bulk, decoder, handshake, peer_names, proved, is_local };
+            if shown == Shown::Other {
+                note_other_secret(&core, &hello, &remote);
+            }
+            let (handshake, caller) = (Some(seat), Some(host_of(&remote).to_owned()));
+            let new = NewLink {
+                reader,
+                writer,
+                bulk,
+                decoder,
+                handshake,
+                peer_names,
+                shown,
+                caller,
+                is_local,
+            };
             hand_over(core, AcceptedLink { hello, new }).await;
         }
         Ok((hello, Err(refusal))) => {
@@ -130,15 +142,14 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
     }
 }
 
-/// Reads and checks the Hello of a dialler. Returns it with who has proved to know the secret, if
-/// there is one.
+/// Reads and checks the Hello of a dialler. Returns it with what it has shown of the secret.
 async fn greet(
     core: &Core,
     names: Option<&PeerNames>,
     reader: &mut LinkReader,
     writer: &mut LinkWriter,
     decoder: &mut FrameDecoder,
-) -> Result<(Hello, Result<Option<UniqueAddress>, Refusal>), HelloError> {
+) -> Result<(Hello, Result<Shown, Refusal>), HelloError> {
     let (versions, hello) = hello(reader, decoder).await?;
     let checked = match check(core, &hello, names) {
         Ok(()) => {
@@ -176,6 +187,17 @@ fn admit_line(core: &Core, remote: &str, error: &HelloError) -> Option<Option<u6
     }
     core.observers.publish_event(event);
     core.log.admit()
+}
+
+/// Warns of a peer that is let in only because the secret is optional, once a minute for each host.
+fn note_other_secret(core: &Core, hello: &Hello, remote: &str) {
+    let (from, said) = (host_of(remote), "the peer has another shared secret");
+    let why = format!("{from}: {said}");
+    let event = NodeEvent::HandshakeRefused { peer: None, uid: None, why };
+    let line = (!core.observers.repeats(&event, false)).then(|| core.log.admit());
+    if let Some(held_back) = line.flatten() {
+        tracing::warn!(peer = %hello.from, from, held_back, "{said}");
+    }
 }
 
 /// Reports a node at whose address another one answers, unless it is this one, which looks there.

@@ -21,7 +21,7 @@ use crate::node::link::reporter::Reporter;
 use crate::node::link::{HANDSHAKE_LIMIT, LinkHandle, Written};
 use crate::node::outbox::IsFirst;
 use crate::node::peer::Peer;
-use crate::node::peer::input::{AcceptedLink, DialError, Input, NewLink};
+use crate::node::peer::input::{AcceptedLink, DialError, Input, NewLink, Shown};
 use crate::transport::{Link, with_causes};
 use crate::wire::FrameDecoder;
 
@@ -180,7 +180,8 @@ impl Driver {
     /// Takes the word of a dialler that this node has not proved who it is.
     fn refused_by_dialler(&mut self, link: LinkId, why: &Refusal) {
         let why = format!("it refuses this node: {why}");
-        self.reporter().handshake_failed(&why);
+        let caller = self.links.get(&link).and_then(|link| link.caller.as_deref());
+        self.reporter().refused_by_dialler(caller.unwrap_or_default(), &why);
         self.lost_link(link, why);
     }
 
@@ -259,9 +260,19 @@ impl Driver {
         let place = place(&self.peer.address, &dialled);
         let (peer_names, is_local) = (dialled.peer_names().cloned(), dialled.is_local());
         let (bulk, (reader, writer)) = (dialled.take_bulk_stream(), dialled.split());
-        let (decoder, handshake, proved) = (FrameDecoder::new(HANDSHAKE_LIMIT), None, None);
-        let new =
-            NewLink { reader, writer, bulk, decoder, handshake, peer_names, proved, is_local };
+        let (decoder, handshake) = (FrameDecoder::new(HANDSHAKE_LIMIT), None);
+        let (shown, caller) = (Shown::Nothing, None);
+        let new = NewLink {
+            reader,
+            writer,
+            bulk,
+            decoder,
+            handshake,
+            peer_names,
+            shown,
+            caller,
+            is_local,
+        };
         self.start(link, new);
         if let Some(handle) = self.links.get_mut(&link) {
             handle.place = place;

@@ -55,6 +55,8 @@ pub(crate) struct LinkHandle {
     pub(crate) is_local: bool,
     /// Where the name of the peer has led this node, if it has dialled one.
     pub(crate) place: Option<String>,
+    /// The host from which the peer has dialled.
+    pub(crate) caller: Option<String>,
     has_bulk_stream: bool,
 }
 
@@ -76,8 +78,8 @@ struct LinkControl {
     packs: AtomicBool,
     /// Whether the peer reads the second stream of the link.
     peer_reads_bulk: AtomicBool,
-    /// Whether the node at the other end has asked for a proof of the shared secret: it has one
-    /// itself.
+    /// Whether the node at the other end has a shared secret: it has asked for a proof, or given
+    /// one.
     has_secret: AtomicBool,
     /// The node at the other end, once it has proved to know the shared secret.
     proved: OnceLock<UniqueAddress>,
@@ -110,16 +112,23 @@ impl LinkHandle {
         link: LinkId,
         new: NewLink,
     ) -> Self {
-        let NewLink { reader, writer, bulk, decoder, handshake, peer_names, proved, is_local } =
-            new;
+        let NewLink {
+            reader,
+            writer,
+            bulk,
+            decoder,
+            handshake,
+            peer_names,
+            shown,
+            caller,
+            is_local,
+        } = new;
         let has_bulk_stream = bulk.is_some();
         let (bulk_reader, bulk_writer) = bulk.unzip();
         let (has_written, written) = oneshot::channel();
         let is_dialled = handshake.is_none();
         let (shared, closing) = (Arc::<LinkControl>::default(), core.tasks.cancel.child_token());
-        if let Some(peer) = proved {
-            shared.proved.get_or_init(|| peer);
-        }
+        shared.note_shown(shown);
         let context = LinkContext {
             core: Arc::clone(core),
             peer: Arc::clone(peer),
@@ -141,7 +150,17 @@ impl LinkHandle {
         };
         core.tasks.spawn_uncancelled(all.in_current_span());
         let place = None;
-        Self { shared, closing, written, peer_names, is_dialled, is_local, place, has_bulk_stream }
+        Self {
+            shared,
+            closing,
+            written,
+            peer_names,
+            is_dialled,
+            is_local,
+            place,
+            caller,
+            has_bulk_stream,
+        }
     }
 
     /// Appends a control frame, which `encode` writes, and has it sent on this link.

@@ -11,23 +11,22 @@ use crate::address::UniqueAddress;
 use crate::association::control::{Hello, Refusal};
 use crate::frame::{self, ClusterFrame, FrameFault};
 use crate::node::core::Core;
-use crate::node::peer::input::{LinkReader, LinkWriter};
+use crate::node::peer::input::{LinkReader, LinkWriter, Shown};
 use crate::secret::{Greeting, Number, ProofPdu, Side, VERSION_WITH_PROOFS};
 use crate::wire::{FrameDecoder, HelloPrefix};
 
-/// Asks the dialler for a proof that it knows the secret, and gives it one. Returns the dialler if
-/// it does know it.
+/// Asks the dialler for a proof that it knows the secret, and gives it one.
 pub(super) async fn exchange(
     core: &Core,
     (versions, hello): (HelloPrefix, &Hello),
     reader: &mut LinkReader,
     writer: &mut LinkWriter,
     decoder: &mut FrameDecoder,
-) -> Result<Result<Option<UniqueAddress>, Refusal>, HelloError> {
-    let Some(secret) = &core.secret else { return Ok(Ok(None)) };
-    let refuse = |why| if secret.is_optional { Ok(None) } else { Err(why) };
+) -> Result<Result<Shown, Refusal>, HelloError> {
+    let Some(secret) = &core.secret else { return Ok(Ok(Shown::Nothing)) };
+    let refuse = |why, shown| if secret.is_optional { Ok(shown) } else { Err(why) };
     if versions.max_version < VERSION_WITH_PROOFS {
-        return Ok(refuse(Refusal::NoSecret));
+        return Ok(refuse(Refusal::NoSecret, Shown::Nothing));
     }
     let (acceptor, own_number) = (core.local(), number()?);
     write(&ProofPdu::Challenge { from: acceptor.clone(), number: own_number }, writer).await?;
@@ -40,15 +39,12 @@ pub(super) async fn exchange(
     let (dialler, numbers) = (hello.from.clone(), (own_number, number));
     let greeting = Greeting { dialler, acceptor, versions, numbers };
     let Some(known) = secret.proved(Side::Dialler, &greeting, &codes) else {
-        if secret.is_optional {
-            tracing::warn!(peer = %hello.from, "the peer has another shared secret");
-        }
-        return Ok(refuse(Refusal::OtherSecret));
+        return Ok(refuse(Refusal::OtherSecret, Shown::Other));
     };
     for code in known.codes(Side::Acceptor, &greeting) {
         write(&ProofPdu::Proof { code }, writer).await?;
     }
-    Ok(Ok(Some(greeting.dialler)))
+    Ok(Ok(Shown::Same(greeting.dialler)))
 }
 
 async fn write(pdu: &ProofPdu, writer: &mut LinkWriter) -> Result<(), HelloError> {
@@ -100,6 +96,19 @@ impl Answering {
 }
 
 impl LinkControl {
+    /// Notes what the node that has dialled has shown.
+    pub(super) fn note_shown(&self, shown: Shown) {
+        self.has_secret.store(shown != Shown::Nothing, Ordering::Release);
+        if let Shown::Same(peer) = shown {
+            self.proved.get_or_init(|| peer);
+        }
+    }
+
+    /// Returns whether both nodes have a secret, and not the same.
+    pub(super) fn has_other_secret(&self) -> bool {
+        self.has_secret.load(Ordering::Acquire) && self.proved.get().is_none()
+    }
+
     /// Refuses the node that has accepted the link unless it has proved to know the secret.
     pub(super) fn check_proof(&self, core: &Core, from: &UniqueAddress) -> Result<(), Refusal> {
         let is_demanded = core.secret.as_ref().is_some_and(|secret| !secret.is_optional);

@@ -9,7 +9,7 @@ use crate::event::{NodeEvent, Reason};
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::link::LinkHandle;
-use crate::node::observers::Counters;
+use crate::node::observers::{Counters, OF_CLIENT};
 use crate::node::peer::input::DialError;
 use crate::node::peer::{Peer, REFUSES};
 use crate::transport::{CUT_SHORT, Privacy};
@@ -42,6 +42,7 @@ impl Reporter<'_> {
         let mut view = self.peer.view();
         view.peer_names = link.and_then(|link| link.peer_names.clone());
         view.is_authenticated = link.is_some_and(LinkHandle::is_authenticated);
+        view.has_other_secret = link.is_some_and(|link| link.shared.has_other_secret());
         view.is_local = link.is_some_and(|link| link.is_local);
         let is_open = |scheme: &str| self.core.privacy(scheme) == Some(Privacy::Plaintext);
         view.is_only_dialled = link.is_some_and(|link| link.is_dialled)
@@ -125,6 +126,15 @@ impl Reporter<'_> {
             }
         }
         self.failed(why);
+    }
+
+    /// Reports that a peer which has dialled from a host refuses this node.
+    pub(super) fn refused_by_dialler(&self, host: &str, why: &str) {
+        Counters::add(&self.core.observers.counters.handshakes_refused, 1);
+        match self.peer.address.is_nowhere() {
+            true => self.handshake_failed(&format!("{host}: {why}{OF_CLIENT}")),
+            false => self.handshake_failed(why),
+        }
     }
 
     /// Reports that a link has failed before it was of any use: the two sides speak different

@@ -59,10 +59,22 @@ pub(crate) struct NewLink {
     pub(crate) handshake: Option<Seat>,
     /// Who the peer has proved to be; none if the network cannot tell.
     pub(crate) peer_names: Option<PeerNames>,
-    /// The peer, if it has proved to know the shared secret.
-    pub(crate) proved: Option<UniqueAddress>,
+    /// What the peer has shown of a shared secret so far.
+    pub(crate) shown: Shown,
+    /// The host from which the peer has dialled; none for a link that this node dialled.
+    pub(crate) caller: Option<String>,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
+}
+
+/// What a dialler that is let in has shown of a shared secret.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum Shown {
+    Nothing,
+    /// Another one, while that of this node is optional.
+    Other,
+    /// This node has proved to know it.
+    Same(UniqueAddress),
 }
 
 /// A link that the peer dialled, with what was read of it behind the Hello.

@@ -110,6 +110,8 @@ pub(crate) struct AssociationView {
     pub(crate) is_authenticated: bool,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
+    /// Whether it has another shared secret than this node, and both are optional.
+    pub(crate) has_other_secret: bool,
     /// Whether it could not have got in by itself: this node, which does not listen in the
     /// clear, has dialled it so.
     pub(crate) is_only_dialled: bool,
@@ -495,6 +497,7 @@ impl Default for AssociationView {
             takes_for_client: false,
             is_authenticated: false,
             is_local: false,
+            has_other_secret: false,
             is_only_dialled: false,
             linked_at: None,
             down_since: None,

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::Membership;
 use super::joining::MOST_REFUSED;
+use super::{Membership, Phase};
 use crate::address::Address;
 use crate::membership::downing::{View, ViewStatus};
 use crate::membership::event::JoinRefusal;
@@ -57,7 +57,7 @@ impl Membership {
     /// the cluster too.
     pub(super) fn is_still_refused(&self, now: Instant) -> bool {
         let holds = REFUSES_AGAIN_WITHIN + 5 * self.settings.join.ask_interval;
-        self.cluster.is_none() && self.refused_at.is_none_or(|at| now < at + holds)
+        self.phase == Phase::Joining && self.refused_at.is_none_or(|at| now < at + holds)
     }
 
     /// Returns who asks in vain to be let in.
