@@ -21,12 +21,13 @@ use tokio::runtime::Builder;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::singletons::{Books, Only};
+use crate::singletons::{Books, Only, SLOW};
 
 #[test]
 fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
     // A newcomer's only acquaintances are one that is started again, and one that leaves.
-    play("whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end", 2088, async |story| {
+    let setting = Setting { seeds: 3, rare: Some(2088) };
+    play(setting, async |story| {
         for _ in 0..story.rng.u8(3..=10) {
             match story.rng.u8(0..10) {
                 0..=2 => story.change_network(),
@@ -47,29 +48,27 @@ fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
 #[test]
 fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
     // A Welcome is lost, and the only member that is left is no seed.
-    play(
-        "whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end",
-        1869,
-        async |story| {
-            story.waits = &[200, 1_000, 2_000, 6_000];
-            for _ in 0..story.rng.u8(6..=20) {
-                match story.rng.u8(0..12) {
-                    0 | 1 => story.change_network(),
-                    2 => story.declare_dead().await,
-                    3..=5 => story.send_off(),
-                    _ => story.start().await,
-                }
-                story.wait().await;
+    let setting = Setting { seeds: 3, rare: Some(1869) };
+    play(setting, async |story| {
+        story.waits = &[200, 1_000, 2_000, 6_000];
+        for _ in 0..story.rng.u8(6..=20) {
+            match story.rng.u8(0..12) {
+                0 | 1 => story.change_network(),
+                2 => story.declare_dead().await,
+                3..=5 => story.send_off(),
+                _ => story.start().await,
             }
-            story.mend().await;
-        },
-    );
+            story.wait().await;
+        }
+        story.mend().await;
+    });
 }
 
 #[test]
 fn whoever_leaves_in_trouble_the_singleton_never_runs_twice() {
     // A node is Down when its own decision is due.
-    play("whoever_leaves_in_trouble_the_singleton_never_runs_twice", 1838, async |story| {
+    let setting = Setting { seeds: 3, rare: Some(1838) };
+    play(setting, async |story| {
         for _ in 0..story.rng.u8(2..=6) {
             match story.rng.u8(0..3) {
                 0 => story.change_network(),
@@ -83,18 +82,43 @@ fn whoever_leaves_in_trouble_the_singleton_never_runs_twice() {
     });
 }
 
+#[test]
+fn however_nodes_are_started_again_in_order_a_busy_singleton_never_runs_twice() {
+    let setting = Setting { seeds: 6, rare: None };
+    play(setting, async |story| {
+        story.waits = &[200, 1_000, 4_000];
+        for _ in 0..story.rng.u8(8..=24) {
+            match story.rng.u8(0..5) {
+                0 => story.keep_busy(),
+                1 | 2 => story.send_off(),
+                _ => story.start_who_has_gone().await,
+            }
+            story.wait().await;
+        }
+        story.mend().await;
+        story.has_run_once_at_a_time();
+    });
+}
+
 /// Plays the usual stories, and one with a `rare` turn unless a variable says which.
-fn play(name: &str, rare: u64, plot: impl AsyncFn(&mut Story)) {
+fn play(Setting { seeds, rare }: Setting, plot: impl AsyncFn(&mut Story)) {
     let play = |seed| {
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
-        runtime.unwrap().block_on(async { plot(&mut Story::begin(seed).await).await });
+        runtime.unwrap().block_on(async { plot(&mut Story::begin(seed, seeds).await).await });
         Ok(())
     };
-    Seeds::from_environment(SEEDS).run(name, play);
+    Seeds::from_environment(SEEDS).run("orders", play);
     if Seeds::from_environment(0) == Seeds::from_environment(1) {
         return;
     }
-    play(rare).unwrap();
+    rare.into_iter().try_for_each(play).unwrap();
+}
+
+#[derive(Clone, Copy)]
+struct Setting {
+    /// The most nodes that are seeds.
+    seeds: usize,
+    rare: Option<u64>,
 }
 
 /// A cluster, and what was done to it.
@@ -115,7 +139,7 @@ struct Story {
 }
 
 impl Story {
-    async fn begin(seed: u64) -> Self {
+    async fn begin(seed: u64, seeds: usize) -> Self {
         let mut rng = Rng::with_seed(seed);
         let (size, is_leased) = (rng.usize(2..=6), rng.u8(0..3) == 0);
         let jitter = Duration::from_millis(rng.choice([0, 20, 150]).unwrap());
@@ -124,7 +148,7 @@ impl Story {
             let node = node.preset(Preset::Lan).admin(Peers::Any);
             if is_leased { node.lease(leases.another_way()) } else { node }
         };
-        let network = Network::builder(size).seed(seed).seeds(0..size.min(3)).each(each);
+        let network = Network::builder(size).seed(seed).seeds(0..seeds.min(size)).each(each);
         let network =
             network.jitter(jitter).invariants(Vec::new()).trace_lines(0).start().await.unwrap();
         network.members().all_up(size).await;
@@ -206,6 +230,21 @@ impl Story {
         let out = Vec::from_iter((0..self.size).filter(|node| !staying.contains_key(node)));
         let node = self.rng.choice(out).unwrap_or(any);
         self.restart(node).await;
+    }
+
+    /// Starts the nodes again that have done as they were told, as a supervisor does.
+    async fn start_who_has_gone(&mut self) {
+        let gone = self.sent_off.iter().filter(|(_, (_, order))| order.is_finished());
+        for node in Vec::from_iter(gone.map(|(node, _)| *node)) {
+            self.restart(node).await;
+        }
+    }
+
+    /// Gives the singleton some seconds of work.
+    fn keep_busy(&mut self) {
+        let Some((number, node)) = self.staying().pop_first() else { return };
+        self.told.push(format!("{number} keeps it busy"));
+        (0..6).for_each(|_| drop(node.group("only").tell_any(&SLOW)));
     }
 
     async fn restart(&mut self, node: usize) {

@@ -52,7 +52,7 @@ impl Actor<u32> for Only {
 }
 
 /// A message that takes a second.
-const SLOW: u32 = u32::MAX;
+pub(crate) const SLOW: u32 = u32::MAX;
 
 #[tokio::test(start_paused = true)]
 async fn of_a_partition_that_grows_only_the_side_that_stays_runs_it() {
