@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 use x509_cert::Certificate;
 use x509_cert::der::asn1::{ObjectIdentifier, UintRef};
 use x509_cert::der::{DateTime, Decode, Encode, Reader, SliceReader};
-use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, SubjectAltName};
 use x509_cert::name::Name;
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 
@@ -20,6 +20,8 @@ pub(crate) struct Facts {
     /// The encoded name of the subject, and of who has signed.
     pub(super) subject: Vec<u8>,
     pub(super) issuer: Vec<u8>,
+    /// Whether somebody else has signed it for a node or a client, and not for an authority.
+    pub(super) is_issued_leaf: bool,
     /// The length of its key, if that is one of RSA.
     rsa_bits: Option<usize>,
 }
@@ -27,12 +29,18 @@ pub(crate) struct Facts {
 /// Reads a certificate; none if it is malformed.
 pub(crate) fn read(der: &[u8]) -> Option<Facts> {
     let certificate = Certificate::from_der(der).ok()?.tbs_certificate;
-    let names = match certificate.get::<SubjectAltName>() {
+    let names: Vec<_> = match certificate.get::<SubjectAltName>() {
         Ok(Some((_, SubjectAltName(names)))) => names.iter().filter_map(name).collect(),
         Ok(None) => Vec::new(),
         Err(_) => return None,
     };
+    let is_leaf = match certificate.get::<BasicConstraints>() {
+        Ok(Some((_, constraints))) => !constraints.ca,
+        // Authorities of old say nothing at all.
+        _ => !names.is_empty() || matches!(certificate.get::<ExtendedKeyUsage>(), Ok(Some(_))),
+    };
     Some(Facts {
+        is_issued_leaf: is_leaf && certificate.subject != certificate.issuer,
         names,
         from: certificate.validity.not_before.to_date_time(),
         until: certificate.validity.not_after.to_date_time(),

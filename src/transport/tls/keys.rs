@@ -31,6 +31,9 @@ pub(crate) struct Keys {
     is_of_client: OnceLock<bool>,
 }
 
+/// What does not belong among the authorities.
+const LEAVES: &str = "certificates of nodes or clients";
+
 /// Why peers would refuse a certificate, if so.
 #[derive(Debug, Default)]
 pub(super) struct Faults {
@@ -59,19 +62,35 @@ impl Keys {
     pub(super) fn new(sources: &Sources<Contents>) -> Result<Self, IdentityError> {
         let trusted = Blocks::read(&sources.authorities)?;
         let mut roots = RootCertStore::empty();
-        for authority in &trusted.certificates {
+        // Whoever has the key of one of these must not be able to sign others.
+        let is_leaf = |der: &CertificateDer<'_>| {
+            certificates::read(der).is_some_and(|facts| facts.is_issued_leaf)
+        };
+        let (leaves, signers): (Vec<_>, Vec<_>) =
+            trusted.certificates.iter().cloned().partition(is_leaf);
+        for authority in &signers {
             let added = roots.add(authority.clone());
             added.map_err(|_| sources.authorities.damaged(&"a certificate cannot be read"))?;
+        }
+        if roots.is_empty() && !leaves.is_empty() {
+            let (file, found) = (sources.authorities.name.clone(), LEAVES.to_owned());
+            return Err(IdentityError::Missing { file, wanted: AUTHORITY, found });
         }
         if roots.is_empty() {
             return Err(trusted.missing(&sources.authorities, AUTHORITY));
         }
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let authorities = Authorities::new(roots, &trusted.certificates, Arc::clone(&provider));
+        let authorities = Authorities::new(roots, &signers, Arc::clone(&provider));
         let own = match &sources.own {
             Some(own) => Some(Own::new(own, trusted.certificates, &provider)?),
             None => None,
         };
+        // One file may have all that a node needs.
+        let is_own = |der| own.as_ref().is_some_and(|own| own.key.cert.first() == Some(der));
+        if !leaves.iter().all(is_own) {
+            let file = &sources.authorities.name;
+            tracing::warn!(file, "{LEAVES} are no authorities, and are left out");
+        }
         Ok(Self { own, authorities, provider, is_of_client: OnceLock::new() })
     }
 

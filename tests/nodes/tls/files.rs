@@ -510,6 +510,25 @@ async fn the_end_of_an_intermediate_authority_is_announced_and_then_named_by_bot
     assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
 }
 
+#[tokio::test]
+async fn the_certificate_of_a_client_among_the_authorities_signs_nothing() {
+    let root = Authority::new("the shop");
+    let client = root.below_with("a client", |params| params.is_ca = IsCa::ExplicitNoCa);
+    let identity = |by: &Authority, trusted: String| {
+        let issued = by.issue(&["127.0.0.1"]);
+        Identity::from_pem(issued.certificate, issued.key, trusted)
+    };
+    let ada = node(identity(&root, root.pem() + &client.pem()).unwrap()).await;
+    let forged = identity(&client, root.pem()).unwrap();
+    let forger = tellwire::Node::builder(ada.address().system()).client();
+    let forger = forger.transport(Tls::new(forged)).start().await.unwrap();
+    let double = double(&ada);
+    ask(&forger, &double).await.unwrap_err();
+    assert_eq!(ask(&node(root.identity(&["127.0.0.1"])).await, &double).await, Ok(Doubled(8)));
+    let alone = identity(&root, client.pem()).unwrap_err().to_string();
+    assert!(alone.contains("certificates of nodes or clients"), "{alone}");
+}
+
 #[test]
 fn a_changed_certificate_is_taken_as_soon_as_it_is_valid() {
     let (folder, authority) = folder();
