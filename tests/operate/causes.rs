@@ -1038,3 +1038,16 @@ async fn secrets_that_differ_are_said_once_while_they_are_optional() {
         says(one, &format!("has another one than {})", other.address())).await;
     }
 }
+
+#[tokio::test]
+async fn a_node_that_is_started_again_with_another_fault_is_refused_for_that_one() {
+    let host = with_seed("").shared_secret("6f1ed002ab5595859014ebf0951522d9");
+    let host = host.start().await.unwrap();
+    let nobody = Net::Tcp.nobody();
+    let guest = || with_seed(host.address().endpoint()).advertise(nobody.address.endpoint());
+    let first = guest().start().await.unwrap();
+    says(&host, "the other has none").await;
+    first.shutdown(Duration::ZERO).await;
+    let _second = guest().shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5").start().await.unwrap();
+    says(&host, "different shared secrets").await;
+}

@@ -189,13 +189,26 @@ pub(crate) fn unproven(core: &Core, state: &ClusterState) -> Vec<NodeEvent> {
         _ => false,
     };
     let mut going_on = Vec::new();
-    for (at, event) in alarms {
-        match is_over(at, &event) {
-            true => core.observers.mended(at, &event),
-            false => going_on.push(event),
+    for (at, event) in &alarms {
+        let is_outdated = alarms.iter().any(|(later, other)| later > at && outdates(other, event));
+        match is_outdated || is_over(*at, event) {
+            true => core.observers.mended(*at, event),
+            false => going_on.push(event.clone()),
         }
     }
     going_on
+}
+
+/// Returns whether a later refusal is of the same node, which was started again since.
+fn outdates(later: &NodeEvent, earlier: &NodeEvent) -> bool {
+    use NodeEvent::HandshakeRefused as Refused;
+    match (later, earlier) {
+        (
+            Refused { peer: Some(peer), uid: Some(uid), .. },
+            Refused { peer: Some(before), uid: Some(uid_before), .. },
+        ) => peer == before && uid != uid_before,
+        _ => false,
+    }
 }
 
 /// Returns whether a peer has refused this node for a fault that its certificate has no more.
@@ -206,14 +219,21 @@ fn is_of_former_certificate(core: &Core, why: &str) -> bool {
 
 /// Puts those refusals first that matter, since only the first ones are shown: of nodes that are
 /// known or were dialled, then of their hosts, then of strangers; and one of each before a second.
-pub(crate) fn by_weight(mut refusals: Vec<NodeEvent>, known: &[&Address]) -> Vec<NodeEvent> {
+pub(crate) fn by_weight(unordered: Vec<NodeEvent>, known: &[&Address]) -> Vec<NodeEvent> {
     let rank = |event: &NodeEvent| match (event, caller(event)) {
         (_, None) => 0,
         (NodeEvent::HandshakeRefused { peer: Some(peer), .. }, _) if known.contains(&peer) => 0,
         (_, Some(from)) if known.iter().any(|it| it.host() == from.trim_matches(['[', ']'])) => 1,
         _ => 2,
     };
-    refusals.sort_by_cached_key(ToString::to_string);
+    // By their texts. They are few, and a sort is much code to compile.
+    let (mut texts, mut refusals) = (Vec::<String>::new(), Vec::new());
+    for event in unordered {
+        let text = event.to_string();
+        let place = texts.partition_point(|other| *other <= text);
+        texts.insert(place, text);
+        refusals.insert(place, event);
+    }
     let (mut counts, mut ranked) = (BTreeMap::new(), BTreeMap::new());
     for (place, event) in refusals.iter().enumerate() {
         let turn = caller(event).map_or(0, |from| {
