@@ -217,7 +217,7 @@ impl Story {
         self.told.push(format!("{} {number}", if ends { "shut down" } else { "leave" }));
         let order = async move {
             match ends {
-                true => drop(node.shutdown(Duration::from_secs(30)).await),
+                true => _ = node.shutdown(Duration::from_secs(30)).await,
                 false => drop(node.cluster().leave().await),
             }
         };

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::event::Reason;
+use tellwire::membership::Phase;
 use tellwire::node::{Actor, Context, NodeBuilder};
 use tellwire::service::singleton::{Run, Singleton};
 use tellwire::settings::Preset;
@@ -135,6 +136,34 @@ async fn it_waits_for_the_last_member_of_a_cluster_whose_nodes_are_all_started_a
         let report = last.await.unwrap();
         assert!(report.has_left && report.unhandled == 0, "{report:?}");
         assert_eq!(*books.faults.lock().unwrap(), [""; 0], "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn those_that_come_back_one_after_the_other_form_one_cluster_and_not_two() {
+    for later in (2_500..4_300).step_by(200) {
+        let folder = tempfile::tempdir().unwrap();
+        let files = folder.path().to_owned();
+        let each = move |node: usize, builder: NodeBuilder| {
+            builder.preset(Preset::Lan).members_file(files.join(node.to_string()))
+        };
+        let network = Network::builder(3).seed(later).seeds([0, 1, 2]).each(each);
+        let network = network.start().await.unwrap();
+        network.members().all_up(3).await;
+        sleep(Duration::from_secs(5)).await;
+        network.crash(0).await.unwrap();
+        network.crash(2).await.unwrap();
+        while network.node(1).unwrap().cluster().phase() != Phase::Joining {
+            sleep(Duration::from_millis(10)).await;
+        }
+        network.restart(2).await.unwrap();
+        sleep(Duration::from_millis(later)).await;
+        network.restart(0).await.unwrap();
+        let incarnations = || Vec::from_iter(network.nodes().iter().map(Node::unique_address));
+        let before = incarnations();
+        sleep(Duration::from_secs(20)).await;
+        network.members().all_up(3).await;
+        assert_eq!(incarnations(), before, "a cluster has given itself up, after {later} ms");
     }
 }
 

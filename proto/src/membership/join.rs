@@ -470,6 +470,12 @@ impl Joiner {
         self.answers().fresh(now).any(|(_, address, _)| address == node)
     }
 
+    /// Returns whether this node is on its way back, and asks one that has not answered lately.
+    pub(super) fn misses_answer(&self, now: Instant, node: &Address) -> bool {
+        let is_asking = self.returning.is_some() && matches!(self.stage, Stage::Asking { .. });
+        is_asking && self.asks(node) && !self.has_heard(now, node)
+    }
+
     /// Returns the seeds other than this node.
     pub(super) fn other_seeds(&self) -> impl Iterator<Item = &Address> {
         self.seeds.iter().filter(|seed| **seed != self.own)

@@ -77,7 +77,7 @@ impl PeerTable {
     pub(crate) fn remote(&self) -> Vec<Arc<Peer>> {
         let peers = self.by_address.iter().map(|entry| Arc::clone(entry.value()));
         let mut peers: Vec<_> = peers.filter(|peer| peer.inputs.is_some()).collect();
-        peers.sort_by(|one, other| one.address.cmp(&other.address));
+        peers.sort_unstable_by(|one, other| one.address.cmp(&other.address));
         peers
     }
 

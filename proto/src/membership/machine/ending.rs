@@ -164,10 +164,8 @@ impl Membership {
         let is_known = is_of_cluster && self.gossip.contains(from);
         match cause {
             // Also to a newcomer of which this node has never heard.
-            StopCause::Left if is_of_cluster => {
-                if self.may_warn(now, from) {
-                    self.send(from, MembershipPdu::ExitingConfirmed { node: self.own.clone() });
-                }
+            StopCause::Left if is_of_cluster && self.may_warn(now, from) => {
+                self.send(from, MembershipPdu::ExitingConfirmed { node: self.own.clone() });
             }
             StopCause::Downed if is_known => self.tell_state(now, from),
             StopCause::Merged if is_known => self.tell_move(now, from),

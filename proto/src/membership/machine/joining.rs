@@ -107,6 +107,10 @@ impl Membership {
         }
         if theirs.is_some() && self.phase == Phase::Joining {
             self.joiner.handle_contact(from.address());
+        } else if self.joiner.misses_answer(now, from.address()) && self.may_warn(now, from) {
+            // It may form a cluster with this answer, and so may this node before its next round
+            // of questions is answered.
+            self.send_init_join(from.address().clone(), None);
         }
     }
 

@@ -92,10 +92,11 @@ impl Membership {
     pub(super) fn confirm_exit(&mut self, node: UniqueAddress) {
         let Some(member) = self.gossip.member(&node) else { return };
         if member.up_number().is_none() {
-            // Refused for one that is further along.
-            let _ = self.gossip.advance(&node, MemberStatus::Leaving);
-            if self.gossip.advance(&node, MemberStatus::Exiting).is_ok() {
-                self.stamp();
+            for status in [MemberStatus::Leaving, MemberStatus::Exiting] {
+                // Refused for one that is further along.
+                if self.gossip.advance(&node, status).is_ok() {
+                    self.stamp();
+                }
             }
         }
         self.exiting_confirmed.insert(node);
