@@ -1050,4 +1050,6 @@ async fn a_node_that_is_started_again_with_another_fault_is_refused_for_that_one
     first.shutdown(Duration::ZERO).await;
     let _second = guest().shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5").start().await.unwrap();
     says(&host, "different shared secrets").await;
+    let unproven = host.cluster().explain().await.unwrap().unproven;
+    assert!(!format!("{unproven:?}").contains("the other has none"), "{unproven:?}");
 }
