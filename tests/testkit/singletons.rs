@@ -106,6 +106,35 @@ async fn it_waits_for_a_member_that_is_cut_off_and_declared_dead_by_hand() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn those_that_are_enough_just_as_the_network_is_back_join_the_cluster_that_runs_it() {
+    for (seed, later) in [(1, 500), (2, 2_500)] {
+        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+        let network = Network::builder(5).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
+        network.members().all_up(5).await;
+        let books = Arc::<Books>::default();
+        let start = |node: &Node| {
+            let books = Arc::clone(&books);
+            node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books)).start().unwrap()
+        };
+        let singletons: Vec<_> = network.nodes().iter().map(start).collect();
+        network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
+        sleep(Duration::from_secs(30)).await;
+        network.node(2).unwrap().shutdown(Duration::from_secs(30)).await;
+        let host = runs_on(&singletons, 3..5).await;
+        let run = singletons[host].runs_here();
+        // A new process dials at once, where the others wait until their packets are sent again.
+        network.recover();
+        network.split(&[&[0, 1, 2], &[3, 4]]).unwrap();
+        network.restart(2).await.unwrap();
+        sleep(Duration::from_millis(later)).await;
+        network.recover();
+        network.members().all_up(5).await;
+        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "seed {seed}");
+        assert_eq!(singletons[host].runs_here(), run, "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn it_waits_for_the_last_member_of_a_cluster_whose_nodes_are_all_started_again() {
     for (seed, later) in [(1, 0), (2, 500), (3, 2_000), (4, 5_000)] {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);

@@ -184,9 +184,9 @@ impl Answers {
         if is_let_in { self.missing(now).into_iter().cloned().collect() } else { Vec::new() }
     }
 
-    /// Returns whether a node has ever answered, if that is not forgotten.
-    pub(super) fn has_answered(&self, node: &Address) -> bool {
-        self.answers.contains_key(node)
+    /// Returns whether a node has given an answer that holds.
+    pub(super) fn has_answered(&self, now: Instant, node: &Address) -> bool {
+        self.answers.get(node).is_some_and(|(at, _)| now < *at + self.patience)
     }
 
     /// Returns the answers that hold, each with its time.

@@ -38,7 +38,7 @@ use super::card::{Card, MOST_CONTACTS};
 use super::cluster_id::ClusterId;
 use super::event::JoinRefusal;
 use super::explain::JoinProgress;
-use super::returning::Returning;
+use super::returning::{Company, Returning};
 use super::seed_list::SeedList;
 use super::settings::JoinSettings;
 use crate::address::{Address, UniqueAddress};
@@ -52,9 +52,8 @@ pub(super) enum JoinStep {
     Request(UniqueAddress, ClusterId),
     /// Form a cluster.
     Form,
-    /// Form a cluster again if the nodes at these addresses, which are in none, are enough. So many
-    /// of them come before this one.
-    FormAgain(BTreeSet<Address>, u32),
+    /// Form a cluster again if these are enough.
+    FormAgain(Company),
 }
 
 /// The search for a member, through seeds.
@@ -467,7 +466,7 @@ impl Joiner {
 
     /// Returns whether a node has answered lately, whatever it has said.
     pub(super) fn has_heard(&self, now: Instant, node: &Address) -> bool {
-        self.answers().fresh(now).any(|(_, address, _)| address == node)
+        self.answers().has_answered(now, node)
     }
 
     /// Returns whether this node is on its way back, and asks one that has not answered lately.
@@ -579,11 +578,11 @@ impl Joiner {
     /// Joins a cluster, or forms one as a node that was a member before, if enough has been heard.
     fn join_if_possible(&mut self, now: Instant) {
         let Stage::Asking { .. } = self.stage else { return };
-        let returning = self.returning.as_ref().filter(|it| !it.awaits(now, &self.seeds));
+        let returning = self.returning.as_ref();
         if let Some((of, cluster)) = self.answers().door(now) {
             self.request(now, of, cluster);
-        } else if let Some((company, before)) = returning.and_then(|it| it.company(now)) {
-            self.steps.push_back(JoinStep::FormAgain(company, before));
+        } else if let Some(company) = returning.and_then(|it| it.company(now, &self.seeds)) {
+            self.steps.push_back(JoinStep::FormAgain(company));
         }
     }
 
@@ -713,7 +712,7 @@ mod tests {
     fn who_lets_nobody_in_any_more_is_no_company_for_that() {
         let (mut joiner, now) = begin(1, &[2, 3]);
         let former = [1, 2, 3].map(address).into();
-        let returning = super::Returning::new(address(1), CLUSTER, former, now, SECOND * 4);
+        let returning = super::Returning::new(address(1), CLUSTER, former, SECOND * 4);
         joiner.handle_return(now, Some(returning));
         // Without a card, it is asked once more.
         for _ in 0..2 {
@@ -723,8 +722,9 @@ mod tests {
         let later = now + SECOND * 9;
         joiner.handle_nack(later, &unique(3));
         joiner.handle_returning(later, &unique(2), CLUSTER);
-        let company = [1, 2].map(address).into();
-        assert_eq!(steps(&mut joiner).last(), Some(&JoinStep::FormAgain(company, 0)));
+        let company =
+            super::Company { nodes: [1, 2].map(address).into(), before: 0, patience: SECOND * 4 };
+        assert_eq!(steps(&mut joiner).last(), Some(&JoinStep::FormAgain(company)));
     }
 
     #[test]

@@ -5,11 +5,12 @@
 //! would meet there; otherwise it would be downed again. It takes no silence for a proof that there
 //! is no cluster: it may form one only in the company of former members that say that they are in
 //! none, and only if they would have won the decision who stays. Who has not answered may be in
-//! one, so all have some time for it. Nor does one that is in none always prove that there is none:
-//! if it reaches a member, it passes on what that cluster says of itself. And one that was downed
-//! after this node had gone is no company: it has a later decision to go by. Nor is one that was
-//! started again and remembers the cluster without this node, unless this one was started again as
-//! well: nodes that were stopped one after the other need those that were stopped later.
+//! one, and has some time for it from the moment when the others are enough: that may be when the
+//! network has come back. Nor does one that is in none always prove that there is none: if it
+//! reaches a member, it passes on what that cluster says of itself. And one that was downed after
+//! this node had gone is no company: it has a later decision to go by. Nor is one that was started
+//! again and remembers the cluster without this node, unless this one was started again as well:
+//! nodes that were stopped one after the other need those that were stopped later.
 //!
 //! Of those that return together the first by address forms the cluster, or the next one if that
 //! cannot: it may know the cluster as one that does not go on with those that are there.
@@ -29,8 +30,6 @@ pub(super) struct Returning {
     cluster: ClusterId,
     /// Who was in it as well.
     former: BTreeSet<Address>,
-    /// When it began to ask.
-    since: Instant,
     /// Time that a node has to answer, and for which its answer holds.
     patience: Duration,
     /// Whether it knows all that only from before it was started.
@@ -38,18 +37,28 @@ pub(super) struct Returning {
     pub(super) answers: Answers,
 }
 
+/// Those with whom a node may form a cluster, if they are enough.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Company {
+    /// Who is in no cluster, that node among them.
+    pub(super) nodes: BTreeSet<Address>,
+    /// How many of them form one before it does, if they can.
+    pub(super) before: u32,
+    /// The time for others to answer; none if all have.
+    pub(super) patience: Duration,
+}
+
 impl Returning {
-    /// Makes the knowledge of a node that was in `cluster` together with `former`, and begins to
-    /// ask at `since`; an answer holds for `patience`.
+    /// Makes the knowledge of a node that was in `cluster` together with `former`; an answer holds
+    /// for `patience`.
     pub(super) fn new(
         own: Address,
         cluster: ClusterId,
         former: BTreeSet<Address>,
-        since: Instant,
         patience: Duration,
     ) -> Self {
         let answers = Answers::new(own.clone(), patience);
-        Self { own, cluster, former, since, patience, is_remembered: false, answers }
+        Self { own, cluster, former, patience, is_remembered: false, answers }
     }
 
     /// Returns the cluster that the node was in.
@@ -62,27 +71,15 @@ impl Returning {
         self.former.iter().filter(|address| **address != self.own)
     }
 
-    /// Returns whether a seed may yet answer. It may be in a cluster; or remember an earlier one,
-    /// as when all were stopped one after the other, and form one with this node at this moment.
-    pub(super) fn awaits(&self, now: Instant, seeds: &[Address]) -> bool {
-        let is_awaited = |seed: &Address| *seed != self.own && !self.answers.has_answered(seed);
-        now < self.since + self.patience && seeds.iter().any(is_awaited)
-    }
-
-    /// Returns who is in no cluster, this node among them, if there is none; with the number of
-    /// those that form one before this node does, if they can.
-    pub(super) fn company(&self, now: Instant) -> Option<(BTreeSet<Address>, u32)> {
+    /// Returns who is in no cluster, if there is none.
+    pub(super) fn company(&self, now: Instant, seeds: &[Address]) -> Option<Company> {
         if self.answers.knows_cluster(now) {
             // Its members may be about to answer.
             return None;
         }
-        let has_answered = |it: &Address| *it == self.own || self.answers.has_answered(it);
-        if now < self.since + self.patience && !self.former.iter().all(has_answered) {
-            return None;
-        }
         let is_own =
             |it: &ClusterId| [self.cluster, ClusterId::REMEMBERED_WITHOUT_YOU].contains(it);
-        let (mut company, mut before) = (BTreeSet::from([self.own.clone()]), 0);
+        let (mut nodes, mut before) = (BTreeSet::from([self.own.clone()]), 0);
         for (_, address, answer) in self.answers.fresh(now) {
             match answer {
                 // There is a cluster.
@@ -96,9 +93,14 @@ impl Returning {
                 }
                 Answer::Free | Answer::Returning(_) => {}
             }
-            company.insert(address.clone());
+            nodes.insert(address.clone());
         }
-        Some((company, before))
+        // A seed may be in a cluster too; or remember an earlier one, as when all were stopped one
+        // after the other, and form one with this node at this moment.
+        let is_silent = |it: &Address| *it != self.own && !self.answers.has_answered(now, it);
+        let misses_any = self.former.iter().any(is_silent) || seeds.iter().any(is_silent);
+        let patience = if misses_any { self.patience } else { Duration::ZERO };
+        Some(Company { nodes, before, patience })
     }
 }
 
@@ -119,7 +121,12 @@ mod tests {
     /// Returns what node 2 knows, which was in a cluster with 1 to 5.
     fn returning() -> (Returning, Instant) {
         let (former, now) = ((1..=5).map(address).collect(), Instant::now());
-        (Returning::new(address(2), OLD, former, now, 3 * SECOND), now)
+        (Returning::new(address(2), OLD, former, 3 * SECOND), now)
+    }
+
+    fn company(nodes: &[u16], before: u32, patience: u32) -> Option<Company> {
+        let nodes = nodes.iter().copied().map(address).collect();
+        Some(Company { nodes, before, patience: patience * SECOND })
     }
 
     fn member(n: u16, cluster: ClusterId) -> Answer {
@@ -212,39 +219,39 @@ mod tests {
         let later = now + 2 * SECOND;
         node.answers.handle_card_from(later, &address(4), card(NEW, 1, &[1]));
         assert_eq!(node.answers.missing(later), [1, 3].map(address).iter().collect());
-        assert_eq!(node.company(now + 7 * SECOND), None);
-        assert!(node.company(now + 8 * SECOND).is_some());
+        assert_eq!(node.company(now + 7 * SECOND, &[]), None);
+        assert!(node.company(now + 8 * SECOND, &[]).is_some());
     }
 
     #[test]
     fn who_has_not_answered_yet_may_be_in_a_cluster() {
         let (mut node, now) = returning();
         for n in [3, 4] {
-            node.answers.handle_answer(now + SECOND, &address(n), Answer::Free);
-            assert_eq!(node.company(now + SECOND), None);
+            node.answers.handle_answer(now, &address(n), Answer::Free);
         }
-        let company = Some(([2, 3, 4].map(address).into(), 0));
-        assert_eq!(node.company(now + 3 * SECOND), company);
+        assert_eq!(node.company(now, &[]), company(&[2, 3, 4], 0, 3));
         for n in [1, 5] {
-            node.answers.handle_answer(now + SECOND, &address(n), Answer::Refusing);
+            node.answers.handle_answer(now, &address(n), Answer::Free);
         }
-        assert_eq!(node.company(now + 3 * SECOND), None);
+        assert_eq!(node.company(now, &[]), company(&[1, 2, 3, 4, 5], 0, 0));
+        assert_eq!(node.company(now, &[address(6)]), company(&[1, 2, 3, 4, 5], 0, 3));
+        node.answers.handle_answer(now, &address(5), Answer::Refusing);
+        assert_eq!(node.company(now, &[]), None);
     }
 
     #[test]
     fn the_first_of_those_that_return_forms_a_cluster_and_only_if_there_is_none() {
-        let (mut node, began) = returning();
-        let now = began + 3 * SECOND;
+        let (mut node, now) = returning();
         node.answers.handle_answer(now, &address(1), Answer::Free);
         node.answers.handle_answer(now, &address(3), Answer::Returning(OLD));
-        assert_eq!(node.company(now), Some(([1, 2, 3].map(address).into(), 0)));
+        assert_eq!(node.company(now, &[]), company(&[1, 2, 3], 0, 3));
         let mut with_first = node.clone();
         with_first.answers.handle_answer(now, &address(1), Answer::Returning(OLD));
-        assert_eq!(with_first.company(now), Some(([1, 2, 3].map(address).into(), 1)));
+        assert_eq!(with_first.company(now, &[]), company(&[1, 2, 3], 1, 3));
         let mut with_card = node.clone();
         with_card.answers.handle_card(now, card(NEW, 3, &[1]));
-        assert_eq!(with_card.company(now), None, "it was sent to that cluster");
+        assert_eq!(with_card.company(now, &[]), None, "it was sent to that cluster");
         node.answers.handle_answer(now, &address(4), member(4, NEW));
-        assert_eq!(node.company(now), None);
+        assert_eq!(node.company(now, &[]), None);
     }
 }

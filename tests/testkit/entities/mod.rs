@@ -14,7 +14,7 @@ mod updates;
 mod watches;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::Node;
@@ -36,11 +36,10 @@ struct Books {
 
 impl Books {
     fn begin(&self, key: &str, number: u64) {
-        let mut stays = self.stays.lock().unwrap_or_else(PoisonError::into_inner);
-        let (last, is_at_work) = stays.entry(key.to_owned()).or_default();
-        assert!(!*is_at_work, "`{key}` runs twice");
-        assert!(*last <= number, "`{key}` has number {number} after {last}");
-        (*last, *is_at_work) = (number, true);
+        let before = self.stays.lock().unwrap().insert(key.to_owned(), (number, true));
+        let (last, is_at_work) = before.unwrap_or_default();
+        assert!(!is_at_work, "`{key}` runs twice, as {last} and {number}");
+        assert!(last <= number, "`{key}` has number {number} after {last}");
     }
 
     fn end(&self, key: &str) {

@@ -28,9 +28,7 @@ impl Membership {
                 JoinStep::Ask(seed) => self.send_init_join(seed, None),
                 JoinStep::Request(member, cluster) => self.send_join(&member, cluster),
                 JoinStep::Form => self.form(now),
-                JoinStep::FormAgain(company, before) => {
-                    self.form_again(now, &company, before);
-                }
+                JoinStep::FormAgain(company) => self.form_again(now, company),
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::membership::cluster_id::ClusterId;
 use crate::membership::downing::{Decision, View, ViewMember, ViewStatus};
 use crate::membership::event::{ClusterEvent, StopCause};
 use crate::membership::member::{Member, MemberStatus};
-use crate::membership::returning::Returning;
+use crate::membership::returning::{Company, Returning};
 
 impl Membership {
     /// Returns when this node, whose membership has ended, should begin anew; never after it has
@@ -229,7 +229,7 @@ impl Membership {
             let rounds = rounds.saturating_mul(2).saturating_add(ANSWERS_HOLD);
             let patience = self.settings.join.ask_interval.saturating_mul(rounds);
             let own = self.own.address().clone();
-            let mut returning = Returning::new(own, cluster, addresses, now, patience);
+            let mut returning = Returning::new(own, cluster, addresses, patience);
             returning.is_remembered = self.is_former_remembered;
             destination.into_iter().for_each(|card| returning.answers.handle_card(now, card));
             returning
@@ -241,8 +241,8 @@ impl Membership {
     /// Forms a cluster with the nodes that say that they are in none, if they would have stayed by
     /// the decision about their former cluster. Each of those before this node has some time to do
     /// it.
-    pub(super) fn form_again(&mut self, now: Instant, company: &BTreeSet<Address>, before: u32) {
-        if !self.would_stay(company) {
+    pub(super) fn form_again(&mut self, now: Instant, company: Company) {
+        if !self.would_stay(&company.nodes) {
             self.can_form_since = None;
             return;
         }
@@ -250,9 +250,9 @@ impl Membership {
         // It takes that long to be sure of those that do not answer, and the others may begin
         // later.
         let turn = self.settings.join.ask_interval.saturating_mul(2 * ANSWERS_HOLD);
-        let turn = turn.saturating_mul(before);
+        let turn = turn.saturating_mul(company.before).saturating_add(company.patience);
         if now.saturating_duration_since(since) >= turn {
-            let claim = |former| Claim { former, company: company.clone() };
+            let claim = |former| Claim { former, company: company.nodes };
             self.claim = self.joiner.former_cluster().map(claim);
             self.form(now);
         }
