@@ -87,6 +87,15 @@ impl PeerNames {
         self.list().iter().any(|name| is_allowed(name, allowed))
     }
 
+    /// Returns whether the certificate has all names of an earlier one, or its subject if that had
+    /// none.
+    pub(crate) fn succeed(&self, earlier: &Self) -> bool {
+        match earlier.list() {
+            [] => self.0.get().map(|it| &it.subject) == earlier.0.get().map(|it| &it.subject),
+            names => names.iter().all(|name| self.list().contains(name)),
+        }
+    }
+
     /// Returns whether the peer may call itself so. Whoever is let in at all may be a
     /// [client](crate::node::NodeBuilder::client), whose address nobody dials.
     #[must_use]

@@ -247,14 +247,24 @@ fn check(core: &Core, hello: &Hello, names: Option<&PeerNames>) -> Result<(), Re
     core.identity().check(hello)?;
     let claimed = hello.from.address();
     check_names(names, claimed)?;
-    match names.filter(|it| it.are_of_client() && core.gossip.has_member_at(claimed)) {
+    let shown = names.cloned().unwrap_or_default();
+    let but = if shown.are_of_client() && core.gossip.has_member_at(claimed) {
         // Else it would be taken for the next incarnation whenever that member is slow to answer.
-        Some(names) => {
-            let names = listed(names) + ", but is for clients alone, and a member has that address";
-            Err(Refusal::Certificate { claimed: claimed.clone(), names })
-        }
-        None => Ok(()),
-    }
+        ", but is for clients alone, and a member has that address"
+    } else if is_of_other_client(core, claimed, &shown) {
+        ", but a client with other names has had that address"
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::Certificate { claimed: claimed.clone(), names: listed(&shown) + but })
+}
+
+/// Returns whether a client with another certificate has had an address. No certificate names such
+/// a one, nor can anybody be asked there, so it stays with who came first.
+fn is_of_other_client(core: &Core, address: &Address, shown: &PeerNames) -> bool {
+    let Some(peer) = core.peers.get(address) else { return false };
+    let view = peer.view();
+    matches!(&view.peer_names, Some(first) if address.is_nowhere() && !shown.succeed(first))
 }
 
 /// Reads the Hello, and nothing else.

@@ -2,7 +2,7 @@
 //!
 //! Anybody who is let in may claim all that. Right is who answers at its address when it is
 //! dialled; over TLS that takes a certificate for the address. A client can be dialled nowhere, so
-//! it keeps no uid from anybody.
+//! it keeps no uid from anybody, and its address as long as its link is there.
 //!
 //! Where nobody answers, the later one is taken for a restart; unless the earlier one only stands
 //! still, or the two were seen to run at the same time.
@@ -55,6 +55,10 @@ impl Core {
         let may_run = || is_rival || self.live_incarnation(at).as_ref() == Some(&known);
         if !may_run() {
             return false;
+        }
+        if at.is_nowhere() {
+            // A client that is started again has another address.
+            return true;
         }
         match self.dial_back_in_turn(&known).await {
             Some(Heard::Node(node)) => {

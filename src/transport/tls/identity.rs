@@ -46,6 +46,8 @@ struct State {
     refused: Option<String>,
     /// The addresses of the nodes whose identity it is, one for each host.
     nodes: Vec<Address>,
+    /// Whether a client has it.
+    has_client: bool,
 }
 
 impl Identity {
@@ -128,6 +130,7 @@ impl Identity {
             later: None,
             refused: None,
             nodes: Vec::new(),
+            has_client: false,
         };
         Self(Arc::new(Shared { files, allowed: Vec::new(), state: Mutex::new(state), hasher }))
     }
@@ -217,6 +220,7 @@ impl Identity {
 impl State {
     /// Notes whose identity it is. Nobody dials a client, so its host is of no matter.
     fn note(&mut self, node: &Address) {
+        self.has_client |= node.is_nowhere();
         if !node.is_nowhere() && self.nodes.iter().all(|it| it.host() != node.host()) {
             self.nodes.push(node.clone());
         }
@@ -277,11 +281,22 @@ impl Shared {
             state.seen = seen;
         }
         let Some(keys) = state.later.clone() else { return Ok(()) };
+        let is_of_client = state.has_client && state.nodes.is_empty();
+        let faults = match is_of_client {
+            true => Faults { dialled: None, ..keys.faults().whoever_has_signed() },
+            false => keys.faults(),
+        };
         // That the former one has ended excuses nothing: the node goes on with the links that it
         // has.
-        let fault = keys.faults().beside(&state.keys.lasting_faults());
+        let fault = faults.beside(&state.keys.lasting_faults());
         if let Some(why) = fault.or_else(|| self.misnames(&keys, state)) {
             return Err(IdentityError::Useless { why });
+        }
+        if state.keys.knows_signer_of(&state.keys) && !state.keys.knows_signer_of(&keys) {
+            tracing::warn!(
+                "the changed certificate is of an authority that this node did not know until now: \
+                 peers refuse it on new links unless they have that one"
+            );
         }
         (state.keys, state.later) = (keys, None);
         let dates = state.keys.facts().map(Facts::dates);

@@ -126,6 +126,12 @@ impl Keys {
         *self.is_of_client.get_or_init(|| self.own.as_ref().is_some_and(is_of_client))
     }
 
+    /// Returns whether one of these authorities has signed the certificate of an identity.
+    pub(super) fn knows_signer_of(&self, other: &Self) -> bool {
+        let faults = |own: &Own| self.faults_of(&own.key.cert, other.valid_time());
+        other.own.as_ref().map(faults).is_some_and(|faults| faults.dialling.is_none())
+    }
+
     /// Returns the time next to this one at which the own certificate is valid.
     fn valid_time(&self) -> UnixTime {
         let shown = self.own.iter().flat_map(|own| &own.key.cert);

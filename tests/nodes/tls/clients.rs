@@ -261,3 +261,33 @@ fn say_all(laptop: &Node, to: &Node, members: &[UniqueAddress]) {
         laptop.gossip(&to.address(), &bytes).unwrap();
     }
 }
+
+#[tokio::test]
+async fn nobody_takes_the_place_of_a_client() {
+    let authority = Authority::new("the shop");
+    let ada = node(authority.identity(&["127.0.0.1"])).await;
+    let path = double(&ada);
+    let admin = Tls::new(authority.identity(&["spiffe://shop/admin"]));
+    let admin = Node::builder(SYSTEM).client().transport(admin).start().await.unwrap();
+    assert_eq!(ask(&admin, &path).await, Ok(Doubled(8)));
+    let way_back = ada.resolve(double(&admin)).unwrap();
+    let is_let_in = async |name: &str| {
+        let poser = builder(authority.identity(&[name]));
+        let poser = poser.advertise(admin.address().endpoint().to_string()).start().await.unwrap();
+        let (uid, mut events) = (poser.unique_address().uid(), ada.events());
+        poser.resolve(&path).unwrap().tell(&Double(4)).unwrap();
+        let is_let_in = event(&mut events, |event| match event {
+            NodeEvent::HandshakeRefused { uid: of, .. } if of == Some(uid) => Some(false),
+            NodeEvent::AssociationUp { peer, .. } if peer.uid() == uid => Some(true),
+            _ => None,
+        });
+        let is_let_in = is_let_in.await;
+        poser.shutdown(Duration::ZERO).await;
+        is_let_in
+    };
+    assert!(!is_let_in("spiffe://shop/guest").await);
+    assert!(!is_let_in("spiffe://shop/admin").await, "not with its name either, while it is there");
+    assert_eq!(way_back.ask(&Double(4), Duration::from_secs(30)).await, Ok(Doubled(8)));
+    admin.shutdown(Duration::from_secs(5)).await;
+    assert!(!is_let_in("spiffe://shop/guest").await, "this node may still send there");
+}

@@ -554,3 +554,18 @@ fn a_changed_certificate_is_taken_as_soon_as_it_is_valid() {
     }
     assert!(format!("{identity:?}").contains("new.shop"), "{identity:?}");
 }
+
+#[tokio::test]
+async fn a_running_client_takes_a_certificate_for_clients_of_an_authority_of_their_own() {
+    let (folder, _) = folder();
+    let identity = folder.identity().unwrap();
+    let client = tellwire::Node::builder("Shop").client().transport(Tls::new(identity.clone()));
+    let _client = client.start().await.unwrap();
+    let issued = Authority::new("the clients").issue_with(&["new.shop"], |params| {
+        params.extended_key_usages = vec![Usage::ClientAuth];
+    });
+    folder.write("node.pem", &issued.certificate);
+    folder.write("node.key", &issued.key);
+    crate::common::until("the new one to be taken", || identity.reload().is_ok()).await;
+    assert!(format!("{identity:?}").contains("new.shop"), "{identity:?}");
+}
