@@ -358,3 +358,40 @@ async fn what_the_library_says_to_a_member_that_is_lost_is_nothing_left_undone()
         assert!(stay.iter().all(|node| node.stats().dead_letters.is_empty()), "{lost}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn of_two_that_do_not_reach_each_other_the_one_goes_that_leaves_anyway() {
+    for (leavers, after) in [(&[0][..], 7), (&[0, 2], 7), (&[0, 2], 10)] {
+        let network = cluster(3, WhenDowned::Rejoin).await;
+        let nodes = network.nodes();
+        let before = nodes[1].unique_address();
+        network.cut(0, 1).unwrap();
+        sleep(Duration::from_secs(after)).await;
+        let ends = Vec::from_iter(leavers.iter().map(|leaver| {
+            let node = nodes[*leaver].clone();
+            tokio::spawn(async move { node.shutdown(Duration::from_secs(30)).await })
+        }));
+        for end in ends {
+            assert!(end.await.unwrap().has_left, "{leavers:?}, after {after} s");
+        }
+        assert_eq!(
+            (nodes[1].cluster().phase(), nodes[1].unique_address()),
+            (Phase::Member, before)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_reaches_no_member_does_not_say_that_it_misses_only_some() {
+    let network = cluster(3, WhenDowned::Rejoin).await;
+    let last = network.node(1).unwrap().cluster();
+    network.crash(0).await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+    network.restart(2).await.unwrap();
+    for _ in 0..40 {
+        sleep(Duration::from_secs(1)).await;
+        let said = last.explain().await.unwrap().to_string();
+        assert!(!said.contains("joins once it reaches"), "{said}");
+    }
+    assert_eq!(last.phase(), Phase::Joining);
+}

@@ -52,6 +52,12 @@ impl Actor<u32> for Only {
     }
 }
 
+/// Has a node stand by to run it.
+fn offer(node: &Node, books: &Arc<Books>) -> Singleton {
+    let books = Arc::clone(books);
+    node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books)).start().unwrap()
+}
+
 /// A message that takes a second.
 pub(crate) const SLOW: u32 = u32::MAX;
 
@@ -63,10 +69,7 @@ async fn of_a_partition_that_grows_only_the_side_that_stays_runs_it() {
         let network = Network::builder(6).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
         network.members().all_up(6).await;
         let books = Arc::<Books>::default();
-        let start = |node: Node| {
-            let books = Arc::clone(&books);
-            node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books)).start().unwrap()
-        };
+        let start = |node: Node| offer(&node, &books);
         let singletons: Vec<_> = network.nodes().into_iter().map(start).collect();
         let first = runs_on(&singletons, 0..6).await;
         let others: Vec<_> = (0..6).filter(|node| *node != first).collect();
@@ -90,10 +93,7 @@ async fn it_waits_for_a_member_that_is_cut_off_and_declared_dead_by_hand() {
         let network = Network::builder(5).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
         network.members().all_up(5).await;
         let (nodes, books) = (network.nodes(), Arc::<Books>::default());
-        let start = |node: &Node| {
-            let books = Arc::clone(&books);
-            node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books)).start().unwrap()
-        };
+        let start = |node: &Node| offer(node, &books);
         let singletons: Vec<_> = nodes.iter().map(start).collect();
         let first = runs_on(&singletons, 0..5).await;
         let others: Vec<_> = (0..5).filter(|node| *node != first).collect();
@@ -112,10 +112,7 @@ async fn those_that_are_enough_just_as_the_network_is_back_join_the_cluster_that
         let network = Network::builder(5).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
         network.members().all_up(5).await;
         let books = Arc::<Books>::default();
-        let start = |node: &Node| {
-            let books = Arc::clone(&books);
-            node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books)).start().unwrap()
-        };
+        let start = |node: &Node| offer(node, &books);
         let singletons: Vec<_> = network.nodes().iter().map(start).collect();
         network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
         sleep(Duration::from_secs(30)).await;
@@ -142,10 +139,7 @@ async fn it_waits_for_the_last_member_of_a_cluster_whose_nodes_are_all_started_a
         let network = network.start().await.unwrap();
         network.members().all_up(3).await;
         let books = Arc::<Books>::default();
-        let start = |node: &Node| {
-            let books = Arc::clone(&books);
-            node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books)).start().unwrap()
-        };
+        let start = |node: &Node| offer(node, &books);
         let last = network.node(2).unwrap();
         let mut singletons = vec![start(&last)];
         runs_on(&singletons, 0..1).await;
@@ -202,10 +196,7 @@ async fn who_reaches_it_goes_on_although_another_member_does_not() {
     let network = Network::builder(5).seed(1).seeds([0]).each(lan).start().await.unwrap();
     network.members().all_up(5).await;
     let (nodes, books) = (network.nodes(), Arc::<Books>::default());
-    let start = |node: &Node| {
-        let books = Arc::clone(&books);
-        node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books)).start().unwrap()
-    };
+    let start = |node: &Node| offer(node, &books);
     let singletons: Vec<_> = nodes.iter().map(start).collect();
     let first = runs_on(&singletons, 0..5).await;
     let others: Vec<_> = (0..5).filter(|node| *node != first).collect();
@@ -412,4 +403,40 @@ async fn runs_on(singletons: &[Singleton], nodes: impl Iterator<Item = usize> + 
         assert!(begun.elapsed() < Duration::from_secs(90), "it runs nowhere");
         sleep(Duration::from_millis(50)).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn those_that_are_started_again_without_its_node_wait_until_that_has_given_up() {
+    let folder = tempfile::tempdir().unwrap();
+    let files = folder.path().to_owned();
+    let each = move |node: usize, builder: NodeBuilder| {
+        builder.preset(Preset::Lan).members_file(files.join(node.to_string()))
+    };
+    let network = Network::builder(3).seeds([0, 1, 2]).each(each).start().await.unwrap();
+    network.members().all_up(3).await;
+    let books = Arc::<Books>::default();
+    let mut singletons = vec![offer(&network.node(0).unwrap(), &books)];
+    sleep(Duration::from_secs(5)).await;
+    runs_on(&singletons, 0..1).await;
+    network.isolate(0).unwrap();
+    network.crash(2).await.unwrap();
+    for node in [1, 2] {
+        singletons.push(offer(&network.restart(node).await.unwrap(), &books));
+    }
+    runs_on(&singletons, 1..3).await;
+    assert_eq!(*books.faults.lock().unwrap(), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_left_does_not_say_that_it_runs_nowhere() {
+    let network = Network::builder(2).seeds([0]).start().await.unwrap();
+    network.members().all_up(2).await;
+    let (nodes, books) = (network.nodes(), Arc::<Books>::default());
+    let _singletons = [offer(&nodes[0], &books), offer(&nodes[1], &books)];
+    nodes[1].cluster().leave().await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+    let mut letters = nodes[1].dead_letters();
+    nodes[1].group("only").tell_any(&1_u32).unwrap();
+    let letter = format!("{:?}", letters.next().await);
+    assert!(letter.contains("this node is in no cluster"), "{letter}");
 }

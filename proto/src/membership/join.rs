@@ -495,7 +495,7 @@ impl Joiner {
                 Some(JoinProgress::Returning {
                     asked: self.asked().into_iter().collect(),
                     free: returning.answers.free(now).cloned().collect(),
-                    out_of_reach: returning.answers.missing(now).into_iter().cloned().collect(),
+                    out_of_reach: returning.answers.barred_by(now),
                 })
             }
             Stage::Asking { .. } if !self.answers.barred_by(now).is_empty() => {

@@ -414,9 +414,14 @@ impl Gossiper {
     fn hear(&mut self, from: &UniqueAddress, pdu: MembershipPdu) {
         let was_over = self.is_over();
         self.machine.handle_pdu(now(), from, pdu);
+        if was_over || !self.is_over() {
+            return;
+        }
         let stays = |node: &Member| !node.status().is_ending();
-        self.is_given_up |=
-            !was_over && self.is_over() && self.machine.gossip().member(from).is_some_and(stays);
+        self.is_given_up |= self.machine.gossip().member(from).is_some_and(stays);
+        if self.machine.phase() != Phase::Stopped(StopCause::Left) {
+            tracing::info!(%from, "this node has heard of its end; the node that decided logs why");
+        }
     }
 
     /// Forms a cluster for the first node that asks for one, if nobody has told this node of
@@ -511,6 +516,9 @@ impl Gossiper {
         while let Some(transmit) = self.machine.poll_transmit() {
             self.transmit(&transmit);
         }
+        if let Some(decided) = self.machine.poll_decided() {
+            tracing::warn!("{decided}");
+        }
         let events: Vec<ClusterEvent> = std::iter::from_fn(|| self.machine.poll_event()).collect();
         self.publish(&events);
         let is_change = |it: &ClusterEvent| {
@@ -546,7 +554,8 @@ impl Gossiper {
                 if peer.outbox.offer_gossip(&self.buffer).is_err() {
                     tracing::debug!(peer = %to, "no room for gossip; the next round will do");
                 }
-                if let MembershipPdu::InitJoin { .. } = pdu {
+                // After a standstill, the dead links that have piled up put the next dial far off.
+                if matches!(pdu, MembershipPdu::InitJoin { .. }) || self.machine.may_be_removed() {
                     self.redial.ask(now(), &peer);
                 }
             }

@@ -555,7 +555,11 @@ impl Groups {
                     () = sleep(LOOK_AT_LINK) => {}
                     () = sleep_until((since + patience).into()), if !is_handed_over => {
                         let until = now().checked_sub(patience);
-                        let why = format!("`{}` runs nowhere", topic.name);
+                        let why = match groups.cluster.phase() {
+                            Phase::Joining | Phase::Stopped(_) => "is out of reach: this node is in no cluster",
+                            _ => "runs nowhere",
+                        };
+                        let why = format!("`{}` {why}", topic.name);
                         if topic.waiting.end(core, until, Reason::Unreachable, &why) {
                             return;
                         }
@@ -575,8 +579,8 @@ struct Serving {
 impl Drop for Serving {
     fn drop(&mut self) {
         if self.core.tasks.cancel.is_cancelled() {
-            let why = "this node has stopped";
-            self.topic.waiting.end(&self.core, None, Reason::NodeStopped, why);
+            let why = format!("this node has stopped while it waited for `{}`", self.topic.name);
+            self.topic.waiting.end(&self.core, None, Reason::NodeStopped, &why);
         }
     }
 }

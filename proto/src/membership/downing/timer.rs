@@ -14,6 +14,7 @@ use super::halves::Halves;
 use super::view::{View, ViewStatus};
 use super::{Decision, DownAll, DowningStrategy};
 use crate::address::UniqueAddress;
+use crate::membership::explain::list;
 
 /// The settings of downing: how long a node waits before it decides.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -265,6 +266,24 @@ impl Downing {
         self.handle_stall(now);
         self.is_quarantined = false;
         Some(verdict).filter(|verdict| !verdict.nodes.is_empty())
+    }
+
+    /// Says what was just decided, and from what.
+    pub(crate) fn account_for(&self, verdict: &Verdict) -> Option<String> {
+        let view = self.view.as_ref()?;
+        let (mut here, mut all) = (0, 0);
+        for member in view.counted(None) {
+            here += usize::from(view.is_reachable(&member.address));
+            all += 1;
+        }
+        let Verdict { decision, cause, nodes } = verdict;
+        let oldest = if view.has_oldest() { "with" } else { "without" };
+        Some(format!(
+            "this node decides to {decision} ({}): {here} of {all} members that count are within \
+             reach, {oldest} the oldest, {cause}, and the strategy is {}",
+            list(nodes),
+            self.strategy.identity()
+        ))
     }
 
     /// Returns when to poll again if nothing changes; none while there is nothing to wait for.

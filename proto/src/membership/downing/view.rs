@@ -371,7 +371,7 @@ impl View {
     ///
     /// In a running cluster all members that talk mostly have the same table of who reaches whom.
     /// Then these are only the fewest that have to go for all others to reach each other, of equal
-    /// choices the one that keeps the oldest.
+    /// choices the one that keeps the oldest of those that do not leave.
     #[must_use]
     pub fn indirectly_connected(&self) -> &BTreeSet<UniqueAddress> {
         &self.indirect

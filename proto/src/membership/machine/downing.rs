@@ -95,8 +95,23 @@ impl Membership {
             return;
         }
         if let Some(verdict) = self.downing.poll_decision(now).filter(|it| !self.is_in_vain(it)) {
+            self.decided = self.downing.account_for(&verdict);
             self.down(&verdict.nodes);
         }
+    }
+
+    /// Takes what downing has decided on this node, and why, in words for the log.
+    #[doc(hidden)]
+    pub fn poll_decided(&mut self) -> Option<String> {
+        self.decided.take()
+    }
+
+    /// Returns whether this process has stood still for long enough to be removed, and no member
+    /// has answered since.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_be_removed(&self) -> bool {
+        self.may_be_removed
     }
 
     /// Gives downing a new view if its last one is stale. That is done once a leader's round and

@@ -47,6 +47,7 @@ impl Membership {
     /// Where all leave at once, the last one may not have heard how far the others are. It takes
     /// them to be Exiting then, as they were before they went.
     pub fn handle_goodbye(&mut self, now: Instant, node: &UniqueAddress) {
+        self.unwarned.remove(node);
         let status = self.gossip.member(node).map(Member::status);
         let is_going = |status| matches!(status, MemberStatus::Leaving | MemberStatus::Exiting);
         // Who stays hears it from those who have seen the other one go.

@@ -181,6 +181,8 @@ pub struct Membership {
     claim: Option<renewing::Claim>,
     /// Whether it has stood still for long enough to be removed, and no member has answered since.
     may_be_removed: bool,
+    /// The last decision of downing here, until it is told.
+    decided: Option<String>,
     /// Whether it forms its first cluster only when it is told that it may.
     asks_first: bool,
     /// The cluster that it forms as soon as it may.
@@ -259,6 +261,7 @@ impl Membership {
             can_form_since: None,
             claim: None,
             may_be_removed: false,
+            decided: None,
             asks_first: false,
             forming: None,
             lost: VecDeque::new(),

@@ -2,12 +2,14 @@
 //!
 //! A member that is cut off hears nothing of it, and gives itself up only when its own side
 //! decides. Until then nobody should begin what it may still run. So it is with one that is removed
-//! on its way out, without any decision, as soon as it cannot be reached.
+//! on its way out, without any decision, as soon as it cannot be reached; and with those that
+//! are missing when others, which were started again, form their cluster anew.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::Membership;
-use crate::address::UniqueAddress;
+use crate::address::{Address, UniqueAddress};
 use crate::membership::explain::{list, seconds};
 use crate::membership::member::{Member, MemberStatus};
 
@@ -35,6 +37,12 @@ impl Membership {
         let known = self.unwarned.get(node).copied();
         let decided_at = known.unwrap_or_else(|| self.decided_at(now, node));
         let was_outvoted = self.is_outvoted(now);
+        let end = match self.gossip.member(node) {
+            Some(it) if it.profile().data_centre() != self.profile.data_centre() => {
+                "with its data centre until the two meet, and so do its singletons"
+            }
+            _ => "until its own side gives up",
+        };
         self.unwarned.insert(node.clone(), decided_at);
         self.down(nodes);
         self.settle(now);
@@ -46,8 +54,8 @@ impl Membership {
             _ => format!("singletons wait up to {wait} for that, as long as this node is a member"),
         };
         let runs_on = format!(
-            "if {node} still runs and is cut off, it goes on until its own side gives up: \
-             {singletons}, and its entities may run twice"
+            "if {node} still runs and is cut off, it goes on {end}: {singletons}, and its \
+             entities may run twice"
         );
         let missing = self.view().unreachable();
         let missing: Vec<_> = missing.into_iter().map(UniqueAddress::address).collect();
@@ -103,10 +111,28 @@ impl Membership {
         })
     }
 
-    /// Notes who has seen that it was declared dead.
+    /// Notes the former members without which this node, which was started again, forms a cluster.
+    /// They may have been cut off only just before it found them silent.
+    pub(super) fn note_left_out(&mut self, silent_since: Instant, company: &BTreeSet<Address>) {
+        let Some(former) = self.former.as_ref().filter(|_| self.is_former_remembered) else {
+            return;
+        };
+        let wait = self.settings.downing.stable_after.for_members(former.members().len());
+        let decided_at = silent_since + self.detection_time() + wait;
+        for member in former.members() {
+            if !company.contains(member.address.address()) {
+                self.unwarned.insert(member.address.clone(), decided_at);
+            }
+        }
+    }
+
+    /// Notes who has seen that it was declared dead, or is here as another incarnation.
     pub(super) fn note_warned(&mut self) {
         let gossip = &self.gossip;
-        self.unwarned.retain(|node, _| !gossip.has_seen(node));
+        self.unwarned.retain(|node, _| {
+            let is_next = |it: &Member| it.node() != node && it.status() != MemberStatus::Down;
+            !gossip.has_seen(node) && !gossip.members_at(node.address()).any(is_next)
+        });
     }
 
     fn may_run_unwarned(&self, node: &UniqueAddress) -> bool {

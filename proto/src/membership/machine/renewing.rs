@@ -252,6 +252,7 @@ impl Membership {
         let turn = self.settings.join.ask_interval.saturating_mul(2 * ANSWERS_HOLD);
         let turn = turn.saturating_mul(company.before).saturating_add(company.patience);
         if now.saturating_duration_since(since) >= turn {
+            self.note_left_out(since, &company.nodes);
             let claim = |former| Claim { former, company: company.nodes };
             self.claim = self.joiner.former_cluster().map(claim);
             self.form(now);

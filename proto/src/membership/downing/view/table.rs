@@ -88,7 +88,9 @@ impl View {
         let going = ends.filter(|node| is_going(node));
 
         let mut order: Vec<_> = self.members.iter().filter(|it| !is_going(&it.address)).collect();
-        order.sort_by_key(|member| age(member));
+        // Who leaves anyway takes the place of nobody who stays, where all know this rule.
+        let leaves = |it: &ViewMember| self.agreed.is_some() && it.status == ViewStatus::Leaving;
+        order.sort_by_key(|member| (leaves(member), age(member)));
         let mut places = HashMap::new();
         places.extend(order.iter().zip(0..).map(|(member, place)| (&member.address, place)));
         let place = |node| places.get(node).copied();

@@ -206,3 +206,12 @@ fn a_node_that_another_data_centre_has_removed_goes() {
     world.with(11, |node, now| node.handle_quarantined_by(now, &by));
     assert!(matches!(world.nodes[&11].phase(), Phase::Stopped(StopCause::Downed)));
 }
+
+#[test]
+fn who_declares_a_member_of_another_centre_dead_hears_that_it_never_gives_up() {
+    let mut world = formed(&[1, 2], &[3]);
+    world.cut_off(&[1, 2], &[3]);
+    let said = world.with(1, |node, now| node.handle_down_with_warnings(now, &address(3)));
+    let said = said.unwrap().join("\n");
+    assert!(said.contains("until the two meet") && !said.contains("gives up"), "{said}");
+}

@@ -318,3 +318,21 @@ fn a_leaver_that_is_removed_since_it_is_cut_off_has_its_time_whether_it_has_led_
         assert!(world.nodes[&others[0]].unwarned_until() > Some(world.now), "{leaver}");
     }
 }
+
+#[test]
+fn nobody_waits_for_a_member_that_has_said_goodbye_or_was_started_again() {
+    for says_goodbye in [true, false] {
+        let mut world = World::formed(&[1, 2, 3]);
+        let dead = world.nodes[&3].own().clone();
+        world.crash(3);
+        world.with(1, |node, now| node.handle_down(now, &address(3))).unwrap();
+        world.run(3);
+        assert!(world.nodes[&1].unwarned_until().is_some());
+        match says_goodbye {
+            true => world.with(1, |node, now| node.handle_goodbye(now, &dead)),
+            false => world.start(3, &[1]),
+        }
+        world.run(3);
+        assert_eq!(world.nodes[&1].unwarned_until(), None, "goodbye: {says_goodbye}");
+    }
+}
