@@ -7,6 +7,9 @@ use crate::address::Address;
 use crate::membership::{Member, MemberStatus};
 use crate::node::WeakNode;
 
+/// What is said of a member that was not set up to answer this one.
+pub(super) const TAKES_NO_QUESTIONS: &str = "takes no questions";
+
 /// Asks another member, and returns its answer as it came, or says in words why there is none.
 ///
 /// No other node is asked, nor dialled: it would take the question for one of this node's own, and
@@ -40,7 +43,7 @@ pub(super) async fn pass_on(
         // Whoever asks is not this node, and can do no more than ask through another member.
         AdminError::NotAllowed { node } if !is_member() => format!("{node} is no member any more"),
         AdminError::NotAllowed { node } => {
-            format!("{node} takes no questions of the member {by_way_of}")
+            format!("{node} {TAKES_NO_QUESTIONS} of the member {by_way_of}")
         }
         error => error.to_string(),
     })

@@ -278,7 +278,7 @@ async fn a_member_that_takes_no_questions_is_named_and_no_fault() {
     let shop = Shop::start_asked_by(only_the_first, 3, |_, builder| builder).await;
     shop.when_up(3).await;
     let said = prints(&["-n", &shop.address(0), "explain"]).await;
-    assert!(said.contains("nothing is wrong"), "{said}");
+    assert!(said.contains("nothing is wrong with those that answer"), "{said}");
     for silent in [1, 2] {
         assert!(said.contains(&format!("{} takes no questions", shop.address(silent))), "{said}");
     }

@@ -12,6 +12,7 @@ mod command_line;
 mod diagnosis;
 mod entities;
 mod figures;
+mod log;
 mod once;
 mod orders;
 mod page;

@@ -191,3 +191,13 @@ async fn other_sites_see_nothing_of_the_page() {
     let home = get(page, "/", "localhost:8558").await;
     assert!(home.contains("200 OK") && home.contains("default-src 'self'"), "{home}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_takes_no_questions_is_named_and_not_wrong() {
+    if !browser::is_there() {
+        return;
+    }
+    let shop = Shop::start_asked_by(|_| tellwire::node::Peers::Nobody, 2, |_, it| it).await;
+    let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
+    browser.sees(&["Nothing is wrong with those that answer", "takes no questions"]).await;
+}

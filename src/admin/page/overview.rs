@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::address::Address;
 use crate::admin::answer::{self, report};
 use crate::admin::entities;
-use crate::admin::passing::pass_on;
+use crate::admin::passing::{TAKES_NO_QUESTIONS, pass_on};
 use crate::admin::problems::covers;
 use crate::admin::question::{Question, Since, misread};
 use crate::admin::recent::Records;
@@ -54,6 +54,8 @@ struct Seen {
     problems: Vec<String>,
     /// Why it does not say so.
     silent: Option<String>,
+    /// Whether that is as it was set up.
+    is_closed: bool,
 }
 
 impl Shown {
@@ -151,11 +153,16 @@ impl Overview {
 async fn see(node: WeakNode, by: String) -> Seen {
     let asked = async {
         let links = ask(&node, &by, Question::Links).await?;
-        Ok((links, ask(&node, &by, Question::Problems).await?))
+        Ok::<_, String>((links, ask(&node, &by, Question::Problems).await?))
     };
     match asked.await {
-        Ok((links, problems)) => Seen { by, links, problems, silent: None },
-        Err(why) => Seen { by, silent: Some(why), ..Seen::default() },
+        Ok((links, problems)) => Seen { by, links, problems, ..Seen::default() },
+        Err(why) => Seen {
+            by,
+            is_closed: why.contains(TAKES_NO_QUESTIONS),
+            silent: Some(why),
+            ..Seen::default()
+        },
     }
 }
 

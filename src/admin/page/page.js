@@ -128,12 +128,15 @@ function show(now) {
     : `This node is in no cluster: ${node.phase}.`;
 
   const problems = [...new Set([...node.problems, ...now.seen.flatMap((one) => one.problems)])];
+  const closed = [];
   for (const one of now.seen) {
-    if (one.silent && !problems.some((text) => text.includes(one.by))) problems.push(one.silent);
+    if (one.is_closed) closed.push(`${one.silent}: what is wrong there is not known`);
+    else if (one.silent && !problems.some((text) => text.includes(one.by))) problems.push(one.silent);
   }
+  const fine = closed.length ? "Nothing is wrong with those that answer" : "Nothing is wrong";
   at("problems").className = problems.length ? "" : "none";
-  at("problems-title").textContent = problems.length ? "What is wrong" : "Nothing is wrong";
-  at("problem-list").replaceChildren(...problems.map((text) => make("li", text)));
+  at("problems-title").textContent = problems.length ? "What is wrong" : fine;
+  at("problem-list").replaceChildren(...[...problems, ...closed].map((text) => make("li", text)));
 
   const time = performance.now();
   const links = linksOf(now);

@@ -196,18 +196,26 @@ fn show(first: &NodeReport, all: &[Said], expect: Option<usize>) -> Result<(), T
     match first.members.len() {
         0 => line(&format!("{own} is in no cluster: {}", first.phase))?,
         count => {
-            let leaving = match first.members.iter().filter(|it| is_leaving(it)).count() {
+            let and = |what: &str, is: fn(&MemberReport) -> bool| match first
+                .members
+                .iter()
+                .filter(|it| is(it))
+                .count()
+            {
                 0 => String::new(),
-                leaving => format!(", and {leaving} leaving"),
+                count => format!(", and {count} {what}"),
             };
-            line(&format!("{up} of {count} members are up{leaving}, as {own} sees it"))?;
+            let others =
+                and("weakly up", |it| it.status == "WeaklyUp") + &and("leaving", is_leaving);
+            line(&format!("{up} of {count} members are up{others}, as {own} sees it"))?;
         }
     }
+    let closed: Vec<_> = all.iter().filter(|said| said.takes_no_questions).collect();
     if all.iter().all(|said| said.problems.is_empty()) {
-        line("nothing is wrong")?;
+        let with = if closed.is_empty() { "" } else { " with those that answer" };
+        line(&format!("nothing is wrong{with}"))?;
     }
     all.iter().try_for_each(Said::show)?;
-    let closed: Vec<_> = all.iter().filter(|said| said.takes_no_questions).collect();
     if !closed.is_empty() {
         line("")?;
     }

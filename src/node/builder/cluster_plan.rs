@@ -101,7 +101,9 @@ impl ClusterPlan {
             Some((Use::Return, Remembered { cluster, members, .. })) => {
                 machine.handle_remembered(now(), seeds, cluster, members)?;
             }
-            Some((Use::AskToo, Remembered { members, .. })) => {
+            Some((Use::AskToo, Remembered { mut members, .. })) => {
+                // A scheme that no seed has any more is one that the cluster has moved from.
+                members.retain(|it| seeds.iter().any(|seed| seed.scheme() == it.scheme()));
                 machine.handle_moved(now(), seeds, members)?;
             }
             _ if !seeds.is_empty() => machine.handle_join(now(), seeds)?,

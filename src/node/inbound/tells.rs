@@ -245,10 +245,9 @@ impl Tells {
             if tell.reason() == Reason::NotAccepted && tell.asks_a_service() {
                 // So may a question come that it passes on. Whoever has asked is told, so nothing
                 // is lost.
-                // One use of the command line asks several times.
-                let is_said = peer.address.is_nowhere()
-                    && peer.view().denied.replace(tell.target.clone()).as_ref()
-                        == Some(&tell.target);
+                // One use of the command line asks several times, and an open page each second.
+                let denied = peer.view().denied.replace(tell.target.clone());
+                let is_said = denied.as_ref() == Some(&tell.target);
                 if let Some(held_back) = (!is_said).then(|| self.core.log.admit()).flatten() {
                     let (peer, target) = (&peer.address, &tell.target);
                     let why = tell.rejected.why.detail.as_deref();

@@ -49,7 +49,7 @@ impl Reporter<'_> {
             && is_open(node.address().scheme())
             && !self.core.bound.iter().any(|at| is_open(at.scheme()));
         if view.peer.replace(node.clone()).as_ref() != Some(node) {
-            view.brief_links = 0;
+            (view.brief_links, view.denied) = (0, None);
         }
         if link.is_some_and(|link| link.is_dialled) {
             view.note_answer(node);

@@ -126,7 +126,7 @@ pub(crate) struct AssociationView {
     /// The nonce of the last Ping, and when it was sent.
     pub(crate) pinged: Option<(u64, Instant)>,
     pub(crate) last_why: Option<String>,
-    /// The service that the peer, a client, was last not let ask.
+    /// The service that this incarnation of the peer was last not let ask.
     pub(crate) denied: Option<String>,
     /// Why the peer will never talk to this node as both are; none if it may.
     pub(crate) misfit: Option<String>,

@@ -1,0 +1,73 @@
+//! The log says why, and says it once.
+
+use tellwire::Node;
+use tellwire::admin::Admin;
+use tellwire::node::Peers;
+use tellwire::testkit::Network;
+use tellwire::transport::{Identity, Tls};
+
+use crate::causes::{Log, renew};
+use crate::common::pki::Authority;
+
+fn count(log: &Log, words: &str) -> usize {
+    log.lines().iter().filter(|line| !line.starts_with("DEBUG") && line.contains(words)).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_declares_members_dead_says_why_and_who_hears_it_from_whom() {
+    let (log, _guard) = Log::start();
+    let network = Network::builder(5).seeds([0]).start().await.unwrap();
+    network.members().all_up(5).await;
+    network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+    for said in ["2 of 5 members", "3 of 5 members", "has heard of its end"] {
+        assert_eq!(count(&log, said), 1, "{said}");
+    }
+    assert_eq!(count(&log, "KeepMajority"), 2);
+}
+
+#[tokio::test]
+async fn a_node_that_asks_in_vain_again_and_again_is_one_line() {
+    let (log, _guard) = Log::start();
+    let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Members).start();
+    let (host, guest) = (node().await.unwrap(), node().await.unwrap());
+    for _ in 0..3 {
+        Admin::new(&guest, &host.address()).unwrap().ping().await.unwrap_err();
+    }
+    assert_eq!(count(&log, "may not ask"), 1);
+}
+
+#[test]
+fn a_certificate_that_comes_together_with_its_authority_is_a_warning() {
+    let (log, _guard) = Log::start();
+    let (folder, old) = (tempfile::tempdir().unwrap(), Authority::new("the shop"));
+    let at = |name| folder.path().join(name);
+    let write = |authority: &Authority| {
+        renew(folder.path(), authority, 90);
+        std::fs::write(at("ca.pem"), authority.pem()).unwrap();
+    };
+    write(&old);
+    let identity = Identity::from_pem_files(at("cert.pem"), at("key.pem"), at("ca.pem")).unwrap();
+    for (authority, warnings) in [(old, 0), (Authority::new("the new shop"), 1)] {
+        write(&authority);
+        identity.reload().unwrap();
+        assert_eq!(count(&log, "did not know until now"), warnings);
+    }
+}
+
+#[tokio::test]
+async fn who_has_moved_to_tls_asks_nobody_of_its_members_file_in_the_clear() {
+    let (log, _guard) = Log::start();
+    let (folder, authority) = (tempfile::tempdir().unwrap(), Authority::new("the shop"));
+    let file = folder.path().join("members");
+    let head = include_str!("../golden/members-1.txt").lines().next().unwrap();
+    std::fs::write(&file, format!("{head}\ntcp://Shop@127.0.0.1:2551\n")).unwrap();
+    let node = || {
+        let tls = Tls::new(authority.identity(&["127.0.0.1"]));
+        Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls).encrypted_only()
+    };
+    let seed = node().start().await.unwrap();
+    let moved = node().seeds([seed.address()]).members_file(file).start().await.unwrap();
+    moved.cluster().when_up().await.unwrap();
+    assert_eq!(count(&log, "does not encrypt"), 0);
+}
