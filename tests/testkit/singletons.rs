@@ -440,3 +440,46 @@ async fn a_node_that_has_left_does_not_say_that_it_runs_nowhere() {
     let letter = format!("{:?}", letters.next().await);
     assert!(letter.contains("this node is in no cluster"), "{letter}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_crashes_again_and_again_does_not_keep_it_from_moving() {
+    for (life, crashes) in [(500, false), (2_000, false), (2_000, true)] {
+        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+        let network = Network::builder(5).seeds([0, 1]).each(lan).start().await.unwrap();
+        network.members().all_up(5).await;
+        let (nodes, books) = (network.nodes(), Arc::<Books>::default());
+        let singletons = [offer(&nodes[0], &books), offer(&nodes[1], &books)];
+        runs_on(&singletons, 0..1).await;
+        let moving = async {
+            sleep(Duration::from_secs(10)).await;
+            match crashes {
+                true => network.crash(0).await.unwrap(),
+                false => _ = nodes[0].shutdown(Duration::from_secs(30)).await,
+            }
+            runs_on(&singletons, 1..2).await;
+        };
+        beside_crash_loop(&network, 4, Duration::from_millis(life), moving).await;
+        assert_eq!(*books.faults.lock().unwrap(), [""; 0]);
+    }
+}
+
+/// Does something while a node crashes after each `life`, and is started again by its supervisor.
+pub(crate) async fn beside_crash_loop(
+    network: &Network,
+    node: usize,
+    life: Duration,
+    work: impl Future<Output = ()>,
+) {
+    let crashing = async {
+        loop {
+            network.crash(node).await.unwrap();
+            sleep(Duration::from_secs(2)).await;
+            network.restart(node).await.unwrap();
+            sleep(life).await;
+        }
+    };
+    tokio::select! { biased;
+        () = work => {}
+        () = crashing => {}
+    }
+}

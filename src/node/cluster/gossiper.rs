@@ -21,6 +21,7 @@ use crate::membership::pdu::{self, MembershipPdu};
 use crate::node::clock::{now, sleep_until};
 use crate::node::cluster::halves::HalvesAsker;
 use crate::node::cluster::leaving::Duties;
+use crate::node::cluster::lost::Lost;
 use crate::node::cluster::newcomers::{Newcomers, advice};
 use crate::node::cluster::one_cluster::OneCluster;
 use crate::node::cluster::one_way::OneWay;
@@ -30,7 +31,7 @@ use crate::node::cluster::search::{
     SearchWatch, UNPROVEN, by_weight, concerns, explain_silence, hopeless, is_unproven, unheard,
     unproven, unsaid,
 };
-use crate::node::cluster::view::{EventSummary, OwnMembership};
+use crate::node::cluster::view::{EventSummary, OwnMembership, loss};
 use crate::node::cluster::{ClusterCommand, HandleEnds};
 use crate::node::core::Core;
 use crate::node::observers::{EventStream, Observed};
@@ -52,6 +53,7 @@ pub(crate) struct Gossiper {
     quarantines: PendingQuarantines,
     /// When each peer was last heard, as far as the machine was told.
     heard: HashMap<Address, Instant>,
+    lost: Lost,
     redial: Redial,
     search: SearchWatch,
     newcomers: Newcomers,
@@ -98,6 +100,7 @@ impl Gossiper {
             told_by: None,
             quarantines,
             heard: HashMap::new(),
+            lost: Lost::default(),
             redial: Redial::default(),
             search: SearchWatch::default(),
             newcomers: Newcomers::default(),
@@ -225,6 +228,11 @@ impl Gossiper {
         });
         if let Some(node) = gone.flatten() {
             self.machine.handle_goodbye(now(), &node);
+        } else if self.stays_out && self.ends.view.borrow().is_missed {
+            // A member ends the link when it has removed this node, and says so at the next one.
+            if let Some(peer) = self.core.peers.get(address).filter(|_| !address.is_nowhere()) {
+                peer.call();
+            }
         }
     }
 
@@ -566,12 +574,19 @@ impl Gossiper {
     /// Shows the state, then the events that led to it, numbered: whoever subscribes in between
     /// skips them.
     fn publish(&mut self, events: &[ClusterEvent]) {
+        for event in events {
+            if let Some(member) = loss(event) {
+                self.lost.note(member.node());
+            }
+        }
+        let state = self.machine.state();
+        let lost = self.lost.last(&self.core, &state, self.machine.detection_time()).cloned();
         let own = OwnMembership {
             phase: self.machine.phase(),
-            state: self.machine.state(),
+            state,
             begins_anew: self.renewal().is_some(),
             gives_way_at: self.machine.gives_way_at(),
-            unwarned_until: self.machine.unwarned_until(),
+            lost: lost.max(self.machine.last_unwarned()),
             is_given_up: self.is_given_up,
         };
         let summary = EventSummary::new(events, self.machine.own());

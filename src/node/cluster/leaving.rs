@@ -4,7 +4,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::membership::event::StopCause;
 use crate::membership::machine::Phase;
@@ -54,6 +54,7 @@ impl Cluster {
             return self.shared.view.borrow().is_left();
         }
         let until = Instant::now() + patience;
+        let was_inside = !self.shared.view.borrow().is_out();
         let (working, ended) = oneshot::channel();
         let news = async {
             // Refused if this node is in no cluster: then it stays in none.
@@ -69,6 +70,10 @@ impl Cluster {
         // Who cannot be reached holds that up, but may be declared dead meanwhile.
         let until = until.max(Instant::now() + patience / 8);
         drop(timeout_at(until, self.when(|view| view.is_out().then_some(()))).await);
+        let until = until.min(Instant::now() + self.detection_time());
+        while was_inside && Instant::now() < until && self.shared.view.borrow().will_hear_of_end() {
+            sleep(LOOK_EVERY).await;
+        }
         self.shared.view.borrow().is_left()
     }
 
@@ -107,6 +112,17 @@ impl ClusterView {
         matches!(self.phase, Phase::Idle | Phase::Stopped(_))
     }
 
+    /// Returns whether this node, which has given itself up, reaches a member that will say when
+    /// it is removed.
+    fn will_hear_of_end(&self) -> bool {
+        let mut reaches_one = false;
+        for member in self.state.members() {
+            reaches_one |=
+                member.status() == MemberStatus::Up && !self.state.has_lost(member.node());
+        }
+        self.is_missed && self.phase == Phase::Stopped(StopCause::Downed) && reaches_one
+    }
+
     /// Returns whether no cluster counts on this node.
     pub(crate) fn is_left(&self) -> bool {
         self.is_out() && !self.is_missed
@@ -121,3 +137,6 @@ pub(crate) fn is_end_known(cause: StopCause, state: &ClusterState) -> bool {
         || staying.peek().is_none()
         || staying.any(|member| state.seen().contains(member.node()))
 }
+
+/// The time between two looks whether the members know of the end.
+const LOOK_EVERY: Duration = Duration::from_millis(50);

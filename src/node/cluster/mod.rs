@@ -28,6 +28,7 @@ pub(crate) mod gossiper;
 pub(crate) mod halves;
 pub(crate) mod inbox;
 pub(crate) mod leaving;
+pub(crate) mod lost;
 pub(crate) mod members_file;
 pub(crate) mod newcomers;
 pub(crate) mod one_cluster;

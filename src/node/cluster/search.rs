@@ -118,7 +118,7 @@ pub(crate) fn is_unproven<'a>(core: &Core, seeds: impl Iterator<Item = &'a Addre
 
 /// Returns whether a link has failed over a certificate or a secret. Transports say that in words
 /// alone, among which may be the names of hosts, systems and folders.
-fn is_about_proof(why: &str) -> bool {
+pub(crate) fn is_about_proof(why: &str) -> bool {
     why.contains("shared secret") || why.split([' ', ',']).any(|word| word == "certificate")
 }
 

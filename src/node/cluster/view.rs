@@ -29,10 +29,9 @@ pub(crate) struct ClusterView {
     pub(crate) begins_anew: bool,
     /// Whether others may still take this node for a member, though its membership has ended.
     pub(crate) is_missed: bool,
-    /// When this node last learned that a member was declared dead.
-    lost_at: Option<Instant>,
-    /// When downing would have decided about those that this node has declared dead by hand.
-    unwarned_until: Option<Instant>,
+    /// The last member that may still run what it had, and [from when on](Self::lost_at) it has its
+    /// time to notice that it may not.
+    pub(crate) lost: Option<(Instant, UniqueAddress)>,
     /// From when on this node has to expect that the others have declared it dead.
     pub(crate) gives_way_at: Option<Instant>,
 }
@@ -43,7 +42,7 @@ pub(super) struct OwnMembership {
     pub(super) state: ClusterState,
     pub(super) begins_anew: bool,
     pub(super) gives_way_at: Option<Instant>,
-    pub(super) unwarned_until: Option<Instant>,
+    pub(super) lost: Option<(Instant, UniqueAddress)>,
     /// Whether the cluster has removed this node before it heard of that.
     pub(super) is_given_up: bool,
 }
@@ -55,7 +54,6 @@ pub(super) struct EventSummary {
     refused: Option<(UniqueAddress, JoinRefusal)>,
     ended: Option<StopCause>,
     is_renewed: bool,
-    has_lost_members: bool,
 }
 
 impl ClusterView {
@@ -71,16 +69,14 @@ impl ClusterView {
             ended: None,
             begins_anew: false,
             is_missed: false,
-            lost_at: None,
-            unwarned_until: None,
+            lost: None,
             gives_way_at: None,
         }
     }
 
     /// Shows how the membership stands after some events; returns whether that is worth a look.
     pub(super) fn update(&mut self, own: OwnMembership, events: EventSummary) -> bool {
-        let OwnMembership { phase, state, begins_anew, gives_way_at, unwarned_until, is_given_up } =
-            own;
+        let OwnMembership { phase, state, begins_anew, gives_way_at, lost, is_given_up } = own;
         let is_new = events.count > 0
             || (phase, begins_anew) != (self.phase, self.begins_anew)
             || state != self.state;
@@ -99,8 +95,7 @@ impl ClusterView {
         };
         self.endings += u64::from(events.ended.is_some());
         self.ended = events.ended.or(self.ended);
-        self.lost_at = events.has_lost_members.then(now).or(self.lost_at);
-        self.unwarned_until = unwarned_until;
+        self.lost = lost;
         self.last += events.count;
         (self.phase, self.state) = (phase, state);
         (self.begins_anew, self.gives_way_at) = (begins_anew, gives_way_at);
@@ -111,7 +106,7 @@ impl ClusterView {
     /// by hand does not make it sooner. Only the node that has got the order knows of it, which is
     /// enough for a singleton: that needs the word of every member.
     pub(crate) fn lost_at(&self) -> Option<Instant> {
-        self.lost_at.max(self.unwarned_until)
+        Some(self.lost.as_ref()?.0)
     }
 
     /// Returns whether this node is a member, and may run what runs once in the whole cluster: it
@@ -151,7 +146,6 @@ impl EventSummary {
             refused: events.iter().find_map(|event| refusal(event, own)),
             ended: events.iter().rev().find_map(ended),
             is_renewed: events.iter().any(is_renewal),
-            has_lost_members: events.iter().any(is_loss),
         }
     }
 }
@@ -166,14 +160,15 @@ fn refusal(event: &ClusterEvent, own: &UniqueAddress) -> Option<(UniqueAddress, 
     }
 }
 
-/// Returns whether a member was declared dead.
-fn is_loss(event: &ClusterEvent) -> bool {
+/// Returns the member that was declared dead, if that is what the event tells.
+pub(super) fn loss(event: &ClusterEvent) -> Option<&Member> {
     match event {
-        ClusterEvent::Downed(_) => true,
+        ClusterEvent::Downed(member) => Some(member),
         // News came late.
-        ClusterEvent::Removed { previous, .. } => {
-            !matches!(previous, MemberStatus::Leaving | MemberStatus::Exiting | MemberStatus::Down)
-        }
-        _ => false,
+        ClusterEvent::Removed { member, previous } => match previous {
+            MemberStatus::Leaving | MemberStatus::Exiting | MemberStatus::Down => None,
+            _ => Some(member),
+        },
+        _ => None,
     }
 }

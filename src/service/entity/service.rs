@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout_at};
 
@@ -20,6 +20,7 @@ use crate::membership::{Member, MemberStatus};
 use crate::node::ReplyTo;
 use crate::node::clock::now;
 use crate::node::cluster::Cluster;
+use crate::node::cluster::lost::Lost;
 use crate::node::core::Core;
 use crate::node::door;
 use crate::node::mailbox::route::Acceptor;
@@ -34,6 +35,7 @@ pub(super) struct Kinds {
     by_name: RwLock<HashMap<Box<str>, Arc<Kind>>>,
     /// The members, as of the last look.
     members: RwLock<Arc<View>>,
+    lost: Mutex<Lost>,
     /// Wakes the task that looks when a host has said something.
     said: Notify,
     is_awake: AtomicBool,
@@ -55,6 +57,7 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         states: Arc::clone(&states),
         by_name: RwLock::default(),
         members: RwLock::default(),
+        lost: Mutex::default(),
         said: Notify::new(),
         is_awake: AtomicBool::new(false),
         pulse: Arc::new(Pulse::new(cluster.detection_time())),
@@ -240,9 +243,10 @@ impl Kinds {
             true => state.members().iter().filter(is_there).map(standing).collect(),
             false => BTreeMap::new(),
         };
-        let mut known = self.members.write();
-        let is_gone = known.members.keys().any(|node| !members.contains_key(node));
-        let removed_at = if is_gone { Some(now()) } else { known.removed_at };
+        let (mut known, mut lost) = (self.members.write(), self.lost.lock());
+        let gone = known.members.keys().filter(|node| !members.contains_key(node));
+        gone.for_each(|node| lost.note(node));
+        let removed_at = lost.last(core, &state, self.cluster.detection_time()).map(|(at, _)| *at);
         let view = Arc::new(View { members, removed_at, overtaken: BTreeMap::new() });
         *known = Arc::clone(&view);
         view

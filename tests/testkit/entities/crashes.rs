@@ -212,3 +212,11 @@ async fn who_asks_an_entity_whose_node_is_lost_is_not_told_that_nobody_runs_its_
     let failed = entity.ask::<u64, u64>(&1, Duration::from_secs(1)).await.unwrap_err();
     assert!(failed.to_string().contains("its node is lost") && !failed.may_have_run(), "{failed}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_shards_of_a_node_that_crashes_again_and_again_get_other_homes() {
+    let (network, hosts) = start(3).await;
+    settle(&hosts, &[21, 21, 22]).await;
+    let moving = settle(&hosts[..2], &[32, 32]);
+    crate::singletons::beside_crash_loop(&network, 2, Duration::from_secs(2), moving).await;
+}

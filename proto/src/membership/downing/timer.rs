@@ -278,11 +278,15 @@ impl Downing {
         }
         let Verdict { decision, cause, nodes } = verdict;
         let oldest = if view.has_oldest() { "with" } else { "without" };
+        let seen = match view.indirectly_connected().is_empty() {
+            true => {
+                format!("{here} of {all} members that count are on this side, {oldest} the oldest")
+            }
+            false => list(&view.complaints()),
+        };
+        let (nodes, strategy) = (list(nodes), self.strategy.identity());
         Some(format!(
-            "this node decides to {decision} ({}): {here} of {all} members that count are within \
-             reach, {oldest} the oldest, {cause}, and the strategy is {}",
-            list(nodes),
-            self.strategy.identity()
+            "this node decides to {decision} ({nodes}), as {cause}: {seen}; by {strategy}"
         ))
     }
 

@@ -172,6 +172,7 @@ impl View {
     }
 
     /// Says of whom all members know that all count them, and that all know what follows from that.
+    /// It comes before the marks, with which it is worked out who goes.
     #[must_use]
     #[doc(hidden)]
     pub fn with_agreed(self, agreed: BTreeSet<UniqueAddress>) -> Self {
@@ -217,6 +218,15 @@ impl View {
     /// Returns who counted before the last changes; none unless all members know the rule for that.
     pub(super) fn agreed(&self) -> Option<&BTreeSet<UniqueAddress>> {
         self.agreed.as_ref()
+    }
+
+    /// Says who does not reach whom, a line for each row.
+    pub(super) fn complaints(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for Unreachability { observer, subject } in &self.rows {
+            lines.push(format!("{} misses {}", observer.address(), subject.address()));
+        }
+        lines
     }
 
     /// Returns whether the oldest member is on this side.

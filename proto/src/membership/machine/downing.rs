@@ -196,9 +196,9 @@ impl Membership {
         }
         let marked = self.gossip.seen().cloned().collect();
         let monitored = self.settings.heartbeat.monitored.get();
-        let known = known.with_marks(Marks { marked, monitored });
         let is_sure = view.neighbours().all(|member| member.profile().knows_agreed());
-        if is_sure { known.with_agreed(self.agreed_votes()) } else { known }
+        let known = if is_sure { known.with_agreed(self.agreed_votes()) } else { known };
+        known.with_marks(Marks { marked, monitored })
     }
 
     /// Notes whom all know as what, and who has nothing left to do.

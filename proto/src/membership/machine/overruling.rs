@@ -18,7 +18,18 @@ impl Membership {
     /// it, and may not know that.
     #[must_use]
     pub fn unwarned_until(&self) -> Option<Instant> {
-        self.unwarned.values().copied().max()
+        Some(self.last_unwarned()?.0)
+    }
+
+    /// The same, with the last of these members.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_unwarned(&self) -> Option<(Instant, UniqueAddress)> {
+        let mut last = None;
+        for (node, at) in &self.unwarned {
+            last = last.max(Some((*at, node.clone())));
+        }
+        last
     }
 
     /// Declares members dead by hand, and says what comes of it if they still run.

@@ -57,12 +57,14 @@ impl Task {
         let state = self.singletons.cluster.state();
         let is_lost = |at: &Address| state.unreachable().iter().any(|it| it.address() == at);
         let host = self.groups.closed_member(&self.plan.name).filter(is_lost);
-        match (host, self.candidate.waits_for_the_dead(now())) {
+        let lost = self.singletons.cluster.view().borrow().lost.clone();
+        match (host, self.candidate.waits_for_the_dead(now()).zip(lost)) {
             (Some(host), _) => out_of_reach(&host),
             // In brackets, so that members who say it at other times say the same.
-            (None, Some(left)) => format!(
-                "it waits for a member that was taken out unheard, and may still run it ({} s more for that one)",
-                left.as_secs() + 1
+            (None, Some((left, (_, lost)))) => format!(
+                "it waits for a member that has gone unheard, and may still run it ({} s more for {})",
+                left.as_secs() + 1,
+                lost.address()
             ),
             (None, None) if state.self_member().is_some_and(|own| own.status().is_entering()) => {
                 "this node has only just joined, and has not heard where it runs".to_owned()
