@@ -268,6 +268,17 @@ mod tests {
     }
 
     #[test]
+    fn a_line_that_says_why_a_node_is_away_takes_the_place_of_one_that_does_not() {
+        let bare = of([1], " is unreachable according to tls://Shop@10.0.0.2:2551");
+        let vague = of([1], " was declared dead, and is not back (the process runs)");
+        let cut = format!("{bare} (No route to host)");
+        let unproven = format!("{bare} (the certificate of the peer has expired)");
+        for (worse, better) in [(&bare, &cut), (&bare, &unproven), (&vague, &unproven)] {
+            assert!(covers(better, worse) && !covers(worse, better), "{worse}, {better}");
+        }
+    }
+
+    #[test]
     fn singletons_and_kinds_of_entities_that_wait_for_the_same_share_a_line() {
         let waits = "shards are on nodes that this one cannot reach, and what is for them waits: 3";
         let lines = [

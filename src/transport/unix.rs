@@ -137,7 +137,9 @@ impl UnixSockets {
             return Ok(());
         }
         let (path, user) = (path.display(), listener.user);
-        let why = format!("{path} is of user {user}, and everybody may make files in its folder");
+        let why = format!(
+            "{path} is of user {user}, and everybody may make files in its folder, or in one above it"
+        );
         Err(io::Error::new(ErrorKind::PermissionDenied, why))
     }
 }

@@ -457,3 +457,17 @@ async fn a_node_that_is_named_by_tcp_is_asked_so_by_who_has_a_certificate() {
     let (key, at) = (write("me.key", &issued.key), node.address().endpoint().to_string());
     prints(&["--ca", &ca, "--cert", &cert, "--key", &key, "--node", &at, "associations"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_certificate_names_no_host_is_asked_by_who_allows_its_name() {
+    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let tls = Tls::new(authority.identity(&["spiffe://shop/web"])).allow_anonymous_clients();
+    let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
+    let node = node.admin(Peers::Trusted).start().await.unwrap();
+    let (ca, at) = (folder.path().join("ca.pem"), node.listens_on().to_string());
+    std::fs::write(&ca, authority.pem()).unwrap();
+    let ping = ["-n", &at, "--ca", ca.to_str().unwrap(), "ping", "--allow", "x, spiffe://shop/*"];
+    let (_, why) = fails(&ping[..5]).await;
+    assert!(why.contains("--allow") && !why.contains("it refuses"), "{why}");
+    assert!(prints(&ping).await.contains("ms"));
+}

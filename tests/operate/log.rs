@@ -71,3 +71,17 @@ async fn who_has_moved_to_tls_asks_nobody_of_its_members_file_in_the_clear() {
     moved.cluster().when_up().await.unwrap();
     assert_eq!(count(&log, "does not encrypt"), 0);
 }
+
+#[test]
+fn what_is_left_out_of_the_authorities_is_a_warning() {
+    let (log, _guard) = Log::start();
+    let authority = Authority::new("the shop");
+    let (issued, pem) = (authority.issue(&["127.0.0.1"]), authority.pem());
+    let trusted = pem.replace("CERTIFICATE", "TRUSTED CERTIFICATE");
+    let behind = [&b"# caf\xe9\n"[..], trusted.as_bytes(), b"\x30\x82\x01\x50\x30\x81"];
+    for (warnings, more) in behind.into_iter().enumerate() {
+        let both = [pem.as_bytes(), more].concat();
+        Identity::from_pem(&issued.certificate, &issued.key, both).unwrap();
+        assert_eq!(count(&log, "is left out"), warnings);
+    }
+}

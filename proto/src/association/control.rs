@@ -302,11 +302,33 @@ impl Refusal {
         }
     }
 
+    /// The same, with who has refused whom.
+    #[doc(hidden)]
+    pub fn as_answer(&self, peer: &Address, own: &Address) -> String {
+        let why = self.of_peer(peer, own);
+        match self {
+            Self::Certificate { claimed, .. } if claimed != own => {
+                format!("{IS_REFUSED}{why:?}, which this side does not `allow`")
+            }
+            _ => format!("{REFUSES}{why:?}"),
+        }
+    }
+
+    /// Returns whether a text is [such an answer](Self::as_answer).
+    #[doc(hidden)]
+    pub fn is_answer(text: &str) -> bool {
+        text.starts_with(REFUSES) || text.starts_with(IS_REFUSED)
+    }
+
     /// Returns whether a node cannot prove who it is: nobody but its operator can mend that.
     pub fn is_about_proof(&self) -> bool {
         matches!(self, Self::Certificate { .. } | Self::NoSecret | Self::OtherSecret)
     }
 }
+
+/// What is said of a node that was dialled, in front of the reason.
+const REFUSES: &str = "it refuses: ";
+const IS_REFUSED: &str = "it is refused: ";
 
 /// What this node tells of itself in each handshake.
 #[derive(Debug, Clone)]

@@ -52,8 +52,8 @@ impl Association {
         self.actions.push_back(Action::Refused { uid: None, why: why.clone() });
         self.close(link, "the peer refused the handshake");
         let is_final = !matches!(why, Refusal::Stopping | Refusal::TooManyPeers);
+        self.outgoing_failed(now, why.as_answer(&self.remote, self.identity.local.address()));
         let why = why.of_peer(&self.remote, self.identity.local.address());
-        self.outgoing_failed(now, format!("it refuses: {why:?}"));
         if is_final && matches!(self.state, State::Backoff { .. }) {
             self.away_since = None;
             let reason = Reason::HandshakeRefused;

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use super::named::Named;
 use crate::address::Address;
 use crate::event::cause;
+use crate::node::cluster::search::is_about_proof;
 use crate::service::singleton::NOWHERE;
 
 /// What a line is about, read from its words. Nodes are without their incarnation.
@@ -77,7 +78,9 @@ impl<'a> Cause<'a> {
         let keeps_out = |it: &Cause<'_>| !matches!(it, Cause::Away(..) | Cause::Refused(..));
         let is_kept_out = |node: &&str| known.iter().any(|it| keeps_out(it) && it.names(node));
         match self {
-            Self::Away(nodes, _) => nodes.iter().all(|node| is_away(node)),
+            Self::Away(nodes, line) => nodes
+                .iter()
+                .all(|node| known.iter().any(|it| it.names(node) && !it.lacks_reason_of(line))),
             Self::KeptOut(nodes) => nodes.iter().all(is_kept_out),
             // Of a node that is away no actor answers.
             Self::Silent(actor) => {
@@ -116,6 +119,13 @@ impl<'a> Cause<'a> {
             Self::Away(..) => self.explains(peer, cause(why)),
             _ => line.contains(cause(why)),
         }
+    }
+
+    /// Returns whether this says that nodes are away, and another such line says better why.
+    fn lacks_reason_of(&self, other: &str) -> bool {
+        let Self::Away(_, line) = self else { return false };
+        other.strip_prefix(line).is_some_and(|rest| rest.starts_with(" ("))
+            || is_about_proof(other) && !is_about_proof(line)
     }
 
     /// Returns whether this says that a node is not there, or what keeps it out.

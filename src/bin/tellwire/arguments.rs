@@ -54,6 +54,10 @@ pub(crate) struct Place {
         allow_hyphen_values = true
     )]
     pub(crate) key: Option<PathBuf>,
+    /// Names that are trusted in the certificate of a node that does not name its host, with
+    /// commas; a `*` at the end stands for any rest
+    #[arg(long, global = true, env = "TELLWIRE_ALLOW", value_name = "NAMES")]
+    pub(crate) allow: Option<String>,
     /// How many seconds to wait for a reply to `ask`
     #[arg(long, global = true, default_value = "5", value_parser = seconds, value_name = "SECONDS")]
     pub(crate) wait: Duration,
@@ -218,6 +222,8 @@ impl Place {
         if self.ca.is_none() && why.contains("speaks TLS") {
             "; to ask it over TLS, give --ca, and mostly --cert and --key too, or TELLWIRE_CA, \
              TELLWIRE_CERT and TELLWIRE_KEY"
+        } else if why.contains("the certificate of the node that calls itself") {
+            "; to trust such a name, give --allow NAME, or TELLWIRE_ALLOW"
         } else if command.address().is_none() && self.node == USUAL_NODE {
             "; if the node listens at another address, name it: --node HOST:PORT, or TELLWIRE_NODE"
         } else {

@@ -201,6 +201,8 @@ impl Pass {
             _ => return Err(Trouble::usage("--cert and --key need each other, and --ca as well")),
         };
         let identity = identity.transpose().map_err(Trouble::usage)?;
+        let allowed = place.allow.as_deref().unwrap_or_default().split(',').map(str::trim);
+        let identity = identity.map(|it| it.allow(allowed.filter(|name| !name.is_empty())));
         let secret = place.secret_file.as_deref().map(secret).transpose()?;
         Ok(Self { ways: Ways::new(identity.map(Tls::new)), secret })
     }

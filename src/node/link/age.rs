@@ -4,7 +4,8 @@
 //! The first two follow from `association.max_link_age`. Links between nodes that listen end at
 //! that age, and are made anew with the certificates of that time. Nobody can dial a client, so its
 //! link stays. But any link ends within that time after the certificate of its peer, or after the
-//! authority that has signed it is gone.
+//! authority that has signed it is gone. That of a node ends within seconds then: if the members
+//! ended theirs one after the other, downing could keep that node rather than the first of them.
 //!
 //! The third one needs no setting. Who has shown the certificate of a client is kept out of the
 //! cluster for as long as that link is there ([`outsider`](crate::node::peer)), so it makes its
@@ -43,7 +44,9 @@ impl Age {
         // For each cause that holds, whether asks have held it up for too long.
         let is_late = [
             misjudged.map(|since| past(since) >= PATIENCE),
-            self.most.and_then(|most| Some(past(context.shared.unwelcome.get()?) >= most / PARTS)),
+            self.most.and_then(|most| {
+                Some(past(context.shared.unwelcome.get()?) >= part(context, most))
+            }),
             self.most
                 .filter(|most| !self.is_of_client && past(&self.born) >= *most)
                 .map(|most| past(&self.born) >= most * 2),
@@ -61,7 +64,7 @@ impl Age {
 pub(super) async fn watch_right(context: &LinkContext) {
     let (most, names) = (context.core.settings.association.max_link_age, &context.peer_names);
     let (Some(most), Some(names)) = (most, names) else { return };
-    let part = most / PARTS;
+    let part = part(context, most);
     let fault = loop {
         if has_ended_within(part, context).await {
             return;
@@ -108,6 +111,11 @@ pub(super) async fn watch_own_right(context: &LinkContext) {
     peer.redial_now();
 }
 
+/// Returns the time for each of the [`PARTS`].
+fn part(context: &LinkContext, most: Duration) -> Duration {
+    if context.peer.address.is_nowhere() { most / PARTS } else { BETWEEN_LOOKS }
+}
+
 async fn has_ended_within(time: Duration, context: &LinkContext) -> bool {
     tokio::time::timeout(time, context.closing.cancelled()).await.is_ok()
 }
@@ -115,7 +123,7 @@ async fn has_ended_within(time: Duration, context: &LinkContext) -> bool {
 /// The parts of `max_link_age`: one to see that a certificate is not good any more, one for the
 /// asks, and one for the peer to leave.
 const PARTS: u32 = 4;
-/// Time after which a node looks whether it has another certificate.
+/// Time after which a node looks whether it, or another node, has the certificate that it needs.
 const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
 /// Time for which asks that wait for a reply keep a node out that may be a member by now.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -204,6 +212,26 @@ mod tests {
             }
         }
         panic!("it goes on");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_links_of_nodes_end_within_seconds_of_each_other_whenever_they_were_made() {
+        let net = InProcessNetwork::new();
+        let (server, ended) = start(&net).await;
+        let mut nodes = Vec::new();
+        for name in ["mem://ada:1", "mem://bob:1"] {
+            let node = Node::builder("Test").listen(name).transport(net.clone());
+            let node = node.settings(Settings::local()).start().await.unwrap();
+            let double = node.resolve(server.path("/user/double").unwrap()).unwrap();
+            assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
+            nodes.push(node);
+            tokio::time::sleep(MINUTE / 10).await;
+        }
+        ended.store(2, Ordering::Relaxed);
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        for link in server.associations() {
+            assert!(link.state != AssociationState::Up || link.activations > 1, "{link:?}");
+        }
     }
 
     const MINUTE: Duration = Duration::from_secs(60);

@@ -10,8 +10,8 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::link::LinkHandle;
 use crate::node::observers::{Counters, OF_CLIENT};
+use crate::node::peer::Peer;
 use crate::node::peer::input::DialError;
-use crate::node::peer::{Peer, REFUSES};
 use crate::transport::{CUT_SHORT, Privacy};
 
 /// A link that ends within this time was of no use, also on a busy machine.
@@ -179,7 +179,7 @@ impl Reporter<'_> {
         }
         let introduced = self.introduced(why);
         let reason = why.of_peer(&self.peer.address, self.core.address());
-        let answer = format!("{REFUSES}{reason:?}");
+        let answer = why.as_answer(&self.peer.address, self.core.address());
         let is_misfit = matches!(why, Refusal::System { .. } | Refusal::Version { .. });
         {
             let mut view = self.peer.view();

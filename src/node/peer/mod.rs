@@ -24,6 +24,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 
 use crate::address::{Address, Uid, UniqueAddress};
+use crate::association::control::Refusal;
 use crate::association::control::{ControlPdu, MAX_ACCOUNTS_TOLD};
 use crate::association::{AssociationState, LinkId};
 use crate::event::Reason;
@@ -479,7 +480,7 @@ impl Peer {
 impl AssociationView {
     /// Returns whether the peer was reached last, and has refused the link.
     pub(crate) fn has_refused(&self) -> bool {
-        self.last_why.as_ref().is_some_and(|why| why.starts_with(REFUSES))
+        self.last_why.as_ref().is_some_and(|why| Refusal::is_answer(why))
     }
 }
 
@@ -526,7 +527,5 @@ fn append(pdu: &ControlPdu, out: &mut Vec<u8>) {
     }
 }
 
-/// How the reason begins if a peer has refused a link.
-pub(crate) const REFUSES: &str = "it refuses: ";
 /// The references to a peer that nobody uses: one of the table of peers, two of its driver.
 const REFS_WHEN_UNUSED: usize = 3;

@@ -4,7 +4,7 @@ use std::collections::hash_map::RandomState;
 use std::fmt;
 use std::hash::BuildHasher;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
@@ -154,8 +154,20 @@ impl Identity {
         let keys = Arc::clone(&self.0.state.lock().keys);
         let (may_be, is_of_client) = (self.0.may_be(&names), keys.is_of_client(shown));
         let shown: Vec<_> = shown.iter().cloned().map(CertificateDer::into_owned).collect();
-        let identity = self.clone();
-        let fault = Box::new(move || identity.keys().fault_of_peer(&shown));
+        let ends = shown.iter().filter_map(|der| certificate::read(der));
+        let end = ends.map(|facts| facts.until.to_system_time()).min();
+        // Links may ask each second, so signatures are checked only when something has changed.
+        let (identity, taken_by) = (self.clone(), Mutex::new(Weak::new()));
+        let fault = Box::new(move || {
+            let (keys, mut taken_by) = (identity.keys(), taken_by.lock());
+            let present = Arc::downgrade(&keys);
+            if taken_by.ptr_eq(&present) && Some(SystemTime::now()) < end {
+                return None;
+            }
+            let fault = keys.fault_of_peer(&shown);
+            *taken_by = if fault.is_none() { present } else { Weak::new() };
+            fault
+        });
         peer.note(Proven { names, may_be, is_of_client, subject, fault });
     }
 

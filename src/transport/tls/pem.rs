@@ -178,6 +178,13 @@ impl Blocks {
                 _ => blocks.keys.extend(PrivateKeyDer::from_pem(kind, der)),
             }
         }
+        let labelled = blocks.found.iter().filter(|it| it.ends_with("CERTIFICATE")).count();
+        if labelled > blocks.certificates.len() || bytes.windows(6).any(begins_certificate) {
+            tracing::warn!(
+                file = contents.name,
+                "a certificate without `BEGIN CERTIFICATE` is left out; `openssl x509` writes it so"
+            );
+        }
         Ok(blocks)
     }
 
@@ -204,6 +211,11 @@ impl Blocks {
         };
         IdentityError::Missing { file: contents.name.clone(), wanted, found }
     }
+}
+
+/// Returns whether these are the first bytes of a certificate in binary: two long sequences.
+fn begins_certificate(bytes: &[u8]) -> bool {
+    matches!(bytes, [DER_SEQUENCE, 0x82, _, _, DER_SEQUENCE, 0x81 | 0x82])
 }
 
 /// Says what is wrong with a block, whose lines the error has as numbers.
