@@ -49,6 +49,10 @@ async fn an_entity_is_found_and_asked_through_any_host_and_counted_at_its_home()
     let at = [shop.address(0), shop.address(1)];
     let mut counts = [0, 0];
     for key in ["ada", "bob", "-x", "/a \"b\"\n", "ключ", "5", "6", "7"] {
+        // The first host may not have heard yet that the other one has opened what it gave.
+        let admin = Admin::new(&shop.nodes[0], &shop.nodes[0].address()).unwrap();
+        let known = async { while admin.home("cart", key).await.unwrap().is_none() {} };
+        crate::common::within("a home", known).await;
         let home = prints(&["-n", &at[0], "where", "cart", "--", key]).await;
         counts[at.iter().position(|node| home == format!("{node}\n")).unwrap()] += 1;
         let entity = format!("--entity={key}");

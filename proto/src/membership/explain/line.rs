@@ -42,6 +42,7 @@ pub struct Met {
 impl Wrong {
     /// Says something of one node alone.
     #[must_use]
+    #[inline]
     pub fn of_one(node: &Address, name: &impl fmt::Display, said: String) -> Self {
         let mut line = Self::from(said);
         line.nodes.insert(node.clone(), name.to_string());
@@ -50,6 +51,7 @@ impl Wrong {
 
     /// Says something of a node that may hold for others as well, in words for each case.
     #[must_use]
+    #[inline]
     pub fn of_each(
         node: &Address,
         name: &impl fmt::Display,
@@ -96,6 +98,7 @@ impl Wrong {
         lines
     }
 
+    #[inline]
     fn holds_for(&self, other: &Self) -> bool {
         let is_same_why = match (&self.met.why, &other.met.why) {
             (Some(one), Some(other)) => cause(one) == cause(other),

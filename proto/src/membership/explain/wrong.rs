@@ -84,6 +84,7 @@ impl Explanation {
     /// this one, or none does of a member that is alone; unless each of them has a line of its own.
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub fn solitude(&self, said: &[Wrong]) -> Option<String> {
         let is_unsaid = |seed: &&SilentSeed| !said.iter().any(|it| it.is_about(&seed.address));
         let mut silent: Vec<_> = self.unheard.iter().filter(is_unsaid).cloned().collect();
@@ -148,6 +149,7 @@ impl Explanation {
 }
 
 /// Returns why nodes are silent, each reason once, with those for which it holds.
+#[inline]
 fn reasons(silent: &[SilentSeed]) -> Vec<(&str, Vec<&Address>)> {
     let mut reasons: Vec<(&str, Vec<&Address>)> = Vec::new();
     for SilentSeed { address, why } in silent {
@@ -168,6 +170,7 @@ pub fn out_of_reach(host: &Address) -> String {
 }
 
 /// Says that a node is not let in.
+#[inline]
 fn kept_out(node: &Address, why: &JoinRefusal) -> Wrong {
     let of_several = match why {
         JoinRefusal::Settings { names } => format!(
