@@ -23,18 +23,38 @@ pub(super) struct Age {
     born: Instant,
     most: Option<Duration>,
     is_of_client: bool,
+    /// The batches that were written although it is over.
+    overdue: u8,
 }
 
 impl Age {
     pub(super) fn new(context: &LinkContext) -> Self {
         let LinkContext { core, peer, .. } = context;
         let is_of_client = peer.address.is_nowhere() || core.address().is_nowhere();
-        Self { born: now(), most: core.settings.association.max_link_age, is_of_client }
+        Self { born: now(), most: core.settings.association.max_link_age, is_of_client, overdue: 0 }
     }
 
-    /// Returns whether the link is to end now. Not while an ask waits for a reply, which would be
-    /// lost, unless that goes on for long.
-    pub(super) fn is_over(&self, context: &LinkContext) -> bool {
+    /// Returns whether the link is to end now, before the next batch. Some are still written: the
+    /// reply to the last ask may be in them.
+    pub(super) fn ends(&mut self, context: &LinkContext) -> bool {
+        if !self.is_over(context) {
+            self.overdue = 0;
+            return false;
+        }
+        self.overdue += 1;
+        if self.overdue <= LAST_BATCHES && context.peer.outbox.writable_bytes() > 0 {
+            return false;
+        }
+        let LinkContext { peer, shared, .. } = context;
+        if shared.unwelcome.get().is_none() && shared.misjudged.get().is_none() {
+            tracing::info!(peer = %peer.address, "a link ends at `association.max_link_age`");
+        }
+        true
+    }
+
+    /// Returns whether its time is over. Not while an ask waits for a reply, which would be lost,
+    /// unless that goes on for long.
+    fn is_over(&self, context: &LinkContext) -> bool {
         let (misjudged, peer) = (context.shared.misjudged.get(), &context.peer);
         if self.most.is_none() && misjudged.is_none() {
             return false;
@@ -123,6 +143,8 @@ async fn has_ended_within(time: Duration, context: &LinkContext) -> bool {
 /// The parts of `max_link_age`: one to see that a certificate is not good any more, one for the
 /// asks, and one for the peer to leave.
 const PARTS: u32 = 4;
+/// The most batches that a link writes after its time.
+const LAST_BATCHES: u8 = 8;
 /// Time after which a node looks whether it, or another node, has the certificate that it needs.
 const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
 /// Time for which asks that wait for a reply keep a node out that may be a member by now.
@@ -232,6 +254,20 @@ mod tests {
         for link in server.associations() {
             assert!(link.state != AssociationState::Up || link.activations > 1, "{link:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_reply_that_has_woken_an_old_link_is_written_before_it_ends() {
+        let net = InProcessNetwork::new();
+        let (server, _) = start(&net).await;
+        let node =
+            Node::builder("Test").listen("mem://ada:1").transport(net).start().await.unwrap();
+        let double = node.resolve(server.path("/user/double").unwrap()).unwrap();
+        for _ in 0..1_000 {
+            assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
+            tokio::time::sleep(Duration::from_millis(230)).await;
+        }
+        assert_eq!(server.associations()[0].activations, 4);
     }
 
     const MINUTE: Duration = Duration::from_secs(60);

@@ -86,7 +86,7 @@ impl<'a> Writer<'a> {
 
     async fn run(&mut self, mut closed: Pin<&mut impl Future<Output = ()>>) -> End {
         loop {
-            if self.age.is_over(self.context) {
+            if self.age.ends(self.context) {
                 // The peer closes the link when it has read everything; until then this side reads
                 // on.
                 return End::Closed;
