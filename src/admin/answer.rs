@@ -98,7 +98,8 @@ fn record(node: &Node, with: &str, payloads: bool, by: &str) -> Result<Arc<Recor
     let with: Address = with.parse().map_err(|error| format!("`{with}`: {error}"))?;
     let (recorder, is_new) = Records::of(node).recorders.of(node, &with, payloads, by)?;
     if is_new {
-        let what = if payloads { "messages" } else { "kind and size of messages" };
+        let what =
+            if payloads { "messages and their payloads" } else { "kind and size of messages" };
         log(node, by, &format!("this node records {what} to and from {with}"));
     }
     Ok(recorder)
@@ -212,7 +213,11 @@ pub(super) fn why_not_ready(node: &Node) -> String {
                 format!("it is {} in its cluster", member.status())
             }
             _ if node.cluster().stays_out() => {
-                format!("it is {}; it stays out until it is started again", node.cluster().phase())
+                format!(
+                    "it is {}; it stays out until it is started again, as it was told to leave, or by \
+                 `cluster.when_downed`",
+                    node.cluster().phase()
+                )
             }
             _ => format!("it is {}", node.cluster().phase()),
         },

@@ -654,7 +654,7 @@ async fn the_log_says_who_gave_an_order() {
     for order in [
         format!("this node declares {no_member} dead"),
         "this node leaves its cluster".to_owned(),
-        format!("this node records messages to and from {own}"),
+        format!("this node records messages and their payloads to and from {own}"),
     ] {
         let said = lines.iter().filter(|it| it.contains(&order) && it.contains(own.as_str()));
         assert_eq!(said.count(), 1, "{order}: {lines:#?}");
@@ -1052,4 +1052,26 @@ async fn a_node_that_is_started_again_with_another_fault_is_refused_for_that_one
     says(&host, "different shared secrets").await;
     let unproven = host.cluster().explain().await.unwrap().unproven;
     assert!(!format!("{unproven:?}").contains("the other has none"), "{unproven:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_ports_at_which_a_node_has_never_come_up_are_not_missed_once_it_has() {
+    let builder = || {
+        let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
+        builder.cluster_settings(undecided()).admin(Peers::Trusted)
+    };
+    let first = builder().start().await.unwrap();
+    let another = async || builder().seeds([first.address()]).start().await.unwrap();
+    let up = another().await;
+    within("a member", up.cluster().when_up()).await.unwrap();
+    up.shutdown(Duration::ZERO).await;
+    let newcomer = another().await;
+    until("it to join", || first.cluster().members().len() == 3).await;
+    newcomer.shutdown(Duration::ZERO).await;
+    for node in [&newcomer, &up] {
+        first.cluster().down(&node.address()).await.unwrap();
+    }
+    says(&first, "not back").await;
+    let _last = another().await;
+    says_that(&first, <[_]>::is_empty).await;
 }

@@ -29,9 +29,12 @@ pub(super) fn speakers<'a>(
     centre: &Label,
 ) -> impl Iterator<Item = &'a Member> + use<'a> {
     let there = gossip.members().filter(|member| member.profile().data_centre() == centre);
-    let mut there: Vec<_> = there.collect();
-    there.sort_unstable_by(|a, b| a.age_order(b));
-    there.into_iter().take(SPEAKERS)
+    let mut oldest: Vec<&Member> = Vec::new();
+    for member in there {
+        oldest.insert(oldest.partition_point(|it| it.age_order(member).is_lt()), member);
+        oldest.truncate(SPEAKERS);
+    }
+    oldest.into_iter()
 }
 
 /// The data centres that cannot be reached from the own one, each with those who say so.

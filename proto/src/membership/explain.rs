@@ -368,7 +368,8 @@ impl fmt::Display for JoinProgress {
                 write!(
                     f,
                     "waits for {of} to let it in, and asks the seeds anew in {}; if it ran before, \
-                     the members first remove that run, for which they have to reach each other",
+                     the members first remove that run, for which they have to reach each other, and \
+                     after a crash loop it has to run for a while",
                     seconds(*gives_up_in)
                 )
             }

@@ -134,6 +134,8 @@ impl Troubles {
             trouble.of_node().is_none_or(|node| !members.iter().any(|it| lives_at(it, node)))
         });
         for member in members {
+            // It may have been started several times until it came up.
+            lately.retain(|(_, it)| !(it.is_of_newcomer() && it.is_mended_by(member)));
             let replaced = lately.iter().position(|(_, trouble)| trouble.is_mended_by(member));
             if replaced.and_then(|place| lately.remove(place)).is_none() {
                 continue;
@@ -196,6 +198,10 @@ impl Trouble {
             Self::Lost { member, .. } => Some(member.node().address()),
             Self::Panicked(_) => None,
         }
+    }
+
+    fn is_of_newcomer(&self) -> bool {
+        matches!(self, Self::Lost { member, .. } if member.up_number().is_none())
     }
 
     /// Returns whether it is the end of a singleton that does not start, which has a line that says

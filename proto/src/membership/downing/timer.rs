@@ -407,7 +407,7 @@ impl ChangeTimes {
             self.last = Some(now);
         }
         match change {
-            // Each loss has its own wait, and there are no more of them than members.
+            // Each loss has its own wait, and probation keeps ever new members from being lost.
             ViewChange::Loss if !self.is_restless => self.unsettled = Some(now),
             ViewChange::Return => {
                 self.unsettled.get_or_insert(now);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use super::outsiders::is_same_place;
 use super::{Membership, Phase, Rounds};
 use crate::address::{Address, UniqueAddress};
 use crate::membership::cluster_id::ClusterId;
@@ -127,7 +128,11 @@ impl Membership {
         settings: &SharedSettings,
     ) {
         match theirs {
-            None => self.report_refused_joiner(now, from, &self.admission(from, settings)),
+            None => {
+                // Its time runs with all that it asks, whichever of them it joins through.
+                self.holds_back(now, from);
+                self.report_refused_joiner(now, from, &self.admission(from, settings));
+            }
             Some(theirs) if self.cluster == Some(theirs) => self.take_as_stranger(now, from),
             Some(theirs) => {
                 self.note_island(now, theirs, from);
@@ -187,6 +192,10 @@ impl Membership {
     pub(super) fn let_in(&mut self, now: Instant, node: &UniqueAddress, profile: Profile) {
         if !self.lets_in() {
             return self.send_nack(node);
+        }
+        if self.holds_back(now, node) {
+            // It asks again.
+            return;
         }
         match self.gossip.add(Member::joining(node.clone(), profile)) {
             Ok(()) => {
@@ -298,7 +307,10 @@ impl Membership {
         self.rounds.probe = Some(now + self.probe_pause());
         self.note_met_seeds();
         let is_member = |address: &Address| self.gossip.members_at(address).next().is_some();
-        let former = self.lost.iter().chain(self.left_lately(now));
+        // Who is back by another scheme is not looked for by the former one.
+        let is_away =
+            |at: &&Address| !self.gossip.members().any(|it| is_same_place(it.node().address(), at));
+        let former = self.lost.iter().chain(self.left_lately(now)).filter(is_away);
         let known: BTreeSet<_> = self.joiner.other_seeds().chain(former).collect();
         let unknown: Vec<_> =
             known.into_iter().filter(|address| !is_member(address)).cloned().collect();

@@ -48,6 +48,7 @@ mod leading;
 mod ordering;
 mod outsiders;
 mod overruling;
+mod probation;
 mod renewing;
 mod reporting;
 mod reuniting;
@@ -183,6 +184,7 @@ pub struct Membership {
     may_be_removed: bool,
     /// The last decision of downing here, until it is told.
     decided: Option<String>,
+    probation: probation::Probation,
     /// Whether it forms its first cluster only when it is told that it may.
     asks_first: bool,
     /// The cluster that it forms as soon as it may.
@@ -262,6 +264,7 @@ impl Membership {
             claim: None,
             may_be_removed: false,
             decided: None,
+            probation: probation::Probation::default(),
             asks_first: false,
             forming: None,
             lost: VecDeque::new(),
@@ -492,6 +495,7 @@ impl Membership {
             self.note_removals(now);
             self.note_agreement();
             self.note_warned();
+            self.end_probations(now);
             self.report_changes(now);
             self.follow_own_status(now);
             self.take_findings(now);

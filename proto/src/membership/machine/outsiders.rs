@@ -148,12 +148,13 @@ impl Membership {
         let removed = self.gossip.tombstones().map(|(removed, _)| removed.address());
         let mut here: BTreeSet<_> = members.chain(removed).collect();
         let mut missing: Vec<_> = former.former().filter(|node| !here.contains(node)).collect();
-        // Nobody misses who was told to leave.
+        // Nobody misses who was told to leave, or had not come up.
         let views = self.former.iter().flat_map(View::members).chain(&self.former_leavers);
         for member in views {
-            let has_left = matches!(member.status, ViewStatus::Leaving | ViewStatus::Exiting)
+            let is_unmissed = matches!(member.status, ViewStatus::Leaving | ViewStatus::Exiting)
+                || member.up_number == u64::MAX
                 || self.former_leavers.contains(member);
-            missing.retain(|node| !has_left || *node != member.address.address());
+            missing.retain(|node| !is_unmissed || *node != member.address.address());
         }
         // Who was about to come up there may have moved, and its old address was not removed yet.
         let known = self.former.iter().flat_map(View::members);
@@ -171,7 +172,7 @@ impl Membership {
 
 /// Returns whether two addresses are of one node: while a cluster moves to another network, its
 /// seeds are listed by both.
-fn is_same_place(one: &Address, other: &Address) -> bool {
+pub(super) fn is_same_place(one: &Address, other: &Address) -> bool {
     (one.host(), one.port()) == (other.host(), other.port())
 }
 

@@ -47,7 +47,7 @@ impl Membership {
             waiting: self.waiting(&view),
             downing: self.forecast(now),
             refusals: self.refusals.clone(),
-            remarks: Vec::new(),
+            remarks: self.probations(now),
             detection_time: self.detection_time(),
         }
     }

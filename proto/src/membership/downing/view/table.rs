@@ -87,10 +87,13 @@ impl View {
         let ends = table.holes.iter().flat_map(|(a, b)| [*a, *b]);
         let going = ends.filter(|node| is_going(node));
 
-        let mut order: Vec<_> = self.members.iter().filter(|it| !is_going(&it.address)).collect();
         // Who leaves anyway takes the place of nobody who stays, where all know this rule.
         let leaves = |it: &ViewMember| self.agreed.is_some() && it.status == ViewStatus::Leaving;
-        order.sort_by_key(|member| (leaves(member), age(member)));
+        let rank = |member| (leaves(member), age(member));
+        let mut order: Vec<&ViewMember> = Vec::new();
+        for member in self.members.iter().filter(|it| it.status != ViewStatus::Exiting) {
+            order.insert(order.partition_point(|it| rank(it) < rank(member)), member);
+        }
         let mut places = HashMap::new();
         places.extend(order.iter().zip(0..).map(|(member, place)| (&member.address, place)));
         let place = |node| places.get(node).copied();

@@ -73,3 +73,29 @@ fn one_node_that_is_started_again_makes_no_second_cluster() {
 }
 
 const SEEDS: u64 = 300;
+
+#[test]
+fn a_node_that_crashes_again_and_again_at_ever_other_ports_puts_no_decision_off_for_long() {
+    for life in [1, 3, 5, 8, 10, 13, 16, 22] {
+        let mut world = World::formed(&[1, 2, 3, 4, 10]);
+        world.crash(1);
+        let (began, mut port) = (world.now, 10);
+        while world.now < began + Duration::from_secs(120) {
+            world.crash(port);
+            port += 1;
+            world.start(port, &[2, 3]);
+            world.run(life);
+            for (member, _) in world.members(2).into_iter().filter(|(n, _)| !(2..=4).contains(n)) {
+                let dead_for = u64::from(port - member.max(10)) * life;
+                assert!(dead_for <= 40, "{member} is there after {dead_for} s; lives of {life} s");
+            }
+        }
+        let said = world.nodes[&2].explain(world.now).problems();
+        assert!(life > 8 || matches!(&said[..], [it] if it.contains("crash loop")), "{said:?}");
+        world.run(30);
+        world.start(5, &[2, 3]);
+        world.run(10);
+        world.assert_agreed(&[2, 3, 4, 5, port]);
+        assert_eq!(world.nodes[&2].explain(world.now).problems(), [""; 0]);
+    }
+}
