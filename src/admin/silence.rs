@@ -47,7 +47,10 @@ impl Awaited {
         let waits = known.iter().map(|(path, (_, since))| (&**path, now.duration_since(*since)));
         let actor = |(path, wait): (&str, Duration)| SilentActor {
             path: format!("{}{path}", core.address()),
-            sign: format!("messages wait, and it has taken none for {} s", wait.as_secs()),
+            sign: format!(
+                "messages wait, and it has been busy with those that it took for {} s",
+                wait.as_secs()
+            ),
         };
         waits.filter(|(_, wait)| *wait >= PATIENCE).map(actor).collect()
     }

@@ -364,6 +364,7 @@ async fn a_member_that_cannot_be_asked_because_of_its_certificate_is_something_w
     let said = tellwire(&["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"]).await;
     let lines = text(&said.stdout);
     assert!(said.status.code() == Some(1) && lines.contains("signed by no authority"), "{lines}");
+    assert!(lines.contains("this command cannot ask") && !lines.contains("missing"), "{lines}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

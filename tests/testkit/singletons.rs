@@ -483,3 +483,26 @@ pub(crate) async fn beside_crash_loop(
         () = crashing => {}
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cut_that_moves_while_it_is_decided_about_makes_no_second_cluster() {
+    // Before the decision, as it spreads, and when the losers are removed.
+    let times = [7_000, 12_600, 13_300, 14_000, 15_400, 16_100];
+    for (size, later) in [3, 5].into_iter().flat_map(|size| times.map(|later| (size, later))) {
+        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+        let network = Network::builder(size).seed(later).seeds([0, 1]).each(lan);
+        let network = network.latency(Duration::from_millis(20)).start().await.unwrap();
+        network.members().all_up(size).await;
+        let (all, books) = (Vec::from_iter(0..size), Arc::<Books>::default());
+        let singletons = Vec::from_iter(network.nodes().iter().map(|it| offer(it, &books)));
+        runs_on(&singletons, 0..size).await;
+        for (at, time) in [(size / 2 + 1, later), (size / 2, 60_000)] {
+            network.recover();
+            network.split(&[&all[..at], &all[at..]]).unwrap();
+            sleep(Duration::from_millis(time)).await;
+        }
+        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "{size} nodes, after {later} ms");
+        network.recover();
+        network.members().all_up(size).await;
+    }
+}

@@ -101,9 +101,7 @@ async fn problems(
             Ok(said)
         }
         // That is wrong with the member, whereas there need be no way to it from here.
-        Ok(Some((Err(error), _))) if error.to_string().contains("the certificate of the peer") => {
-            Err(error)
-        }
+        Ok(Some((Err(error), _))) if error.to_string().contains(ITS_CERTIFICATE) => Err(error),
         _ => Err(refused),
     }
 }
@@ -177,7 +175,13 @@ async fn blame(
     }
     // It may have been lost meanwhile, which is one cause and not two.
     let known = now.problems.iter().find(|problem| problem.starts_with(node)).cloned();
-    let silent = || member.map(|_| format!("{node} does not answer: {error}"));
+    let silent = || {
+        let is_refused = error.to_string().contains(ITS_CERTIFICATE);
+        member.map(|it| match it.is_reachable && is_refused {
+            true => format!("{node} is a member, but this command cannot ask it: {error}"),
+            false => format!("{node} does not answer: {error}"),
+        })
+    };
     Ok(known.or_else(silent).into_iter().collect())
 }
 
@@ -252,6 +256,8 @@ impl Said {
     }
 }
 
+/// What an error says if a link fails over the certificate of the member.
+const ITS_CERTIFICATE: &str = "the certificate of the peer";
 /// Members that are asked for what they know.
 const MOST_ASKED: usize = 32;
 /// Time for the answer of a member that may not be reached from here at all.

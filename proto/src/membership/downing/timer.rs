@@ -271,7 +271,7 @@ impl Downing {
     /// Says what was just decided, and from what.
     pub(crate) fn account_for(&self, verdict: &Verdict) -> Option<String> {
         let view = self.view.as_ref()?;
-        let (mut here, mut all) = (0, 0);
+        let (mut here, mut all) = (0, view.unconfirmed().len());
         for member in view.counted(None) {
             here += usize::from(view.is_reachable(&member.address));
             all += 1;
@@ -279,6 +279,9 @@ impl Downing {
         let Verdict { decision, cause, nodes } = verdict;
         let oldest = if view.has_oldest() { "with" } else { "without" };
         let seen = match view.indirectly_connected().is_empty() {
+            _ if *cause == Cause::Unstable => {
+                "only those count that could be reached all the time".to_owned()
+            }
             true => {
                 format!("{here} of {all} members that count are on this side, {oldest} the oldest")
             }
@@ -326,7 +329,29 @@ impl Downing {
         Some((at, self.verdict(cause, changes, view)))
     }
 
+    /// A decision may have counted on a member that was just changing sides, and never heard of it.
+    /// So until all have, this side stays only if it is enough against those who have lost it, too.
     fn verdict(&self, cause: Cause, changes: &ChangeTimes, view: &View) -> Verdict {
+        let verdict = self.verdict_of_living(cause, changes, view);
+        if verdict.decision != Decision::DownUnreachable || view.unconfirmed().is_empty() {
+            return verdict;
+        }
+        let mut lost = BTreeSet::new();
+        for node in &verdict.nodes {
+            lost.insert(node.clone());
+        }
+        for member in view.unconfirmed() {
+            lost.insert(member.address.clone());
+        }
+        let before = view.clone().with_votes_of(view.unconfirmed().to_vec());
+        if self.decide(&before.parted_from(&lost)) == Decision::DownUnreachable {
+            return verdict;
+        }
+        let decision = Decision::DownReachable;
+        Verdict { decision, cause, nodes: decision.nodes(&*self.strategy, view) }
+    }
+
+    fn verdict_of_living(&self, cause: Cause, changes: &ChangeTimes, view: &View) -> Verdict {
         let decision = match cause {
             Cause::Unstable if view.knows_fewest() => return self.end_of_unrest(changes, view),
             Cause::Unstable => Decision::DownAll,

@@ -105,6 +105,8 @@ pub struct View {
     /// Who counted before the last changes, as long as some may not have heard of these; none
     /// unless all members know the rule for that.
     agreed: Option<BTreeSet<UniqueAddress>>,
+    /// Who is Down here, and may still count for members that have not heard of that.
+    unconfirmed: Vec<ViewMember>,
     unreachable: BTreeSet<UniqueAddress>,
     indirect: BTreeSet<UniqueAddress>,
     /// A missing mark may still change who goes.
@@ -147,6 +149,7 @@ impl View {
             marks: None,
             ties: TieRule::LowestAddress,
             agreed: None,
+            unconfirmed: Vec::new(),
             unreachable: BTreeSet::new(),
             indirect: BTreeSet::new(),
             awaits_marks: false,
@@ -208,6 +211,17 @@ impl View {
         }
         self.add(members);
         self.derived()
+    }
+
+    /// Says who is Down by a decision that some may not have heard of.
+    pub(crate) fn with_unconfirmed(mut self, members: Vec<ViewMember>) -> Self {
+        self.unconfirmed = members;
+        self
+    }
+
+    /// Returns these members.
+    pub(crate) fn unconfirmed(&self) -> &[ViewMember] {
+        &self.unconfirmed
     }
 
     /// Says whether this side wins if the other one is equal.

@@ -187,6 +187,7 @@ impl Membership {
         let heard = self.heartbeats.heard(now).filter(|it| table.is_reachable_from(&self.own, it));
         let seen = self.gossip.seen().chain(heard).chain([&self.own]).cloned().collect();
         let known = View::new(self.own.clone(), leader, members, rows, seen);
+        let known = known.with_unconfirmed(self.unconfirmed());
         // Released nodes have rules of their own, so beside them all keep to those.
         let is_released = |member: &&Member| !member.profile().is_marked();
         let mut released = view.neighbours().filter(is_released).map(view_member).peekable();
@@ -219,6 +220,23 @@ impl Membership {
         let gossip = &self.gossip;
         self.ended.retain(|node| gossip.contains(node));
         self.late_losses.retain(|node, _| gossip.contains(node));
+        if self.cluster.is_some() {
+            self.outvoted.retain(|node| gossip.contains(node));
+        }
+    }
+
+    /// Returns who has lost a decision that not all who were counted for it are known to have heard
+    /// of, as they were before.
+    fn unconfirmed(&self) -> Vec<ViewMember> {
+        let mut unconfirmed = Vec::new();
+        for node in &self.outvoted {
+            let is_agreed = self.agreed.get(node).map(Member::status) == Some(MemberStatus::Down);
+            match self.gossip.member(node) {
+                Some(it) if !is_agreed && it.up_number().is_some() => unconfirmed.push(as_up(it)),
+                _ => {}
+            }
+        }
+        unconfirmed
     }
 
     /// Notes who is Down, and who cannot know it.
@@ -232,7 +250,15 @@ impl Membership {
             let unaware: BTreeSet<_> = self.view().unreachable().into_iter().cloned().collect();
             // Half of a large cluster may go at once.
             let unaware = Arc::new(unaware);
+            // By the view from before.
+            let losers = match self.downing.forecast() {
+                Some((_, verdict)) if !verdict.nodes.contains(&self.own) => verdict.nodes,
+                _ => Vec::new(),
+            };
             for node in new {
+                if losers.contains(&node) && !self.ended.contains(&node) {
+                    self.outvoted.push(node.clone());
+                }
                 self.late_losses.insert(node, Arc::clone(&unaware));
             }
         }
@@ -265,7 +291,11 @@ pub(super) fn has_vote(member: &Member) -> bool {
     member.status().takes_part() && member.up_number().is_some()
 }
 
-pub(super) fn view_member(member: &Member) -> ViewMember {
+pub(super) fn as_up(member: &Member) -> ViewMember {
+    ViewMember { status: ViewStatus::Up, ..view_member(member) }
+}
+
+fn view_member(member: &Member) -> ViewMember {
     let status = match member.status() {
         MemberStatus::Joining => ViewStatus::Joining,
         MemberStatus::WeaklyUp => ViewStatus::WeaklyUp,

@@ -133,6 +133,9 @@ pub struct Membership {
     /// The members that are Down, each with those that were out of reach when this node heard of
     /// it.
     late_losses: LiteMap<UniqueAddress, Arc<BTreeSet<UniqueAddress>>>,
+    /// Those of them that have lost a decision against this side; of its former cluster, while this
+    /// node is in none.
+    outvoted: Vec<UniqueAddress>,
     /// Who was declared dead here by hand and may not know, each with the time at which the
     /// strategy would have decided.
     unwarned: LiteMap<UniqueAddress, Instant>,
@@ -235,6 +238,7 @@ impl Membership {
             agreed: Arc::default(),
             ended: BTreeSet::new(),
             late_losses: LiteMap::new(),
+            outvoted: Vec::new(),
             unwarned: LiteMap::new(),
             out_of_reach: None,
             is_changed: false,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::downing::has_vote;
+use super::downing::{as_up, has_vote};
 use super::{JoinError, Membership, Phase, Setup};
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::membership::card::{Card, MOST_CONTACTS, Stance};
@@ -53,6 +53,10 @@ impl Membership {
     /// end. Who was not knows an older one, and must not count this node: of that it might have
     /// more than half, while those go on who have won the later decision.
     fn was_with(&self, now: Instant, node: &UniqueAddress) -> bool {
+        if self.outvoted.iter().any(|it| it.address() == node.address()) {
+            // Its removal may have been all that this node has missed.
+            return false;
+        }
         if matches!(self.phase, Phase::Stopped(_)) {
             // The same that it will say when it has begun anew.
             let (former, leavers) = (self.last_view(now), self.unfinished_leavers());
@@ -120,6 +124,7 @@ impl Membership {
         self.events = std::mem::take(&mut ended.events);
         self.refusals = std::mem::take(&mut ended.refusals);
         self.futile_returns = ended.futile_returns;
+        self.outvoted = std::mem::take(&mut ended.outvoted);
         // Else a seed that has left would pass for one that may be in another cluster.
         self.met_seeds = std::mem::take(&mut ended.met_seeds);
         self.events.push_back(ClusterEvent::Renewed { previous, own });
@@ -309,9 +314,11 @@ impl Membership {
     fn would_stay(&self, company: &BTreeSet<Address>) -> bool {
         let Some(former) = &self.former else { return true };
         let former = self.with_unheard_losses(former, company);
-        // Those that are missing may count the leavers, or not.
-        self.would_stay_in(&former, company)
-            && self.would_stay_in(&former.with_votes_of(self.former_leavers.clone()), company)
+        // Those that are missing may count the leavers, or not; and so those who have just lost.
+        let stays_with = |more: &[ViewMember]| {
+            self.would_stay_in(&former.clone().with_votes_of(more.to_vec()), company)
+        };
+        stays_with(&[]) && stays_with(&self.former_leavers) && stays_with(former.unconfirmed())
     }
 
     fn would_stay_in(&self, former: &View, company: &BTreeSet<Address>) -> bool {
@@ -370,10 +377,6 @@ fn addresses_of(former: Option<&View>, leavers: &[ViewMember]) -> BTreeSet<Addre
 /// it ended.
 fn was_up(member: &Member) -> bool {
     member.up_number().is_some() && member.status() != MemberStatus::Exiting
-}
-
-fn as_up(member: &Member) -> ViewMember {
-    ViewMember { status: ViewStatus::Up, ..super::downing::view_member(member) }
 }
 
 /// Nodes that are asked in one round, at least.
