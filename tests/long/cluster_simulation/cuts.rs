@@ -7,6 +7,7 @@ use std::time::Duration;
 use tellwire::membership::machine::Phase;
 use tellwire::testkit::cluster::{SimCluster, Start};
 
+use crate::partitions::part;
 use crate::reunion::{check, reunited};
 use crate::{Run, draw, formed, secs, status, wait};
 
@@ -38,6 +39,24 @@ fn whichever_pairs_are_cut_one_cluster_goes_on() {
     check("whichever_pairs_are_cut_one_cluster_goes_on", |cluster| {
         let cuts = any_cuts(cluster);
         one_goes_on(cluster, &cuts)
+    });
+}
+
+#[test]
+fn a_partition_that_moves_leaves_one_cluster_at_most() {
+    check("a_partition_that_moves_leaves_one_cluster_at_most", |cluster| {
+        let size = draw(cluster, 3..=7);
+        formed(cluster, size)?;
+        wait(cluster, 3_000..=6_000)?;
+        let first = part(cluster, size);
+        let began = cluster.elapsed();
+        wait(cluster, 4_000..=20_000)?;
+        let (after, second) = (cluster.elapsed() - began, part(cluster, size));
+        cluster.run_for(secs(60))?;
+        let what = format!("one at most goes on of {first:?}, and after {after:?} {second:?}");
+        let longest = longest_apart(cluster, secs(20))?;
+        cluster.require(&what, longest <= MOMENT)?;
+        reunited(cluster)
     });
 }
 

@@ -483,6 +483,10 @@ impl ViewChange {
         if !after.is_subset(&before) || before.difference(&after).any(is_alive) {
             return Self::Complaint;
         }
+        // It may go for that, though one alone says so: a cut may have moved, and put it behind.
+        if old.is_some_and(|old| new.accuses_an_observer_since(old)) {
+            return Self::Complaint;
+        }
         let is_news = |(node, status)| {
             let matters = matches!(status, ViewStatus::Up | ViewStatus::Exiting | ViewStatus::Down);
             matters && old.and_then(|old| old.status(node)) != Some(status)

@@ -234,6 +234,12 @@ impl View {
         self.agreed.as_ref()
     }
 
+    /// Returns whether a member that complains of others is complained of now, and was not before.
+    pub(super) fn accuses_an_observer_since(&self, before: &Self) -> bool {
+        let is_new = |node| !self.is_reachable(node) && before.is_reachable(node);
+        self.rows.iter().any(|row| is_new(&row.observer))
+    }
+
     /// Says who does not reach whom, a line for each row.
     pub(super) fn complaints(&self) -> Vec<String> {
         let mut lines = Vec::new();
