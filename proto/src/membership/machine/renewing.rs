@@ -314,11 +314,17 @@ impl Membership {
     fn would_stay(&self, company: &BTreeSet<Address>) -> bool {
         let Some(former) = &self.former else { return true };
         let former = self.with_unheard_losses(former, company);
-        // Those that are missing may count the leavers, or not; and so those who have just lost.
+        // Those that are missing may count the leavers, or not; and so those declared dead last.
         let stays_with = |more: &[ViewMember]| {
             self.would_stay_in(&former.clone().with_votes_of(more.to_vec()), company)
         };
-        stays_with(&[]) && stays_with(&self.former_leavers) && stays_with(former.unconfirmed())
+        let mut lost = former.unconfirmed().to_vec();
+        for LateLoss { member, .. } in &self.former_losses {
+            if !lost.contains(member) {
+                lost.push(member.clone());
+            }
+        }
+        stays_with(&[]) && stays_with(&self.former_leavers) && stays_with(&lost)
     }
 
     fn would_stay_in(&self, former: &View, company: &BTreeSet<Address>) -> bool {
