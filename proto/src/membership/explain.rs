@@ -356,7 +356,10 @@ impl fmt::Display for JoinProgress {
                         write!(f, "joins once it reaches {} too", list(out_of_reach))
                     }
                     ([], _) => {
-                        write!(f, "none of them has said whether it is in a cluster; {WAY_OUT}")
+                        write!(
+                            f,
+                            "none of them lets it in, or says that it is in no cluster; {WAY_OUT}"
+                        )
                     }
                     (free, _) => write_company(f, free, asked),
                 }

@@ -358,7 +358,7 @@ impl Joiner {
 
     /// Returns whether that keeps this node from forming a cluster.
     pub(super) fn waits_for_proof(&self) -> bool {
-        self.is_unproven && self.is_first() && !self.goes_ahead
+        self.is_unproven && (self.is_first() || self.goes_by_file()) && !self.goes_ahead
     }
 
     /// Takes the word of a seed that it is no member.
@@ -581,7 +581,12 @@ impl Joiner {
         let returning = self.returning.as_ref();
         if let Some((of, cluster)) = self.answers().door(now) {
             self.request(now, of, cluster);
-        } else if let Some(company) = returning.and_then(|it| it.company(now, &self.seeds)) {
+        } else if let Some(mut company) = returning.and_then(|it| it.company(now, &self.seeds)) {
+            // A file may be old, so it counts for nothing against those who have refused this node.
+            let misses_seed = self.seeds.iter().any(|seed| !company.nodes.contains(seed));
+            if self.goes_by_file() && (self.is_unproven || self.is_unlike && misses_seed) {
+                company.nodes.clear();
+            }
             self.steps.push_back(JoinStep::FormAgain(company));
         }
     }
@@ -606,6 +611,10 @@ impl Joiner {
             self.handle_end();
             self.steps.push_back(JoinStep::Form);
         }
+    }
+
+    fn goes_by_file(&self) -> bool {
+        matches!(&self.returning, Some(returning) if returning.is_remembered)
     }
 
     fn is_first(&self) -> bool {

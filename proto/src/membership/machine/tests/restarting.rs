@@ -99,3 +99,28 @@ fn a_node_that_crashes_again_and_again_at_ever_other_ports_puts_no_decision_off_
         assert_eq!(world.nodes[&2].explain(world.now).problems(), [""; 0]);
     }
 }
+
+#[test]
+fn who_is_enough_by_its_file_forms_no_cluster_beside_one_that_refuses_it() {
+    for is_unproven in [true, false] {
+        let mut world = World::formed(&[2]);
+        let (file, cluster) = (seeds(&[1, 2]), world.nodes[&2].cluster().unwrap());
+        let mut unlike = settings();
+        unlike.heartbeat.interval *= 2;
+        if is_unproven {
+            world.cut_off(&[1], &[2]);
+        }
+        world.launch(1, unlike, Profile::default(), Box::new(KeepMajority::new()));
+        world.with(1, |node, now| {
+            node.handle_remembered(now, file.clone(), cluster, file).unwrap();
+            node.handle_unproven(now, is_unproven);
+        });
+        world.run(10);
+        world.cut_off(&[1], &[2]);
+        world.run(60);
+        assert_eq!(world.phase(1), Phase::Joining, "unproven: {is_unproven}");
+        world.join(1, &[1]).unwrap();
+        world.run(10);
+        assert_eq!(world.phase(1), Phase::Member, "it was told to");
+    }
+}
