@@ -90,12 +90,11 @@ mod tests {
 
     /// Writes a file, reads its seeds, and removes it.
     fn read(name: &str, bytes: &[u8]) -> Result<Vec<String>, String> {
-        let name = format!("tellwire-seeds-{}-{name}", std::process::id());
-        let path = std::env::temp_dir().join(name);
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(format!("tellwire-seeds-{name}"));
         std::fs::write(&path, bytes).unwrap();
         let rules = SeedRules { own: "tcp://Shop@own:1".parse().unwrap(), schemes: vec!["tcp"] };
-        let read = SeedsFile { path: path.clone(), rules }.read();
-        std::fs::remove_file(&path).unwrap();
+        let read = SeedsFile { path, rules }.read();
         let texts = |seeds: Vec<Address>| seeds.iter().map(ToString::to_string).collect();
         read.map(texts).map_err(|error| error.to_string())
     }
