@@ -70,7 +70,7 @@ impl Cluster {
         // Who cannot be reached holds that up, but may be declared dead meanwhile.
         let until = until.max(Instant::now() + patience / 8);
         drop(timeout_at(until, self.when(|view| view.is_out().then_some(()))).await);
-        let until = until.min(Instant::now() + self.detection_time());
+        let until = until.min(Instant::now() + self.detection_time().min(patience));
         while was_inside && Instant::now() < until && self.shared.view.borrow().will_hear_of_end() {
             sleep(LOOK_EVERY).await;
         }

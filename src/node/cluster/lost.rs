@@ -25,7 +25,7 @@ impl Lost {
         state: &ClusterState,
         margin: Duration,
     ) -> Option<&(Instant, UniqueAddress)> {
-        while matches!(self.0.first(), Some((at, _)) if *at + margin <= now()) {
+        while matches!(self.0.first(), Some((at, _)) if now() - *at >= margin) {
             self.0.remove(0);
         }
         while let Some((_, node)) = self.0.last() {

@@ -57,7 +57,7 @@ pub(crate) fn explain_silence(core: &Core, machine: &Membership, explanation: &m
             let is_mute = is_heeded && !view.takes_for_client && !machine.has_heard(now(), address);
             // A link outlasts a cut for a while. A quiet one is heard after each ping, if late.
             let is_heard =
-                now() < peer.heard_at() + core.settings.association.ping_interval * 3 / 2;
+                (now() - peer.heard_at()) / 3 * 2 < core.settings.association.ping_interval;
             (is_mute && is_heard && now() >= since + TO_ANSWER).then(|| MUTE.to_owned())
         });
         let why = undialled(core, address).or(last.flatten())?;

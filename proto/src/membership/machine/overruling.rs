@@ -129,7 +129,10 @@ impl Membership {
             return;
         };
         let wait = self.settings.downing.stable_after.for_members(former.members().len());
-        let decided_at = silent_since + self.detection_time() + wait;
+        // Who is set to miss nobody never gives up, so there is nothing to wait for.
+        let Some(decided_at) = (silent_since + wait).checked_add(self.detection_time()) else {
+            return;
+        };
         for member in former.members() {
             if !company.contains(member.address.address()) {
                 self.unwarned.insert(member.address.clone(), decided_at);

@@ -92,9 +92,11 @@ impl Membership {
     /// is set to wait for its operator keeps nobody out for as long.
     fn probation_time(&self) -> Duration {
         let usual = StableAfter::Scaled.for_members(self.gossip.member_count());
-        2 * self.detection_time() + self.stable_after().min(usual)
+        2 * self.detection_time().min(LONGEST_DETECTION) + self.stable_after().min(usual)
     }
 }
 
+/// What counts of the time to notice a loss, which may be set to for ever.
+const LONGEST_DETECTION: Duration = Duration::from_secs(60);
 /// Nodes whose time is kept; that of further ones begins when there is room.
 const MOST_HELD: usize = 256;
