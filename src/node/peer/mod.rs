@@ -24,6 +24,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 
 use crate::address::{Address, Uid, UniqueAddress};
+#[cfg(feature = "admin")]
 use crate::association::control::Refusal;
 use crate::association::control::{ControlPdu, MAX_ACCOUNTS_TOLD};
 use crate::association::{AssociationState, LinkId};
