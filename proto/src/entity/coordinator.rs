@@ -123,7 +123,8 @@ impl Coordinator {
     pub fn look(&mut self, now: Instant, clock: u64, view: View, asks: &mut Vec<Ask>) {
         let before = std::mem::replace(&mut self.view, view);
         let given_up = self.absent.look(now, &self.view);
-        if self.is_news(&given_up) {
+        self.highest = self.highest.max(self.view.former_highest);
+        if self.is_news(&given_up) || self.view.former_highest > self.question {
             self.ask_by(now);
         }
         if self.view.overtaken.iter().any(|(shard, it)| before.overtaken.get(shard) != Some(it)) {

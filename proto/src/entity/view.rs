@@ -16,6 +16,8 @@ pub struct View {
     /// Shards of which another cluster has begun a later stay, as a store says that both use; with
     /// its numbers.
     pub overtaken: BTreeMap<u16, u64>,
+    /// The highest number of a cluster that has given itself up for this one, and had later stays.
+    pub former_highest: u64,
 }
 
 /// Standing of a member.

@@ -29,7 +29,13 @@ pub(super) struct Homes {
     pub(super) file: Option<OwnFile>,
     /// The database that has them, if it is like that: nobody runs any without it.
     pub(super) database: Option<Database>,
+    /// The last number of each shard in the clusters that this node was in before.
+    former: Vec<u64>,
 }
+
+/// The highest number of a cluster that has given itself up for this one, and had later stays.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct FormerHighest(pub(super) u64);
 
 /// The id of the database that has the states of a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -242,9 +248,22 @@ impl Homes {
         !gone.is_empty()
     }
 
-    /// Begins anew, in another cluster: numbers of the former one say nothing there.
+    /// Begins anew, in another cluster: numbers of the former one say nothing of homes there.
     pub(super) fn clear(&mut self) {
-        *self = Self::default();
+        let last = |(shard, row): (usize, &Row)| {
+            row.number.max(self.former.get(shard).copied().unwrap_or_default())
+        };
+        let former = match self.rows.is_empty() {
+            true => std::mem::take(&mut self.former),
+            false => self.rows.iter().enumerate().map(last).collect(),
+        };
+        *self = Self { former, ..Self::default() };
+    }
+
+    /// Returns the highest former number of the shards that are open with a lower one.
+    pub(super) fn former_highest(&self) -> Option<FormerHighest> {
+        let open = self.rows.iter().zip(&self.former).filter(|(row, _)| row.home.is_some());
+        open.filter(|(row, former)| row.number < **former).map(|(_, it)| FormerHighest(*it)).max()
     }
 
     fn forget(&mut self, host: &Address) {
@@ -317,8 +336,8 @@ impl Said {
     }
 }
 
-/// Says where the states of a kind are, for as long as the cluster lasts.
-pub(super) trait Whereabouts: Serialize + DeserializeOwned + 'static {
+/// What holds for a kind as a whole, for as long as the cluster lasts.
+pub(super) trait Fact: Serialize + DeserializeOwned + 'static {
     /// The key of its entry, where others have the addresses of hosts.
     const KEY: &'static str;
     const NAME: &'static str;
@@ -336,14 +355,19 @@ pub(super) trait Whereabouts: Serialize + DeserializeOwned + 'static {
     }
 }
 
-impl Whereabouts for OwnFile {
+impl Fact for OwnFile {
     const KEY: &'static str = "file";
     const NAME: &'static str = "bincode:tellwire.v1.HostFile";
 }
 
-impl Whereabouts for Database {
+impl Fact for Database {
     const KEY: &'static str = "database";
     const NAME: &'static str = "bincode:tellwire.v1.HostDatabase";
+}
+
+impl Fact for FormerHighest {
+    const KEY: &'static str = "former";
+    const NAME: &'static str = "bincode:tellwire.v1.FormerHighest";
 }
 
 /// The wire name of [`Said`].

@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
 use super::held::Waiting;
-use super::homes::{Database, Home, Homes, OwnFile, Said, Whereabouts};
+use super::homes::{Database, Fact, FormerHighest, Home, Homes, OwnFile, Said};
 use super::remarks::Trouble;
 use super::run::Runs;
 use super::shard_of;
@@ -248,6 +248,10 @@ impl Kind {
         if is_other {
             self.changes.send_replace(());
         }
+        let former = self.homes.read().former_highest();
+        if let Some(former) = former.filter(|it| Some(*it) > self.fact()) {
+            self.announce(core, &former);
+        }
         let view = self.view(members);
         let heirs: Vec<_> = self.homes.read().heirs(own.address()).cloned().collect();
         let mut hosting = self.hosting.lock();
@@ -283,10 +287,20 @@ impl Kind {
 
     /// Returns the cluster as it stands to this kind.
     pub(super) fn view(&self, members: &View) -> View {
-        let (mut view, homes) = (members.clone(), self.homes.read());
+        let former_highest = self.fact().map_or(0, |FormerHighest(number)| number);
+        let (mut view, homes) = (View { former_highest, ..members.clone() }, self.homes.read());
         view.members.iter_mut().for_each(|(node, standing)| standing.duty = homes.duty(node));
         view.overtaken = homes.overtaken();
         view
+    }
+
+    fn fact<F: Fact>(&self) -> Option<F> {
+        self.states.get(&self.state, F::KEY).and_then(|entry| F::read(&entry))
+    }
+
+    fn announce<F: Fact>(&self, core: &Arc<Core>, fact: &F) {
+        // Else at the next look.
+        drop(self.states.write(core, (&self.state, F::KEY), fact.content(), None));
     }
 
     /// Has the machine do something, and carries out what it wants.
@@ -384,7 +398,7 @@ impl Kind {
                 let said = Said::read(&entry).is_some_and(|said| said.uid == node.uid().get());
                 said && entry.key == node.address().as_str()
             };
-            if [OwnFile::KEY, Database::KEY].contains(&&*entry.key)
+            if [OwnFile::KEY, Database::KEY, FormerHighest::KEY].contains(&&*entry.key)
                 || matches!(entry.content, Content::Removed { .. })
                 || view.members.keys().any(is_there)
             {

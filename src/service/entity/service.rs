@@ -247,7 +247,7 @@ impl Kinds {
         let gone = known.members.keys().filter(|node| !members.contains_key(node));
         gone.for_each(|node| lost.note(node));
         let removed_at = lost.last(core, &state, self.cluster.detection_time()).map(|(at, _)| *at);
-        let view = Arc::new(View { members, removed_at, overtaken: BTreeMap::new() });
+        let view = Arc::new(View { members, removed_at, ..View::default() });
         *known = Arc::clone(&view);
         view
     }

@@ -145,6 +145,35 @@ async fn two_clusters_that_become_one_run_each_entity_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn after_two_clusters_have_become_one_all_numbers_are_higher_than_those_of_either() {
+    let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+    let network = Network::builder(5).latency(Duration::from_millis(1));
+    let network = network.each(lan).start().await.unwrap();
+    let (nodes, mut hosts) = (network.nodes(), Vec::new());
+    // The one that gives itself up is the younger one, and so has the higher numbers.
+    for (node, first) in [0, 0, 0, 3, 3].into_iter().enumerate() {
+        nodes[node].cluster().join([nodes[first].address()]).await.unwrap();
+        hosts.push(host(&nodes[node]));
+        sleep(4 * WAIT).await;
+    }
+    add_to(&nodes[0], 300, 1).await;
+    add_to(&nodes[3], 300, 5).await;
+    nodes[4].cluster().join([nodes[0].address()]).await.unwrap();
+    sleep(12 * WAIT).await;
+    settle(&hosts, &[12, 13, 13, 13, 13]).await;
+    assert_eq!(add_to(&nodes[3], 300, 0).await, [1; 300], "the books refuse lower numbers");
+
+    // Who was merely cut off for a while makes nothing move but its share.
+    network.isolate(4).unwrap();
+    settle(&hosts[..4], &[16; 4]).await;
+    let before = hosts[0].shards();
+    network.recover();
+    settle(&hosts, &[12, 13, 13, 13, 13]).await;
+    sleep(4 * WAIT).await;
+    assert!(hosts[0].shards().iter().all(|stay| before.contains(stay)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_a_lost_data_centre_has_waits_and_what_another_one_has_for_itself_goes_on() {
     let centre = |node, builder: NodeBuilder| {
         builder.preset(Preset::Lan).data_centre(if node < 2 { "north" } else { "south" })

@@ -109,6 +109,9 @@ impl Coordinator {
             return;
         }
         let mut loads = self.loads(offer);
+        if self.renumber(now, &loads, offer) {
+            return;
+        }
         let mut versions = loads.keys().map(|member| self.version(member));
         let first = versions.next();
         if versions.any(|it| Some(it) != first) {
@@ -120,6 +123,30 @@ impl Coordinator {
         if self.orders.is_empty() && uneven(&loads, &BTreeSet::new()).is_some() {
             self.ask_by(now + RETRY_AFTER);
         }
+    }
+
+    /// Moves some shards of which another cluster may have had later stays: users' stores refuse
+    /// their numbers. Returns whether there are any that can move.
+    fn renumber(&mut self, now: Instant, loads: &Loads, offer: Offer) -> bool {
+        let former_highest = self.view.former_highest;
+        for from in loads.keys() {
+            let Some(answer) = self.answer_of(from) else { continue };
+            let low = answer.shards.iter().filter(|(_, number)| **number < former_highest);
+            let (staying, low): (Vec<u16>, Vec<u16>) =
+                low.map(|(shard, _)| *shard).partition(|shard| answer.staying.contains(shard));
+            if !staying.is_empty() {
+                self.ask_by(now + RETRY_AFTER);
+            }
+            if low.is_empty() {
+                continue;
+            }
+            let mut others = loads.clone();
+            others.retain(|to, _| to != from && !self.balked.contains(&(from.clone(), to.clone())));
+            let home = |shard| Some((shard, self.least(&mut others, offer)?));
+            let moves = low.into_iter().take(BATCH).filter_map(home).collect();
+            self.give(now, from, moves);
+        }
+        !self.orders.is_empty()
     }
 
     /// Returns what each host is to give to others in one round.
@@ -224,7 +251,7 @@ fn uneven(loads: &Loads, done: &BTreeSet<UniqueAddress>) -> Option<(UniqueAddres
     (*high >= low + 2).then(|| (most.clone(), fewest.clone()))
 }
 
-/// How many shards a leaving host gives away at a time.
+/// How many shards a host gives away at a time, if all have to move.
 const BATCH: usize = 64;
 /// One in so many shards may move in a round although it has active entities.
 const ROUND: u16 = 10;

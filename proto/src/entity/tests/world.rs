@@ -276,7 +276,8 @@ impl World {
         if it.notices_at.is_some_and(|at| at <= self.now) {
             members.clear();
         }
-        View { members, removed_at: it.removed_at, overtaken: self.overtaken(it.side) }
+        let overtaken = self.overtaken(it.side);
+        View { members, removed_at: it.removed_at, overtaken, former_highest: 0 }
     }
 
     /// Returns what another cluster has taken, as those on one side say.

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use super::{Hosting, Kind};
 use crate::node::core::Core;
-use crate::service::entity::homes::{Database, OwnFile, Whereabouts};
+use crate::service::entity::homes::{Database, OwnFile};
 
 impl Kind {
     /// Offers to run entities, unless their states are in a store that this node lacks.
@@ -17,8 +17,8 @@ impl Kind {
             return;
         }
         let (own, has_shards) = (hosted.offer.store, !hosting.machine.stays().is_empty());
-        let file = self.whereabouts::<OwnFile>().map(|it| it.store);
-        match file.or_else(|| Some(self.whereabouts::<Database>()?.0)) {
+        let file = self.fact::<OwnFile>().map(|it| it.store);
+        match file.or_else(|| Some(self.fact::<Database>()?.0)) {
             Some(store) if store != own && (hosted.has_file || !has_shards) => {
                 hosting.machine.withdraw();
             }
@@ -46,14 +46,5 @@ impl Kind {
             });
         }
         is_informed
-    }
-
-    fn whereabouts<W: Whereabouts>(&self) -> Option<W> {
-        self.states.get(&self.state, W::KEY).and_then(|entry| W::read(&entry))
-    }
-
-    fn announce<W: Whereabouts>(&self, core: &Arc<Core>, whereabouts: &W) {
-        // Else at the next look.
-        drop(self.states.write(core, (&self.state, W::KEY), whereabouts.content(), None));
     }
 }
