@@ -26,7 +26,7 @@ use crate::singletons::{Books, Only, SLOW};
 #[test]
 fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
     // A newcomer's only acquaintances are one that is started again, and one that leaves.
-    let setting = Setting { seeds: 3, rare: Some(2088) };
+    let setting = Setting { seeds: 3, has_files: false, rare: &[2088] };
     play(setting, async |story| {
         for _ in 0..story.rng.u8(3..=10) {
             match story.rng.u8(0..10) {
@@ -48,7 +48,7 @@ fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
 #[test]
 fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
     // A Welcome is lost, and the only member that is left is no seed.
-    let setting = Setting { seeds: 3, rare: Some(1869) };
+    let setting = Setting { seeds: 3, has_files: false, rare: &[1869] };
     play(setting, async |story| {
         story.waits = &[200, 1_000, 2_000, 6_000];
         for _ in 0..story.rng.u8(6..=20) {
@@ -67,7 +67,7 @@ fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
 #[test]
 fn whoever_leaves_in_trouble_the_singleton_never_runs_twice() {
     // A node is Down when its own decision is due.
-    let setting = Setting { seeds: 3, rare: Some(1838) };
+    let setting = Setting { seeds: 3, has_files: false, rare: &[1838] };
     play(setting, async |story| {
         for _ in 0..story.rng.u8(2..=6) {
             match story.rng.u8(0..3) {
@@ -84,7 +84,7 @@ fn whoever_leaves_in_trouble_the_singleton_never_runs_twice() {
 
 #[test]
 fn however_nodes_are_started_again_in_order_a_busy_singleton_never_runs_twice() {
-    let setting = Setting { seeds: 6, rare: None };
+    let setting = Setting { seeds: 6, has_files: false, rare: &[] };
     play(setting, async |story| {
         story.waits = &[200, 1_000, 4_000];
         for _ in 0..story.rng.u8(8..=24) {
@@ -100,25 +100,50 @@ fn however_nodes_are_started_again_in_order_a_busy_singleton_never_runs_twice() 
     });
 }
 
-/// Plays the usual stories, and one with a `rare` turn unless a variable says which.
-fn play(Setting { seeds, rare }: Setting, plot: impl AsyncFn(&mut Story)) {
+#[test]
+fn with_members_files_the_singleton_never_runs_twice_whoever_is_killed_and_started() {
+    // Two nodes form a cluster at the same moment.
+    let setting = Setting { seeds: 6, has_files: true, rare: &[343, 489] };
+    play(setting, async |story| {
+        // Once, as nodes that change sides may count for both. So may one that reaches both, with
+        // an old file: that takes a lease, and fails about one story in a thousand (1079).
+        story.change_network();
+        for _ in 0..story.rng.u8(3..=10) {
+            match story.rng.u8(0..8) {
+                0 => story.crash().await,
+                1 | 2 => story.cut_power().await,
+                3 | 4 => story.send_off(),
+                _ => story.start().await,
+            }
+            story.wait().await;
+            story.has_run_once_at_a_time();
+        }
+        story.mend().await;
+        story.has_run_once_at_a_time();
+    });
+}
+
+/// Plays the usual stories, and those with a `rare` turn unless a variable says which.
+fn play(setting: Setting, plot: impl AsyncFn(&mut Story)) {
     let play = |seed| {
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
-        runtime.unwrap().block_on(async { plot(&mut Story::begin(seed, seeds).await).await });
+        runtime.unwrap().block_on(async { plot(&mut Story::begin(seed, setting).await).await });
         Ok(())
     };
     Seeds::from_environment(SEEDS).run("orders", play);
     if Seeds::from_environment(0) == Seeds::from_environment(1) {
         return;
     }
-    rare.into_iter().try_for_each(play).unwrap();
+    setting.rare.iter().copied().try_for_each(play).unwrap();
 }
 
 #[derive(Clone, Copy)]
 struct Setting {
     /// The most nodes that are seeds.
     seeds: usize,
-    rare: Option<u64>,
+    /// Whether the nodes have members files.
+    has_files: bool,
+    rare: &'static [u64],
 }
 
 /// A cluster, and what was done to it.
@@ -139,13 +164,15 @@ struct Story {
 }
 
 impl Story {
-    async fn begin(seed: u64, seeds: usize) -> Self {
+    async fn begin(seed: u64, Setting { seeds, has_files, .. }: Setting) -> Self {
         let mut rng = Rng::with_seed(seed);
         let (size, is_leased) = (rng.usize(2..=6), rng.u8(0..3) == 0);
         let jitter = Duration::from_millis(rng.choice([0, 20, 150]).unwrap());
-        let leases = Leases::new();
-        let each = move |_, node: NodeBuilder| {
+        let (leases, folder) = (Leases::new(), tempfile::tempdir().unwrap());
+        let each = move |number: usize, node: NodeBuilder| {
             let node = node.preset(Preset::Lan).admin(Peers::Any);
+            let file = folder.path().join(number.to_string());
+            let node = if has_files { node.members_file(file) } else { node };
             if is_leased { node.lease(leases.another_way()) } else { node }
         };
         let network = Network::builder(size).seed(seed).seeds(0..seeds.min(size)).each(each);
@@ -208,6 +235,13 @@ impl Story {
         let node = self.rng.usize(..self.size);
         self.told.push(format!("crash {node}"));
         self.network.crash(node).await.unwrap();
+    }
+
+    /// Kills some nodes at once, and starts them again.
+    async fn cut_power(&mut self) {
+        for node in Vec::from_iter((0..self.size).filter(|_| self.rng.bool())) {
+            self.restart(node).await;
+        }
     }
 
     /// Tells a node to leave and run on, or to end.

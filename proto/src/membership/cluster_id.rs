@@ -19,8 +19,8 @@ use super::gossip::RemovalTime;
 pub struct ClusterId(u64);
 
 impl ClusterId {
-    /// What a node on its way back names as its former cluster to who was no member of that. Nodes
-    /// of earlier versions take it for just another cluster.
+    /// What a node on its way back names as its former cluster to who was no member of that, or has
+    /// other settings. Nodes of earlier versions take it for just another cluster.
     pub(super) const WITHOUT_YOU: Self = Self(u64::MAX);
     /// The same from a node that only remembers its cluster from before it was started.
     pub(super) const REMEMBERED_WITHOUT_YOU: Self = Self(u64::MAX - 1);

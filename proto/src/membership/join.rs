@@ -37,7 +37,7 @@ use super::answers::{Answer, Answers};
 use super::card::{Card, MOST_CONTACTS};
 use super::cluster_id::ClusterId;
 use super::event::JoinRefusal;
-use super::explain::JoinProgress;
+use super::explain::{JoinProgress, list};
 use super::returning::{Company, Returning};
 use super::seed_list::SeedList;
 use super::settings::JoinSettings;
@@ -52,7 +52,7 @@ pub(super) enum JoinStep {
     Request(UniqueAddress, ClusterId),
     /// Form a cluster.
     Form,
-    /// Form a cluster again if these are enough.
+    /// Form a cluster again if these are enough; if not, the time that they were so begins anew.
     FormAgain(Company),
 }
 
@@ -98,7 +98,7 @@ pub(super) struct Joiner {
     is_unlike: bool,
     /// Whether the seeds that run, and this node, cannot prove to each other who they are.
     is_unproven: bool,
-    /// Seeds that are in no cluster, and have other settings.
+    /// Nodes that are asked, are in no cluster, and have other settings.
     unlike: BTreeSet<Address>,
     attempts: u32,
     steps: VecDeque<JoinStep>,
@@ -341,7 +341,7 @@ impl Joiner {
     pub(super) fn handle_settings(&mut self, of: &Address, fit: bool) {
         if fit {
             self.unlike.remove(of);
-        } else if self.seeds.contains(of) {
+        } else if self.asks(of) && self.unlike.len() < MOST_UNLIKE {
             self.unlike.insert(of.clone());
         }
     }
@@ -475,6 +475,26 @@ impl Joiner {
         is_asking && self.asks(node) && !self.has_heard(now, node)
     }
 
+    /// Says who is in no cluster either, and no company for this node all the same.
+    pub(super) fn add_uncounted(&self, now: Instant, remarks: &mut Vec<String>) {
+        let (Some(returning), Stage::Asking { .. }) = (&self.returning, &self.stage) else {
+            return;
+        };
+        let (mut unlike, mut later) = (Vec::new(), Vec::new());
+        for (_, node, answer) in returning.answers.fresh(now) {
+            if returning.is_left_out_by(answer) {
+                if self.unlike.contains(node) { &mut unlike } else { &mut later }.push(node);
+            }
+        }
+        for (nodes, why) in
+            &[(unlike, "other settings"), (later, "last in a cluster without this node")]
+        {
+            if !nodes.is_empty() {
+                remarks.push(format!("it does not count {}: {why}", list(nodes)));
+            }
+        }
+    }
+
     /// Returns the seeds other than this node.
     pub(super) fn other_seeds(&self) -> impl Iterator<Item = &Address> {
         self.seeds.iter().filter(|seed| **seed != self.own)
@@ -581,7 +601,8 @@ impl Joiner {
         let returning = self.returning.as_ref();
         if let Some((of, cluster)) = self.answers().door(now) {
             self.request(now, of, cluster);
-        } else if let Some(mut company) = returning.and_then(|it| it.company(now, &self.seeds)) {
+        } else if let Some(returning) = returning {
+            let mut company = returning.company(now, &self.seeds).unwrap_or_default();
             // A file may be old, so it counts for nothing against those who have refused this node.
             let misses_seed = self.seeds.iter().any(|seed| !company.nodes.contains(seed));
             if self.goes_by_file() && (self.is_unproven || self.is_unlike && misses_seed) {
@@ -646,6 +667,8 @@ impl Joiner {
 const HEARD_HOLDS: u32 = 24;
 /// Nodes that are asked in one round.
 const MOST_ASKED: usize = 64;
+/// Nodes with other settings that are remembered.
+const MOST_UNLIKE: usize = 1_024;
 
 #[cfg(test)]
 mod tests {

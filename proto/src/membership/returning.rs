@@ -10,7 +10,8 @@
 //! reaches a member, it passes on what that cluster says of itself. And one that was downed after
 //! this node had gone is no company: it has a later decision to go by. Nor is one that was started
 //! again and remembers the cluster without this node, unless this one was started again as well:
-//! nodes that were stopped one after the other need those that were stopped later.
+//! nodes that were stopped one after the other need those that were stopped later. Nor is one with
+//! other settings, which the cluster would not let in.
 //!
 //! Of those that return together the first by address forms the cluster, or the next one if that
 //! cannot: it may know the cluster as one that does not go on with those that are there.
@@ -38,7 +39,7 @@ pub(super) struct Returning {
 }
 
 /// Those with whom a node may form a cluster, if they are enough.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Company {
     /// Who is in no cluster, that node among them.
     pub(super) nodes: BTreeSet<Address>,
@@ -80,14 +81,16 @@ impl Returning {
         let is_own =
             |it: &ClusterId| [self.cluster, ClusterId::REMEMBERED_WITHOUT_YOU].contains(it);
         let (mut nodes, mut before) = (BTreeSet::from([self.own.clone()]), 0);
+        let mut patience = Duration::ZERO;
         for (_, address, answer) in self.answers.fresh(now) {
+            if matches!(answer, Answer::Returning(cluster) if *cluster != self.cluster) {
+                // It asks members of which this node does not know.
+                patience = self.patience / 2;
+            }
             match answer {
                 // There is a cluster.
                 Answer::Member(..) | Answer::Refusing => return None,
-                Answer::Returning(ClusterId::WITHOUT_YOU) => continue,
-                Answer::Returning(ClusterId::REMEMBERED_WITHOUT_YOU) if !self.is_remembered => {
-                    continue;
-                }
+                _ if self.is_left_out_by(answer) => continue,
                 Answer::Returning(cluster) if is_own(cluster) && *address < self.own => {
                     before += 1;
                 }
@@ -99,8 +102,15 @@ impl Returning {
         // after the other, and form one with this node at this moment.
         let is_silent = |it: &Address| *it != self.own && !self.answers.has_answered(now, it);
         let misses_any = self.former.iter().any(is_silent) || seeds.iter().any(is_silent);
-        let patience = if misses_any { self.patience } else { Duration::ZERO };
+        let patience = if misses_any { self.patience } else { patience };
         Some(Company { nodes, before, patience })
+    }
+
+    /// Returns whether a node that answers so is no company.
+    pub(super) fn is_left_out_by(&self, answer: &Answer) -> bool {
+        *answer == Answer::Returning(ClusterId::WITHOUT_YOU)
+            || *answer == Answer::Returning(ClusterId::REMEMBERED_WITHOUT_YOU)
+                && !self.is_remembered
     }
 }
 

@@ -43,11 +43,11 @@ pub(crate) struct Remembered {
 
 impl Remembered {
     /// Returns whether it is worth more than what is written. A node that enters has nothing better
-    /// than that, unless it would go back to a cluster that it has given up for this one.
+    /// than that, unless it meets members that it would not count against its own side.
     fn replaces(&self, written: Option<&Self>) -> bool {
         let is_outdated = |old: &Self| {
             let has_news = self.members.iter().any(|member| !old.members.contains(member));
-            old.is_entering || old.cluster != self.cluster && has_news
+            old.is_entering || has_news
         };
         written != Some(self) && (!self.is_entering || written.is_some_and(is_outdated))
     }

@@ -8,7 +8,7 @@ use tellwire::membership::machine::Phase;
 use tellwire::testkit::cluster::{SimCluster, Start};
 
 use crate::partitions::part;
-use crate::reunion::{check, reunited};
+use crate::reunion::{check, check_also, reunited};
 use crate::{Run, draw, formed, secs, status, wait};
 
 #[test]
@@ -44,7 +44,7 @@ fn whichever_pairs_are_cut_one_cluster_goes_on() {
 
 #[test]
 fn a_partition_that_moves_leaves_one_cluster_at_most() {
-    check("a_partition_that_moves_leaves_one_cluster_at_most", |cluster| {
+    check_also("a_partition_that_moves_leaves_one_cluster_at_most", &[404, 563, 1007], |cluster| {
         let size = draw(cluster, 3..=7);
         formed(cluster, size)?;
         wait(cluster, 3_000..=6_000)?;

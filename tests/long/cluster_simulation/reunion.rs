@@ -10,12 +10,21 @@ use crate::{Run, SEEDS, agreed, cluster_count, draw, formed, running, secs, sett
 /// Runs a scenario of nodes that do as real ones do: they tell whom they have removed, and begin
 /// anew when their membership has ended.
 pub(crate) fn check(name: &str, scenario: impl Fn(&mut SimCluster) -> Run) {
-    Seeds::from_environment(SEEDS).run(name, |seed| {
+    check_also(name, &[], scenario);
+}
+
+/// The same, also with seeds that take a rare turn.
+pub(crate) fn check_also(name: &str, rare: &[u64], scenario: impl Fn(&mut SimCluster) -> Run) {
+    let run = |seed| {
         let settings = settings(seed).with_after_end(AfterEnd::BeginAnew);
         // Some are told to leave and run on, others are shut down.
         let settings = settings.with_answers_after_end(seed % 5 < 3);
         scenario(&mut SimCluster::new(settings.with_farewell(Farewell::Quarantine)))
-    });
+    };
+    Seeds::from_environment(SEEDS).run(name, run);
+    for seed in rare {
+        run(*seed).unwrap_or_else(|failure| panic!("{failure}: TELLWIRE_SEED={seed}"));
+    }
 }
 
 /// Ends all faults, and waits until the running nodes are one cluster, which then stays as it is.

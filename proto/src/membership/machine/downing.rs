@@ -100,7 +100,7 @@ impl Membership {
         }
     }
 
-    /// Takes what downing has decided on this node, and why, in words for the log.
+    /// Takes what this node has decided about who goes on, and why, in words for the log.
     #[doc(hidden)]
     pub fn poll_decided(&mut self) -> Option<String> {
         self.decided.take()

@@ -27,7 +27,10 @@ impl Membership {
         while let Some(step) = self.joiner.poll_step() {
             match step {
                 JoinStep::Ask(seed) => self.send_init_join(seed, None),
-                JoinStep::Request(member, cluster) => self.send_join(&member, cluster),
+                JoinStep::Request(member, cluster) => {
+                    self.can_form_since = None;
+                    self.send_join(&member, cluster);
+                }
                 JoinStep::Form => self.form(now),
                 JoinStep::FormAgain(company) => self.form_again(now, company),
             }
@@ -84,8 +87,8 @@ impl Membership {
         theirs: Option<ClusterId>,
         settings: &SharedSettings,
     ) {
+        let fit = settings.check(&self.shared) == Admission::Granted;
         if theirs.is_none() {
-            let fit = settings.check(&self.shared) == Admission::Granted;
             self.joiner.handle_settings(from.address(), fit);
             if let Some(card) = self.known_card(now).filter(|_| fit && settings.is_marked()) {
                 self.send_card(from, card);
@@ -94,7 +97,8 @@ impl Membership {
         match self.former_cluster(now) {
             Some(cluster) if theirs.is_none() && settings.is_marked() => {
                 let own = self.own.clone();
-                let cluster = self.as_named_to(now, from, cluster);
+                let cluster =
+                    if fit { self.as_named_to(now, from, cluster) } else { ClusterId::WITHOUT_YOU };
                 self.send(from, MembershipPdu::Returning { from: own, cluster });
             }
             // A first seed of the first version must not take this for a sign that there is no
@@ -394,6 +398,7 @@ impl Membership {
             return;
         }
         self.begin(now, id);
+        self.call_company(now);
         self.stamp();
         self.lead(now);
     }

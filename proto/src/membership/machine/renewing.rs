@@ -12,6 +12,7 @@ use crate::membership::card::{Card, MOST_CONTACTS, Stance};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::downing::{Decision, View, ViewMember, ViewStatus};
 use crate::membership::event::{ClusterEvent, StopCause};
+use crate::membership::explain::list;
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::returning::{Company, Returning};
 
@@ -247,7 +248,7 @@ impl Membership {
     /// the decision about their former cluster. Each of those before this node has some time to do
     /// it.
     pub(super) fn form_again(&mut self, now: Instant, company: Company) {
-        if !self.would_stay(&company.nodes) {
+        if company.nodes.is_empty() || !self.would_stay(&company.nodes) {
             self.can_form_since = None;
             return;
         }
@@ -262,6 +263,38 @@ impl Membership {
             self.claim = self.joiner.former_cluster().map(claim);
             self.form(now);
         }
+    }
+
+    /// Calls those on whom this node has counted to the cluster that it has just formed. Singletons
+    /// wait a while for them: one that does not come may have formed another at the same moment.
+    pub(super) fn call_company(&mut self, now: Instant) {
+        let Some(claim) = self.claim.take() else { return };
+        for node in &claim.company {
+            if node != self.own.address() {
+                self.unwarned.insert(UniqueAddress::new(node.clone(), Uid::new(0)), now);
+                self.ask_stranger(node.clone());
+            }
+        }
+        self.decided = self.account_for(&claim.company);
+        self.claim = Some(claim);
+    }
+
+    /// Says without whom this node has formed a cluster in place of its former one, if so.
+    fn account_for(&self, company: &BTreeSet<Address>) -> Option<String> {
+        let mut missing = Vec::new();
+        for node in self.joiner.before()?.former() {
+            if !company.contains(node) {
+                missing.push(node);
+            }
+        }
+        if missing.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "this node forms a cluster anew, as enough are in none ({}), without {}",
+            company.len(),
+            list(&missing)
+        ))
     }
 
     /// Returns whether this node has formed a cluster in place of a former one, and should not

@@ -27,6 +27,8 @@ impl Membership {
     pub fn explain(&self, now: Instant) -> Explanation {
         let view = self.view();
         let obstacles = view.obstacles();
+        let mut remarks = self.probations(now);
+        self.joiner.add_uncounted(now, &mut remarks);
         Explanation {
             own: self.own.clone(),
             phase: self.phase,
@@ -47,7 +49,7 @@ impl Membership {
             waiting: self.waiting(&view),
             downing: self.forecast(now),
             refusals: self.refusals.clone(),
-            remarks: self.probations(now),
+            remarks,
             detection_time: self.detection_time(),
         }
     }

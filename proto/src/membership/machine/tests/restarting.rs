@@ -124,3 +124,56 @@ fn who_is_enough_by_its_file_forms_no_cluster_beside_one_that_refuses_it() {
         assert_eq!(world.phase(1), Phase::Member, "it was told to");
     }
 }
+
+/// Starts a node whose file has these members.
+fn start_by_file(world: &mut World, node: u16, (seed, file): (&[u16], &[u16]), is_unlike: bool) {
+    let mut own = settings();
+    own.heartbeat.interval *= 1 + u32::from(is_unlike);
+    world.launch(node, own, Profile::default(), Box::new(KeepMajority::new()));
+    let cluster = ClusterId::new(7);
+    world
+        .with(node, |it, now| it.handle_remembered(now, seeds(seed), cluster, seeds(file)))
+        .unwrap();
+}
+
+#[test]
+fn after_a_power_cut_one_node_with_other_settings_keeps_nobody_out() {
+    let (mut world, all) = (World::new(), &[1, 2, 3][..]);
+    start_by_file(&mut world, 1, (all, all), true);
+    start_by_file(&mut world, 2, (all, all), false);
+    world.run(30);
+    let said = world.nodes[&2].explain(world.now).problems().concat();
+    assert!(said.contains("it does not count mem://Test@node:1: other settings"), "{said}");
+    start_by_file(&mut world, 3, (all, all), false);
+    world.run(10);
+    world.assert_agreed(&[2, 3]);
+    assert_eq!(world.phase(1), Phase::Joining);
+    assert!(world.node(2).poll_decided().unwrap().ends_with("without mem://Test@node:1"));
+}
+
+#[test]
+fn those_that_a_cluster_has_kept_waiting_take_turns_when_it_has_ended() {
+    let (mut world, all) = (World::formed(&[1]), &[1, 2, 3, 4, 5][..]);
+    world.cut_off(&[1], &all[1..]);
+    (2..=5).for_each(|node| start_by_file(&mut world, node, (&[2], all), true));
+    world.run(2);
+    world.heal();
+    world.run(60);
+    world.crash(1);
+    world.run(30);
+    world.assert_agreed(&all[1..]);
+    assert!((2..=5).all(|node| world.islands(node) == 0));
+}
+
+#[test]
+fn who_remembers_later_members_has_time_to_hear_of_their_cluster() {
+    let mut world = World::formed(&[3]);
+    world.cut_off(&[3], &[1, 2]);
+    start_by_file(&mut world, 2, (&[1, 2], &[2, 3]), false);
+    world.run_for(Duration::from_millis(500));
+    start_by_file(&mut world, 1, (&[1, 2], &[1, 2]), false);
+    world.heal();
+    assert_eq!(world.phase(1), Phase::Joining);
+    world.run(10);
+    world.assert_agreed(&[1, 2, 3]);
+}
