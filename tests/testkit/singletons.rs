@@ -428,13 +428,13 @@ async fn those_that_are_started_again_without_its_node_wait_until_that_has_given
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_left_does_not_say_that_it_runs_nowhere() {
+async fn a_node_that_was_downed_does_not_say_that_it_runs_nowhere() {
     let network = Network::builder(2).seeds([0]).start().await.unwrap();
     network.members().all_up(2).await;
     let (nodes, books) = (network.nodes(), Arc::<Books>::default());
     let _singletons = [offer(&nodes[0], &books), offer(&nodes[1], &books)];
-    nodes[1].cluster().leave().await.unwrap();
-    sleep(Duration::from_secs(10)).await;
+    network.isolate(1).unwrap();
+    sleep(Duration::from_secs(90)).await;
     let mut letters = nodes[1].dead_letters();
     nodes[1].group("only").tell_any(&1_u32).unwrap();
     let letter = format!("{:?}", letters.next().await);
@@ -505,4 +505,42 @@ async fn a_cut_that_moves_while_it_is_decided_about_makes_no_second_cluster() {
         network.recover();
         network.members().all_up(size).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_left_keeps_no_tells_for_it() {
+    let network = Network::builder(2).seeds([0]).start().await.unwrap();
+    network.members().all_up(2).await;
+    let (nodes, books) = (network.nodes(), Arc::default());
+    let _all = [0, 1].map(|node| offer(&nodes[node], &books));
+    let only = nodes[1].group("only");
+    only.ask_any::<u32, u32>(&1, Duration::from_secs(30)).await.unwrap();
+    nodes[1].cluster().leave().await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+    let asked = Instant::now();
+    only.tell_any(&1_u32).unwrap_err();
+    only.ask_any::<u32, u32>(&1, Duration::from_secs(30)).await.unwrap_err();
+    assert!(asked.elapsed() < Duration::from_secs(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_say_that_it_finishes_on_a_node_that_leaves() {
+    let network = Network::builder(3).seeds([0]).start().await.unwrap();
+    network.members().all_up(3).await;
+    let (nodes, books) = (network.nodes(), Arc::default());
+    let _all = [0, 1, 2].map(|node| offer(&nodes[node], &books));
+    let only = nodes[1].group("only");
+    sleep(Duration::from_secs(10)).await;
+    (0..10).for_each(|_| only.tell_any(&SLOW).unwrap());
+    let (leaving, ending) = (nodes[0].cluster(), nodes[0].clone());
+    tokio::spawn(async move { leaving.leave().await });
+    sleep(Duration::from_secs(2)).await;
+    let end = tokio::spawn(async move { ending.shutdown(Duration::from_secs(30)).await });
+    sleep(Duration::from_secs(3)).await;
+    for node in nodes.iter().rev() {
+        let said = node.cluster().explain().await.unwrap().problems().join("\n");
+        assert!(said.contains("it finishes on"), "{}: {said}", node.address());
+    }
+    sleep(Duration::from_secs(9)).await;
+    assert!(end.is_finished() && end.await.unwrap().is_whole());
 }

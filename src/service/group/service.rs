@@ -70,6 +70,8 @@ struct PresentNode {
     /// Whether it takes new messages of this node: it neither leaves, nor is it unreachable from
     /// here.
     is_open: bool,
+    /// Whether its membership has ended, and it begins no other: it will run no singleton.
+    stays_out: bool,
 }
 
 /// Entries of nodes that are no members, by state, key and version, and since when this node has
@@ -192,7 +194,7 @@ impl Groups {
             }
             let life = (node.uid, seated.registration.unwrap_or(0));
             match path {
-                None => has_stand_ins = true,
+                None => has_stand_ins |= !node.stays_out,
                 Some(path) if node.is_open => members.push((path, life)),
                 Some(path) => away.push((path, life)),
             }
@@ -439,11 +441,15 @@ impl Groups {
             let (node, profile) = (member.node(), Arc::clone(member.profile()));
             let is_open =
                 open(member.status()) && !is_lost(node) && !core.keeps_out(node.address());
-            (node.address().clone(), PresentNode { uid: node.uid(), profile, is_open })
+            (
+                node.address().clone(),
+                PresentNode { uid: node.uid(), profile, is_open, stays_out: false },
+            )
         });
         let mut present: HashMap<_, _> = members.collect();
         let profile = Arc::clone(self.cluster.profile());
-        let itself = || PresentNode { uid: own.uid(), profile, is_open: true };
+        let stays_out = is_out && !self.cluster.view().borrow().begins_anew;
+        let itself = || PresentNode { uid: own.uid(), profile, is_open: true, stays_out };
         present.entry(own.address().clone()).or_insert_with(itself);
         let present = Arc::new(Present(present));
         let mut known = self.present.write();

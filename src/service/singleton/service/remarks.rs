@@ -21,7 +21,7 @@ impl Task {
             self.failure = None;
             None
         } else if let Some(host) = self.groups.handing_over(&self.core, name) {
-            Some(format!("it finishes on {host} what it was told, and later tells wait"))
+            Some(finishes_on(host.address()))
         } else if let Some(failure) = &self.failure {
             let start = if failure == ENDS_EARLY { "" } else { "it does not start here: " };
             Some(format!("{start}{failure}"))
@@ -47,7 +47,11 @@ impl Task {
         } else {
             Some(self.whereabouts())
         };
-        if let Some(standing) = self.singletons.by_name.lock().get_mut(name) {
+        self.say(remark);
+    }
+
+    pub(super) fn say(&self, remark: Option<String>) {
+        if let Some(standing) = self.singletons.by_name.lock().get_mut(&self.plan.name) {
             standing.remark = remark;
         }
     }
@@ -72,6 +76,11 @@ impl Task {
             (None, None) => NOWHERE.to_owned(),
         }
     }
+}
+
+/// Says that it is about to move.
+pub(super) fn finishes_on(host: &Address) -> String {
+    format!("it finishes on {host} what it was told, and later tells wait")
 }
 
 /// Members that are listed in a remark.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::remarks::finishes_on;
 use super::{LOOK_EVERY, NOTICE, Plan, Task};
 use crate::node::clock::now;
 use crate::node::{LocalActor, Node};
@@ -83,6 +84,7 @@ impl Task {
         // Nobody tells the singleton of a service anything that would wait.
         if !at_once && !self.plan.name.starts_with(OF_SERVICES) {
             self.groups.begin_hand_over(&self.core, &self.plan.name);
+            self.say(Some(finishes_on(self.core.address())));
         }
         let left = self.groups.leave(&self.plan.name, actor.path());
         if at_once {
