@@ -5,9 +5,10 @@
 //! out. So the first two members dial it, until it answers or is no member any more: two, since it
 //! may be the first one itself.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use litemap::LiteMap;
 
 use crate::address::UniqueAddress;
 use crate::membership::Member;
@@ -21,7 +22,7 @@ use crate::transport::Privacy;
 #[derive(Debug, Default)]
 pub(crate) struct OneWay {
     /// With the dials that have failed, and why the last one has.
-    doubted: BTreeMap<UniqueAddress, (u32, String)>,
+    doubted: LiteMap<UniqueAddress, (u32, String)>,
     dial: Errands<(UniqueAddress, Option<Result<(), String>>)>,
     /// Not dialled again before.
     next: Option<Instant>,

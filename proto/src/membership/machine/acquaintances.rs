@@ -13,8 +13,9 @@
 //! All that follows is that operators hear of it. Clusters whose nodes only talk to each other may
 //! be meant to be two, so that makes no one of them.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+
+use litemap::LiteMap;
 
 use super::Membership;
 use crate::address::{Address, UniqueAddress};
@@ -24,7 +25,7 @@ use crate::membership::settings::Islands;
 
 /// Who talks to this node and is no member, as far as is known here.
 #[derive(Debug, Default)]
-pub(super) struct Acquaintances(BTreeMap<UniqueAddress, Acquaintance>);
+pub(super) struct Acquaintances(LiteMap<UniqueAddress, Acquaintance>);
 
 #[derive(Debug)]
 struct Acquaintance {
