@@ -493,10 +493,12 @@ impl NodeBuilder {
         let start = (self.clock.moment(), self.entropy.draw());
         let Prepared { cluster, sink: gossip, tasks: membership, members_file } =
             self.cluster.prepare(&identity.local, schemes, &self.settings, start)?;
-        tracing::info!(local = %identity.local, codecs = registry.len(), "node started");
+        let bound: Vec<_> = listeners.iter().map(|listener| listener.endpoint().clone()).collect();
+        let listens = bound.first().map(tracing::field::display);
+        tracing::info!(local = %identity.local, listens, codecs = registry.len(), "node started");
         let parts = CoreParts {
             identity,
-            bound: listeners.iter().map(|listener| listener.endpoint().clone()).collect(),
+            bound,
             entropy: self.entropy,
             clock: self.clock,
             settings: self.settings,

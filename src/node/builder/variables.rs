@@ -191,6 +191,12 @@ impl NodeBuilder {
                     meant,
                     "this variable changes nothing: write it in capital letters"
                 );
+            } else if let Some(meant) = with_group(name) {
+                tracing::warn!(
+                    name,
+                    meant,
+                    "this variable changes nothing: the setting has a longer name"
+                );
             } else if protects(name) {
                 let protecting: Vec<_> = PLACE.iter().filter(|known| protects(known)).collect();
                 tracing::warn!(
@@ -295,6 +301,13 @@ fn warn_of_two_secrets(variables: &[(String, String)], start: &str) {
 #[inline]
 fn in_capitals(name: &str) -> Option<String> {
     known().find(|known| known.eq_ignore_ascii_case(name))
+}
+
+/// Returns the setting that a name of several words is the end of.
+#[inline]
+fn with_group(name: &str) -> Option<String> {
+    let end = name.contains('_').then(|| format!("_{name}"))?;
+    settings().map(|path| variable(&path)).find(|known| known.ends_with(&end))
 }
 
 /// Returns whether a variable is about secrets and certificates, by its name: the program's own, or
@@ -528,6 +541,8 @@ mod tests {
             assert_eq!(with_prefix(name, "SHOP_"), None, "{name}");
         }
         assert!(protects("database_secret"));
+        assert_eq!(with_group("MAX_LINK_AGE").as_deref(), Some("ASSOCIATION_MAX_LINK_AGE"));
+        assert_eq!(with_group("TIMEOUT"), None, "that is the program's own");
     }
 
     #[test]
