@@ -1,12 +1,14 @@
 //! The order to join, which is refused where nothing would follow: a member takes other seeds only
 //! if one of them answers, and no node joins that the others would take for a client.
 
+use std::sync::Arc;
+
 use tokio::task::JoinSet;
 
-use super::client::{AdminError, ask_admin};
-use super::question::{Question, path_at};
+use crate::address::Address;
 use crate::membership::machine::Phase;
-use crate::node::{Node, RemoteRef, WeakNode};
+use crate::node::core::Core;
+use crate::node::{Node, WeakNode};
 
 /// Has a node join through these seeds, or says why not in words.
 pub(super) async fn join(node: &WeakNode, seeds: Vec<String>) -> Result<(), String> {
@@ -16,7 +18,8 @@ pub(super) async fn join(node: &WeakNode, seeds: Vec<String>) -> Result<(), Stri
         return Err(why);
     }
     let strangers = strangers(&here()?, &seeds)?;
-    if let Some(why) = silence(strangers).await {
+    let core = Arc::clone(here()?.core());
+    if let Some(why) = silence(&core, strangers).await {
         return Err(why);
     }
     let cluster = here()?.cluster();
@@ -38,7 +41,7 @@ fn why_no_member(node: &Node, seeds: &[String]) -> Result<Option<String>, String
 }
 
 /// Returns the seeds that would be new to a member.
-fn strangers(node: &Node, seeds: &[String]) -> Result<Vec<RemoteRef>, String> {
+fn strangers(node: &Node, seeds: &[String]) -> Result<Vec<Address>, String> {
     let cluster = node.cluster();
     if cluster.phase() != Phase::Member {
         return Ok(Vec::new());
@@ -46,15 +49,17 @@ fn strangers(node: &Node, seeds: &[String]) -> Result<Vec<RemoteRef>, String> {
     let members = cluster.members();
     let mut seeds = cluster.read_seeds(seeds).map_err(|error| error.to_string())?;
     seeds.retain(|seed| !members.iter().any(|it| it.node().address() == seed));
-    let reference = |seed| node.resolve(path_at(seed)).map_err(|error| error.to_string());
-    seeds.iter().map(reference).collect()
+    Ok(seeds)
 }
 
 /// Says why none of these nodes answers, if that is so.
-async fn silence(nodes: Vec<RemoteRef>) -> Option<String> {
+async fn silence(core: &Arc<Core>, nodes: Vec<Address>) -> Option<String> {
     let mut asked = JoinSet::new();
     for node in nodes {
-        asked.spawn(async move { why_silent(&node).await });
+        let core = Arc::clone(core);
+        asked.spawn(async move {
+            core.try_handshake(&node).await.err().map(|why| format!("{node}: {why}"))
+        });
     }
     let mut reasons = Vec::new();
     while let Some(told) = asked.join_next().await {
@@ -63,17 +68,4 @@ async fn silence(nodes: Vec<RemoteRef>) -> Option<String> {
     let why =
         || format!("none of these seeds answers, so it stays as it is: {}", reasons.join("; "));
     (!reasons.is_empty()).then(why)
-}
-
-async fn why_silent(node: &RemoteRef) -> Option<String> {
-    let Err(error @ AdminError::Ask { .. }) = ask_admin(node, (None, None), &Question::Ping).await
-    else {
-        return None;
-    };
-    let view = node.peer().view();
-    // It may have another address than the one by which it is asked, and says so. One that refuses
-    // the certificate or the secret of this node will not listen to it.
-    let is_other = view.has_refused() && view.misfit.is_none() && !view.is_unproven;
-    let answers = view.up_since.is_some() || is_other;
-    (!answers).then(|| error.to_string())
 }

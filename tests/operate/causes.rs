@@ -109,7 +109,7 @@ async fn an_expired_certificate_is_one_line_until_it_is_renewed() {
     let seeds = [first.address(), second.address()];
     let third = over_tls(expired.clone()).seeds(seeds).start().await.unwrap();
     let refused = |node: &Node| node.stats().handshakes_refused;
-    until("some attempts", || refused(&first).min(refused(&second)) >= 3).await;
+    until("some attempts", || [&first, &second, &third].iter().all(|it| refused(it) >= 3)).await;
 
     let own = authority.issue(&["127.0.0.1"]);
     std::fs::write(file("own.pem"), own.certificate).unwrap();

@@ -7,6 +7,7 @@ use tellwire::testkit::Network;
 use tellwire::transport::{Identity, Tls};
 
 use crate::causes::{Log, renew};
+use crate::common::Net;
 use crate::common::pki::Authority;
 
 fn count(log: &Log, words: &str) -> usize {
@@ -84,4 +85,43 @@ fn what_is_left_out_of_the_authorities_is_a_warning() {
         Identity::from_pem(&issued.certificate, &issued.key, both).unwrap();
         assert_eq!(count(&log, "is left out"), warnings);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn equal_dead_letters_are_one_line_and_the_next_one_counts_them() {
+    let (log, _guard) = Log::start();
+    let network = Network::builder(1).start().await.unwrap();
+    let node = network.node(0).unwrap();
+    for _ in 0..12 {
+        for path in ["/user/till", "/user/post"] {
+            node.resolve(path).unwrap().tell(&1_u32).unwrap();
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
+    let lines = ["/user/till", "/user/post", "held_back=18"].map(|words| count(&log, words));
+    assert_eq!(lines, [2, 2, 1], "{:#?}", log.lines());
+}
+
+#[tokio::test]
+async fn an_order_to_join_that_is_refused_leaves_nothing_behind() {
+    let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
+    let secret = "6f1ed002ab5595859014ebf0951522d9";
+    let member = node().shared_secret(secret).start().await.unwrap();
+    member.cluster().join([member.address()]).await.unwrap();
+    let admin = Admin::new(&member, &member.address()).unwrap();
+    let other = node().shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5").start().await.unwrap();
+    let (open, nobody) = (node().start().await.unwrap(), Net::Tcp.nobody());
+    for (seed, why) in [
+        (nobody.address.clone(), "refused"),
+        (other.address(), "different shared secrets"),
+        (open.address(), "shared secret"),
+    ] {
+        let error = admin.join([seed.endpoint().to_string()]).await.unwrap_err().to_string();
+        assert!(error.contains(why), "{error}");
+        assert_eq!(admin.associations().await.unwrap().len(), 0, "it goes on dialling {seed}");
+    }
+    assert_eq!(member.stats().dead_letters, []);
+    assert_eq!(admin.problems().await.unwrap(), [""; 0]);
+    let alike = node().shared_secret(secret).start().await.unwrap();
+    admin.join([alike.address().to_string()]).await.unwrap();
 }

@@ -308,16 +308,10 @@ impl Refusal {
         let why = self.of_peer(peer, own);
         match self {
             Self::Certificate { claimed, .. } if claimed != own => {
-                format!("{IS_REFUSED}{why:?}, which this side does not `allow`")
+                format!("it is refused: {why:?}, which this side does not `allow`")
             }
-            _ => format!("{REFUSES}{why:?}"),
+            _ => format!("it refuses: {why:?}"),
         }
-    }
-
-    /// Returns whether a text is [such an answer](Self::as_answer).
-    #[doc(hidden)]
-    pub fn is_answer(text: &str) -> bool {
-        text.starts_with(REFUSES) || text.starts_with(IS_REFUSED)
     }
 
     /// Returns whether a node cannot prove who it is: nobody but its operator can mend that.
@@ -325,10 +319,6 @@ impl Refusal {
         matches!(self, Self::Certificate { .. } | Self::NoSecret | Self::OtherSecret)
     }
 }
-
-/// What is said of a node that was dialled, in front of the reason.
-const REFUSES: &str = "it refuses: ";
-const IS_REFUSED: &str = "it is refused: ";
 
 /// What this node tells of itself in each handshake.
 #[derive(Debug, Clone)]

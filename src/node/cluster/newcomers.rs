@@ -15,7 +15,6 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use crate::address::{Address, UniqueAddress};
-use crate::event::NodeEvent;
 use crate::membership::explain::JoinProgress;
 use crate::membership::pdu::MembershipPdu;
 use crate::node::core::Core;
@@ -149,8 +148,7 @@ fn report(core: &Core, node: &UniqueAddress, why: &str) {
             format!("it wants to be a member, and does not answer at its address: {why}; {CAUSES}")
         }
     };
-    let (peer, uid) = (Some(node.address().clone()), Some(node.uid()));
-    core.observers.alarm(NodeEvent::HandshakeRefused { peer, uid, why });
+    core.observers.refused(node.address(), Some(node.uid()), why);
 }
 
 /// What an operator can look at.

@@ -26,7 +26,7 @@ use self::tells::Tells;
 use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Rest};
 use crate::association::handshake::PROOF_NONCE;
-use crate::event::{NodeEvent, Reason, RegistryDifference};
+use crate::event::{Reason, RegistryDifference};
 use crate::frame::{ClusterFrame, FrameFault};
 use crate::node::ask::Answer;
 use crate::node::clock::now;
@@ -332,11 +332,9 @@ impl Dispatcher {
         let now = now();
         if self.told_outsider.is_none_or(|told| now >= told + TOLD_AGAIN) {
             self.told_outsider = Some(now);
-            let (peer, uid) = (Some(from.address().clone()), Some(from.uid()));
             let why = "it wants to be a member, and has shown a certificate for clients alone: \
                        a member needs one for serverAuth and clientAuth";
-            let why = why.to_owned();
-            self.core.observers.alarm(NodeEvent::HandshakeRefused { peer, uid, why });
+            self.core.observers.refused(from.address(), Some(from.uid()), why.to_owned());
         }
     }
 

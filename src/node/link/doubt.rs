@@ -22,7 +22,7 @@ use crate::frame::{self, ClusterFrame, FrameFault};
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::peer::Peer;
-use crate::node::peer::input::check_names;
+use crate::node::peer::input::{LinkWriter, check_names};
 use crate::secret::ProofPdu;
 use crate::transport::{Link, Privacy, with_causes};
 use crate::wire::FrameDecoder;
@@ -93,7 +93,7 @@ impl Core {
         }
     }
 
-    fn time_to_answer(&self) -> Duration {
+    pub(super) fn time_to_answer(&self) -> Duration {
         self.settings.association.handshake_timeout / 4
     }
 
@@ -201,7 +201,7 @@ impl Core {
         Some(heard)
     }
 
-    fn no_answer(&self) -> String {
+    pub(super) fn no_answer(&self) -> String {
         format!("no answer within {:?}", self.time_to_answer())
     }
 
@@ -219,17 +219,23 @@ impl Core {
         }
     }
 
-    async fn ask_who(&self, link: Link, at: &Address) -> Result<Heard, String> {
-        let names = link.peer_names().cloned();
-        let (mut reader, mut writer) = link.split();
+    pub(super) async fn say_hello(
+        &self,
+        at: &Address,
+        writer: &mut LinkWriter,
+    ) -> Result<(), String> {
         let (hello, mut out) = (self.identity().hello(at.clone(), None), Vec::new());
         frame::encode_hello(&hello, frame::versions(self.secret.is_some()), &mut out)
             .map_err(|fault| fault.to_string())?;
-        let greeted = async {
-            writer.write_all(&out).await?;
-            writer.flush().await
-        };
-        greeted.await.map_err(|error: std::io::Error| error.to_string())?;
+        let words = |error: std::io::Error| error.to_string();
+        writer.write_all(&out).await.map_err(words)?;
+        writer.flush().await.map_err(words)
+    }
+
+    async fn ask_who(&self, link: Link, at: &Address) -> Result<Heard, String> {
+        let names = link.peer_names().cloned();
+        let (mut reader, mut writer) = link.split();
+        self.say_hello(at, &mut writer).await?;
         let mut decoder = FrameDecoder::new(HANDSHAKE_LIMIT);
         let answer = read_frame(&mut reader, &mut decoder, |frame| match frame {
             ClusterFrame::Control(ControlPdu::Welcome(welcome)) => Ok(Heard::Node(welcome.from)),

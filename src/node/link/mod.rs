@@ -19,6 +19,8 @@ pub(crate) mod read_half;
 mod reader;
 mod reporter;
 mod silence;
+#[cfg(feature = "admin")]
+mod trial;
 mod writer;
 
 use std::sync::atomic::{AtomicBool, Ordering};

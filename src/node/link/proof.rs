@@ -7,7 +7,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::accept::{HelloError, read_frame};
 use super::{LinkContext, LinkControl};
-use crate::address::UniqueAddress;
+use crate::address::{Address, UniqueAddress};
 use crate::association::control::{Hello, Refusal};
 use crate::frame::{self, ClusterFrame, FrameFault};
 use crate::node::core::Core;
@@ -47,7 +47,7 @@ pub(super) async fn exchange(
     Ok(Ok(Shown::Same(greeting.dialler)))
 }
 
-async fn write(pdu: &ProofPdu, writer: &mut LinkWriter) -> Result<(), HelloError> {
+pub(super) async fn write(pdu: &ProofPdu, writer: &mut LinkWriter) -> Result<(), HelloError> {
     let mut out = Vec::new();
     frame::encode_proof(pdu, &mut out)?;
     writer.write_all(&out).await?;
@@ -65,20 +65,9 @@ impl Answering {
         let secret = core.secret.as_ref().filter(|_| context.is_dialled);
         let secret = secret.ok_or(FrameFault::OutOfTurn)?;
         match (pdu, &self.0) {
-            // The code is of use to the node that was dialled alone.
-            (ProofPdu::Challenge { from, number: theirs }, None)
-                if from.address() == &peer.address =>
-            {
-                let own = number().map_err(|_| FrameFault::OutOfTurn)?;
-                let (versions, numbers) = (frame::versions(true), (theirs, own));
-                let versions = (versions.min_version, versions.max_version);
-                let greeting =
-                    Greeting { dialler: core.local(), acceptor: from, versions, numbers };
-                let codes = secret.codes(Side::Dialler, &greeting);
-                frame::encode_proof(
-                    &ProofPdu::Answer { number: own, codes },
-                    &mut shared.control.lock(),
-                )?;
+            (ProofPdu::Challenge { from, number }, None) => {
+                let (greeting, pdu) = answer(core, &peer.address, from, number)?;
+                frame::encode_proof(&pdu, &mut shared.control.lock())?;
                 shared.cork.wake();
                 shared.has_secret.store(true, Ordering::Release);
                 self.0 = Some(greeting);
@@ -93,6 +82,25 @@ impl Answering {
             _ => Err(FrameFault::OutOfTurn),
         }
     }
+}
+
+/// Answers the challenge of a node that was dialled at an address.
+pub(super) fn answer(
+    core: &Core,
+    dialled: &Address,
+    acceptor: UniqueAddress,
+    theirs: Number,
+) -> Result<(Greeting, ProofPdu), FrameFault> {
+    // The code is of use to the node that was dialled alone.
+    let (Some(secret), true, Ok(own)) = (&core.secret, acceptor.address() == dialled, number())
+    else {
+        return Err(FrameFault::OutOfTurn);
+    };
+    let versions = frame::versions(true);
+    let versions = (versions.min_version, versions.max_version);
+    let greeting = Greeting { dialler: core.local(), acceptor, versions, numbers: (theirs, own) };
+    let codes = secret.codes(Side::Dialler, &greeting);
+    Ok((greeting, ProofPdu::Answer { number: own, codes }))
 }
 
 impl LinkControl {

@@ -130,7 +130,6 @@ impl Reporter<'_> {
 
     /// Reports that a peer which has dialled from a host refuses this node.
     pub(super) fn refused_by_dialler(&self, host: &str, why: &str) {
-        Counters::add(&self.core.observers.counters.handshakes_refused, 1);
         match self.peer.address.is_nowhere() {
             true => self.handshake_failed(&format!("{host}: {why}{OF_CLIENT}")),
             false => self.handshake_failed(why),
@@ -141,8 +140,7 @@ impl Reporter<'_> {
     /// languages, or one has refused the certificate of the other.
     pub(super) fn handshake_failed(&self, why: &str) {
         self.failed(why);
-        let (peer, why) = (Some(self.peer.address.clone()), why.to_owned());
-        self.core.observers.alarm(NodeEvent::HandshakeRefused { peer, uid: None, why });
+        self.core.observers.refused(&self.peer.address, None, why.to_owned());
     }
 
     /// Reports that a link has ended before it was of any use. One that a peer has cut short says

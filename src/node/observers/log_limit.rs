@@ -37,9 +37,9 @@ impl LogLimit {
         Self { most, span, window: Mutex::new(window) }
     }
 
-    /// Counts a line that is left out for another reason.
-    pub(crate) fn hold_back(&self) {
-        self.window.lock().held_back += 1;
+    /// Counts lines that are left out for another reason.
+    pub(crate) fn hold_back(&self, lines: u64) {
+        self.window.lock().held_back += lines;
     }
 
     /// Returns how many lines were held back since the last one, for this one to say: nothing if it

@@ -4,6 +4,7 @@
 //! much it missed. Log lines are limited per second, with the number that was held back.
 
 mod counters;
+mod letter_lines;
 mod log_limit;
 mod refusals;
 mod streams;
@@ -17,11 +18,12 @@ use parking_lot::{Mutex, MutexGuard};
 use self::counters::ByReason;
 pub(crate) use self::counters::Counters;
 pub use self::counters::RoundTrips;
+use self::letter_lines::LetterLines;
 pub(crate) use self::log_limit::LogLimit;
 pub(crate) use self::refusals::{OF_CLIENT, OF_POSER, for_people};
 pub use self::streams::{DeadLetterStream, EventStream, Observed};
 pub(crate) use self::streams::{Publisher, Subscription};
-use crate::address::Address;
+use crate::address::{Address, Uid};
 use crate::event::{CALLED_FROM, DeadLetter, NodeEvent, Reason, cause};
 use crate::node::clock::now;
 use crate::settings::ObserveSettings;
@@ -39,6 +41,7 @@ pub(crate) struct Observers {
     log: LogLimit,
     /// The lines about what nobody has to see to, which leave the others their room.
     news: LogLimit,
+    letters: LetterLines,
     /// Failures that were logged lately.
     logged: Mutex<HashMap<String, Logged>>,
 }
@@ -79,6 +82,7 @@ impl Observers {
             events: Publisher::new(settings.stream_capacity),
             log: LogLimit::new(settings.log_lines_per_second),
             news: LogLimit::new(settings.log_lines_per_second),
+            letters: LetterLines::new(settings.log_lines_per_second),
             logged: Mutex::default(),
         }
     }
@@ -109,12 +113,14 @@ impl Observers {
         if count == 0 {
             return;
         }
-        let held_back = self.log.admit();
+        let held_back = self.letters.limit.admit();
         if held_back.is_none() && !self.dead_letters.has_subscribers() {
             return;
         }
         let letter = describe();
-        if let Some(held_back) = held_back {
+        if let Some(held_back) = held_back
+            .filter(|held_back| self.letters.is_news(&letter, held_back.unwrap_or_default()))
+        {
             tracing::warn!(
                 %reason, count, held_back,
                 target_path = letter.target.as_ref().map(tracing::field::display),
@@ -135,6 +141,12 @@ impl Observers {
     /// The same for what somebody has to see to: one of the nodes cannot prove who it is, say.
     pub(crate) fn alarm(&self, event: NodeEvent) {
         self.report(event, true);
+    }
+
+    /// Counts a refused handshake with a known peer, and raises the alarm.
+    pub(crate) fn refused(&self, peer: &Address, uid: Option<Uid>, why: String) {
+        Counters::add(&self.counters.handshakes_refused, 1);
+        self.alarm(NodeEvent::HandshakeRefused { peer: Some(peer.clone()), uid, why });
     }
 
     /// Publishes an event that is logged already.
@@ -199,7 +211,7 @@ impl Observers {
         let alike = || logged.values().filter(|it| it.caller.is_some() == caller.is_some());
         let own = alike().filter(|it| caller.is_some() && it.caller.as_deref() == caller);
         if own.count() >= MOST_OF_ONE {
-            self.log.hold_back();
+            self.log.hold_back(1);
             return true;
         }
         if alike().count() >= MOST_LOGGED {

@@ -24,8 +24,6 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 
 use crate::address::{Address, Uid, UniqueAddress};
-#[cfg(feature = "admin")]
-use crate::association::control::Refusal;
 use crate::association::control::{ControlPdu, MAX_ACCOUNTS_TOLD};
 use crate::association::{AssociationState, LinkId};
 use crate::event::Reason;
@@ -474,14 +472,6 @@ impl Peer {
         let manifest = ReplyName::Own(manifest);
         let reply = OutgoingReply { correlation, manifest, payload };
         self.outbox.offer_reply(&reply)
-    }
-}
-
-#[cfg(feature = "admin")]
-impl AssociationView {
-    /// Returns whether the peer was reached last, and has refused the link.
-    pub(crate) fn has_refused(&self) -> bool {
-        self.last_why.as_ref().is_some_and(|why| Refusal::is_answer(why))
     }
 }
 
