@@ -6,11 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use fastrand::Rng;
 use tellwire::Node;
 use tellwire::admin::Admin;
+use tellwire::membership::downing::{Alone, KeepOldest};
 use tellwire::membership::{MemberStatus, Phase};
 use tellwire::node::{NodeBuilder, Peers};
 use tellwire::service::singleton::Singleton;
@@ -123,6 +125,25 @@ fn with_members_files_the_singleton_never_runs_twice_whoever_is_killed_and_start
     });
 }
 
+#[test]
+fn with_members_files_the_singleton_never_runs_twice_whoever_has_another_strategy() {
+    let setting = Setting { seeds: 6, has_files: true, rare: &[] };
+    play(setting, async |story| {
+        for _ in 0..story.rng.u8(3..=10) {
+            match story.rng.u8(0..8) {
+                0 => story.crash().await,
+                1 | 2 => story.cut_power().await,
+                3 => story.send_off(),
+                4 | 5 => story.change_strategies(),
+                _ => story.start().await,
+            }
+            story.wait().await;
+        }
+        sleep(LONG / 2).await;
+        story.has_run_once_at_a_time();
+    });
+}
+
 /// Plays the usual stories, and those with a `rare` turn unless a variable says which.
 fn play(setting: Setting, plot: impl AsyncFn(&mut Story)) {
     let play = |seed| {
@@ -152,6 +173,8 @@ struct Story {
     size: usize,
     /// Whether the cluster and the singleton have a lease.
     is_leased: bool,
+    /// A bit for each node that has another strategy when it is started.
+    unlike: Arc<AtomicU8>,
     network: Network,
     books: Arc<Books>,
     singletons: BTreeMap<usize, Singleton>,
@@ -169,10 +192,14 @@ impl Story {
         let (size, is_leased) = (rng.usize(2..=6), rng.u8(0..3) == 0);
         let jitter = Duration::from_millis(rng.choice([0, 20, 150]).unwrap());
         let (leases, folder) = (Leases::new(), tempfile::tempdir().unwrap());
+        let unlike = Arc::<AtomicU8>::default();
+        let bits = Arc::clone(&unlike);
         let each = move |number: usize, node: NodeBuilder| {
             let node = node.preset(Preset::Lan).admin(Peers::Any);
             let file = folder.path().join(number.to_string());
             let node = if has_files { node.members_file(file) } else { node };
+            let is_unlike = bits.load(Ordering::Relaxed) >> number & 1 == 1;
+            let node = if is_unlike { node.downing(KeepOldest::new(Alone::Keep)) } else { node };
             if is_leased { node.lease(leases.another_way()) } else { node }
         };
         let network = Network::builder(size).seed(seed).seeds(0..seeds.min(size)).each(each);
@@ -183,6 +210,7 @@ impl Story {
             rng,
             size,
             is_leased,
+            unlike,
             network,
             books: Arc::default(),
             singletons: BTreeMap::new(),
@@ -222,6 +250,12 @@ impl Story {
         };
         done.unwrap();
         self.told.push(told);
+    }
+
+    fn change_strategies(&mut self) {
+        let bits = self.rng.u8(..1 << self.size);
+        self.told.push(format!("other strategies: {bits:06b}"));
+        self.unlike.store(bits, Ordering::Relaxed);
     }
 
     async fn declare_dead(&mut self) {

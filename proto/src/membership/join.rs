@@ -346,6 +346,11 @@ impl Joiner {
         }
     }
 
+    /// Returns whether a node that looks for a cluster as well has other settings than this one.
+    pub(super) fn has_met_unlike(&self) -> bool {
+        !self.unlike.is_empty()
+    }
+
     /// Takes note of whether no seed that runs would answer, member or not, so that silence proves
     /// nothing. Once that is mended, they have their time anew.
     pub(super) fn handle_unproven(&mut self, now: Instant, is_unproven: bool) {
@@ -482,8 +487,12 @@ impl Joiner {
         };
         let (mut unlike, mut later) = (Vec::new(), Vec::new());
         for (_, node, answer) in returning.answers.fresh(now) {
-            if returning.is_left_out_by(answer) {
-                if self.unlike.contains(node) { &mut unlike } else { &mut later }.push(node);
+            let is_left_out = returning.is_left_out_by(answer);
+            let is_free = *answer == Answer::Free && self.goes_by_file();
+            if self.unlike.contains(node) && (is_left_out || is_free) {
+                unlike.push(node);
+            } else if is_left_out {
+                later.push(node);
             }
         }
         for (nodes, why) in
@@ -603,6 +612,9 @@ impl Joiner {
             self.request(now, of, cluster);
         } else if let Some(returning) = returning {
             let mut company = returning.company(now, &self.seeds).unwrap_or_default();
+            if self.goes_by_file() {
+                self.unlike.iter().for_each(|node| _ = company.nodes.remove(node));
+            }
             // A file may be old, so it counts for nothing against those who have refused this node.
             let misses_seed = self.seeds.iter().any(|seed| !company.nodes.contains(seed));
             if self.goes_by_file() && (self.is_unproven || self.is_unlike && misses_seed) {

@@ -195,11 +195,11 @@ impl Missing {
         let words = [
             (
                 "was a member",
-                "is not back: start it again, mend the network if it runs, or wait if it is",
+                "is not back: start it again, see `explain` there if it runs, or wait if it is",
             ),
             (
                 "were members",
-                "are not back: start them again, mend the network if they run, or wait if they are",
+                "are not back: start them again, see `explain` there if they run, or wait if they are",
             ),
         ];
         words.map(|(was, advice)| {

@@ -61,6 +61,7 @@ impl Membership {
         if view.is_converged() {
             let plan = leader::plan(&view, minimum);
             self.unconverged_since = None;
+            self.call_other_heirs(now);
             self.carry_out(now, &plan);
         } else {
             let plan = leader::plan_without_convergence(&view, minimum);

@@ -265,18 +265,32 @@ impl Membership {
         }
     }
 
-    /// Calls those on whom this node has counted to the cluster that it has just formed. Singletons
-    /// wait a while for them: one that does not come may have formed another at the same moment.
+    /// Calls those on whom this node has counted to the cluster that it has just formed: one that
+    /// does not come may have formed another at the same moment.
     pub(super) fn call_company(&mut self, now: Instant) {
         let Some(claim) = self.claim.take() else { return };
-        for node in &claim.company {
-            if node != self.own.address() {
-                self.unwarned.insert(UniqueAddress::new(node.clone(), Uid::new(0)), now);
-                self.ask_stranger(node.clone());
-            }
-        }
+        claim.company.iter().for_each(|node| self.call(now, node));
         self.decided = self.account_for(&claim.company);
         self.claim = Some(claim);
+    }
+
+    /// Calls all that this node knows of, if it leads only newcomers since the full members have
+    /// died. These may have let in others at their last moment, who now do the same.
+    pub(super) fn call_other_heirs(&mut self, now: Instant) {
+        let full = || self.gossip.members().filter(|it| it.up_number().is_some());
+        if full().next().is_some() && full().all(|it| it.status() == MemberStatus::Down) {
+            for node in self.known_elsewhere().cloned().collect::<Vec<_>>() {
+                self.call(now, &node);
+            }
+        }
+    }
+
+    /// Asks a node whether it is in another cluster, and has singletons wait a while for it to join.
+    fn call(&mut self, now: Instant, node: &Address) {
+        if self.gossip.members_at(node).next().is_none() {
+            self.unwarned.insert(UniqueAddress::new(node.clone(), Uid::new(0)), now);
+            self.ask_stranger(node.clone());
+        }
     }
 
     /// Says without whom this node has formed a cluster in place of its former one, if so.
@@ -369,6 +383,10 @@ impl Membership {
         }
         let missing = former.members().iter().filter(|member| !is_here(member));
         let missing = missing.map(|member| member.address.clone()).collect();
+        // Whose strategy is that of the former cluster is not known, and each may keep another side.
+        if here * 2 <= all && self.joiner.has_met_unlike() {
+            return false;
+        }
         match self.downing.decide(&former.parted_from(&missing)) {
             Decision::DownUnreachable => true,
             // A strategy that keeps nobody has ended all: more than half are then proof enough.

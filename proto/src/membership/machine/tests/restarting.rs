@@ -2,6 +2,7 @@
 //! partition.
 
 use super::*;
+use crate::membership::downing::{Alone, KeepOldest};
 
 /// What happens at some tenth of a second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -152,6 +153,22 @@ fn after_a_power_cut_one_node_with_other_settings_keeps_nobody_out() {
 }
 
 #[test]
+fn nodes_with_different_strategies_do_not_each_go_by_their_own() {
+    let (mut world, all) = (World::new(), &[1, 2, 3, 4, 5][..]);
+    for node in [1, 2] {
+        world.launch(node, settings(), Profile::default(), Box::new(KeepOldest::new(Alone::Keep)));
+        let cluster = ClusterId::new(7);
+        world
+            .with(node, |it, now| it.handle_remembered(now, seeds(all), cluster, seeds(all)))
+            .unwrap();
+    }
+    (3..=5).for_each(|node| start_by_file(&mut world, node, (all, all), false));
+    world.run(30);
+    assert_eq!([world.phase(1), world.phase(2)], [Phase::Joining; 2]);
+    world.assert_agreed(&[3, 4, 5]);
+}
+
+#[test]
 fn those_that_a_cluster_has_kept_waiting_take_turns_when_it_has_ended() {
     let (mut world, all) = (World::formed(&[1]), &[1, 2, 3, 4, 5][..]);
     world.cut_off(&[1], &all[1..]);
@@ -176,4 +193,43 @@ fn who_remembers_later_members_has_time_to_hear_of_their_cluster() {
     assert_eq!(world.phase(1), Phase::Joining);
     world.run(10);
     world.assert_agreed(&[1, 2, 3]);
+}
+
+#[test]
+fn a_node_without_a_file_and_with_other_settings_is_no_company_either() {
+    let (mut world, all) = (World::new(), &[1, 2, 3][..]);
+    start_by_file(&mut world, 1, (all, all), true);
+    world.start(2, all);
+    world.run(30);
+    let said = world.nodes[&1].explain(world.now).problems().concat();
+    assert!(said.contains("it does not count mem://Test@node:2: other settings"), "{said}");
+}
+
+/// Returns for whom the singletons of a node wait.
+fn awaited(world: &World, node: u16) -> Option<Address> {
+    Some(world.nodes[&node].last_unwarned()?.1.address().clone())
+}
+
+#[test]
+fn singletons_wait_until_those_have_joined_on_whom_a_new_cluster_has_counted() {
+    let (mut world, all) = (World::new(), &[1, 2][..]);
+    world.drop_next = Some(|pdu| matches!(pdu, MembershipPdu::Join { .. }));
+    [2, 1].into_iter().for_each(|node| start_by_file(&mut world, node, (all, all), false));
+    assert_eq!((world.phase(1), awaited(&world, 1)), (Phase::Member, Some(address(2))));
+    world.run(3);
+    assert_eq!(awaited(&world, 1), None);
+}
+
+#[test]
+fn singletons_of_a_newcomer_that_outlives_all_full_members_wait_for_others_like_it() {
+    let mut world = World::formed(&[1]);
+    world.start(2, &[1, 2, 3]);
+    let first = world.nodes[&1].own().clone();
+    world.crash(1);
+    world.with(2, |node, now| node.handle_replaced(now, &first));
+    world.run(2);
+    assert_eq!(
+        (world.status(2, 2), awaited(&world, 2)),
+        (Some(MemberStatus::Up), Some(address(3)))
+    );
 }
