@@ -29,11 +29,20 @@ pub(super) async fn answer(
     question: Question,
     by: &str,
 ) -> Result<String, String> {
+    let is_order = node.upgrade().is_some_and(|it| log_order(&it, by, "this node", &question));
+    let answer = carry_out(node, question, by).await;
+    if let (true, Err(why)) = (is_order, &answer) {
+        let why: String = why.chars().take(LONGEST_ORDER).collect();
+        tracing::info!(by, why, "an operator's order was refused, or has failed");
+    }
+    answer
+}
+
+async fn carry_out(node: &WeakNode, question: Question, by: &str) -> Result<String, String> {
     // None of these holds the node while it waits: that ends with its last handle.
     let here = || node.upgrade().ok_or("the node has stopped");
     let cluster = || here().map(|node| node.cluster());
     let records = || here().map(|node| Records::of(&node));
-    log_order(&here()?, by, "this node", &question);
     match question {
         Question::Ping => json(&()),
         Question::Node => {
@@ -105,28 +114,28 @@ fn record(node: &Node, with: &str, payloads: bool, by: &str) -> Result<Arc<Recor
     Ok(recorder)
 }
 
-/// Says in the log who has given an order to a node, if the question is one.
-pub(super) fn log_order(node: &Node, by: &str, at: &str, question: &Question) {
+/// Says in the log who has given an order to a node, if the question is one; returns whether it has.
+pub(super) fn log_order(node: &Node, by: &str, at: &str, question: &Question) -> bool {
     match question {
         Question::Join { seeds } => log(node, by, &format!("{at} joins {}", seeds.join(", "))),
         Question::Leave => log(node, by, &format!("{at} leaves its cluster")),
         Question::Down { node: dead, .. } => log(node, by, &format!("{at} declares {dead} dead")),
         Question::TryAgain { journal, .. } => {
-            log(node, by, &format!("{at} tries records of {journal} again"));
+            log(node, by, &format!("{at} tries records of {journal} again"))
         }
         Question::Forget { journal, follower } => {
-            log(node, by, &format!("{at} keeps nothing of {journal} for {follower}"));
+            log(node, by, &format!("{at} keeps nothing of {journal} for {follower}"))
         }
-        _ => {}
+        _ => false,
     }
 }
 
 /// Says in the log who has told the node to do something, whatever else is logged.
-fn log(node: &Node, by: &str, order: &str) {
-    if let Some(held_back) = Records::of(node).orders.admit() {
-        let order: String = order.chars().take(LONGEST_ORDER).collect();
-        tracing::info!(by, order, held_back, "an operator's order has come; it may be refused");
-    }
+fn log(node: &Node, by: &str, order: &str) -> bool {
+    let Some(held_back) = Records::of(node).orders.admit() else { return false };
+    let order: String = order.chars().take(LONGEST_ORDER).collect();
+    tracing::info!(by, order, held_back, "an operator's order has come; it may be refused");
+    true
 }
 
 fn json(answer: &impl Serialize) -> Result<String, String> {

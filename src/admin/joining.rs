@@ -65,7 +65,8 @@ async fn silence(core: &Arc<Core>, nodes: Vec<Address>) -> Option<String> {
     while let Some(told) = asked.join_next().await {
         reasons.push(told.ok().flatten()?);
     }
-    let why =
-        || format!("none of these seeds answers, so it stays as it is: {}", reasons.join("; "));
+    let why = || {
+        format!("none of the new seeds talks to it, so it stays as it is: {}", reasons.join("; "))
+    };
     (!reasons.is_empty()).then(why)
 }

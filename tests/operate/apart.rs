@@ -154,7 +154,7 @@ async fn a_member_does_not_join_through_a_seed_that_does_not_answer() {
     shop.when_up(1).await;
     let nobody = Net::Tcp.nobody().address.endpoint().to_string();
     let (code, why) = fails(&["-n", &shop.address(0), "join", &nobody]).await;
-    assert!(code == 4 && why.contains("none of these seeds answers"), "{code}: {why}");
+    assert!(code == 4 && why.contains("none of the new seeds talks"), "{code}: {why}");
     // Its seeds are what they were.
     let said = tellwire(&["-n", &shop.address(0), "explain"]).await;
     assert_eq!(said.status.code(), Some(0), "{}", text(&said.stdout));

@@ -7,8 +7,8 @@ use tellwire::testkit::Network;
 use tellwire::transport::{Identity, Tls};
 
 use crate::causes::{Log, renew};
-use crate::common::Net;
 use crate::common::pki::Authority;
+use crate::common::{Net, until};
 
 fn count(log: &Log, words: &str) -> usize {
     log.lines().iter().filter(|line| !line.starts_with("DEBUG") && line.contains(words)).count()
@@ -104,6 +104,7 @@ async fn equal_dead_letters_are_one_line_and_the_next_one_counts_them() {
 
 #[tokio::test]
 async fn an_order_to_join_that_is_refused_leaves_nothing_behind() {
+    let (log, _guard) = Log::start();
     let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
     let secret = "6f1ed002ab5595859014ebf0951522d9";
     let member = node().shared_secret(secret).start().await.unwrap();
@@ -120,7 +121,9 @@ async fn an_order_to_join_that_is_refused_leaves_nothing_behind() {
         assert!(error.contains(why), "{error}");
         assert_eq!(admin.associations().await.unwrap().len(), 0, "it goes on dialling {seed}");
     }
-    assert_eq!(member.stats().dead_letters, []);
+    assert_eq!((member.stats().dead_letters, member.stats().handshakes_refused), (vec![], 2));
+    until("the other side to hear why", || open.stats().handshakes_refused == 1).await;
+    assert_eq!(count(&log, "an operator's order was refused"), 3);
     assert_eq!(admin.problems().await.unwrap(), [""; 0]);
     let alike = node().shared_secret(secret).start().await.unwrap();
     admin.join([alike.address().to_string()]).await.unwrap();

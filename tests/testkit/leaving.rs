@@ -396,3 +396,15 @@ async fn who_reaches_no_member_does_not_say_that_it_misses_only_some() {
     }
     assert_eq!(last.phase(), Phase::Joining);
 }
+
+#[tokio::test(start_paused = true)]
+async fn who_has_ended_is_not_said_to_be_kept_out() {
+    let each = |number, node: NodeBuilder| node.preset([Preset::Lan, Preset::Wan][number / 2]);
+    let network = Network::builder(3).seeds([0]).each(each).start().await.unwrap();
+    let said = async || network.node(0).unwrap().cluster().explain().await.unwrap().problems();
+    sleep(Duration::from_secs(10)).await;
+    assert!(said().await.concat().contains("is not let in"));
+    network.node(2).unwrap().shutdown(Duration::from_secs(5)).await;
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(said().await, [""; 0]);
+}

@@ -359,6 +359,8 @@ impl Gossiper {
     fn explain(&self) -> Explanation {
         let mut explanation = self.machine.explain(now());
         explain_silence(&self.core, &self.machine, &mut explanation);
+        // Who has ended asks no more.
+        explanation.turned_away.retain(|(who, _)| self.core.live_incarnation(who).is_some());
         explanation.unheard = unheard(&self.core, &self.machine);
         explanation.remarks.extend(self.halves.remark());
         let obstacle = self.one_cluster.remark(&self.machine);

@@ -388,7 +388,7 @@ fn report(core: &Core, hello: Option<&Hello>, refusal: &Refusal, why: String) {
     core.observers.report(event, refusal.is_about_proof());
 }
 
-async fn tell_refusal(core: &Core, writer: &mut LinkWriter, refusal: Refusal) {
+pub(super) async fn tell_refusal(core: &Core, writer: &mut LinkWriter, refusal: Refusal) {
     let mut out = Vec::new();
     if let Err(fault) = frame::encode_control(&ControlPdu::Refuse(refusal), &mut out) {
         tracing::error!(%fault, "a refusal of this node's own");

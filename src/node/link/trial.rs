@@ -5,13 +5,15 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use super::HANDSHAKE_LIMIT;
-use super::accept::read_frame;
+use super::accept::{read_frame, tell_refusal};
 use super::dial::dial;
 use super::proof::{answer, write};
 use crate::address::Address;
 use crate::association::control::{ControlPdu, Refusal};
+use crate::event::NodeEvent;
 use crate::frame::{ClusterFrame, FrameFault};
 use crate::node::core::Core;
+use crate::node::observers::Counters;
 use crate::node::peer::input::check_names;
 use crate::secret::ProofPdu;
 use crate::transport::{Link, with_causes};
@@ -33,7 +35,12 @@ impl Core {
         let limit = self.time_to_answer();
         let trial = async {
             let link = dial(self, at, limit).await.map_err(|error| with_causes(&error))?;
-            self.try_over(link, at).await
+            self.try_over(link, at).await.inspect_err(|why| {
+                // No alarm: it is over with the answer to whoever wanted to know.
+                Counters::add(&self.observers.counters.handshakes_refused, 1);
+                let (peer, why) = (Some(at.clone()), why.clone());
+                self.observers.event(NodeEvent::HandshakeRefused { peer, uid: None, why });
+            })
         };
         timeout(limit, trial).await.unwrap_or_else(|_| Err(self.no_answer()))
     }
@@ -59,7 +66,13 @@ impl Core {
                     lack = lack.and(Some(Refusal::OtherSecret));
                 }
                 Said::Proof(_) => lack = None,
-                Said::Welcome => break lack.or(check_names(names.as_ref(), at).err()),
+                Said::Welcome => {
+                    let Some(why) = check_names(names.as_ref(), at).err().or(lack) else {
+                        break None;
+                    };
+                    tell_refusal(self, &mut writer, why.clone()).await;
+                    break Some(why);
+                }
                 Said::Refusal(why) => break Some(why).filter(lasts),
             }
         };

@@ -66,7 +66,7 @@ impl Task {
             (Some(host), _) => out_of_reach(&host),
             // In brackets, so that members who say it at other times say the same.
             (None, Some((left, (_, lost)))) => format!(
-                "it waits for a member that has gone unheard, and may still run it ({} s more for {})",
+                "it waits for a former member, which may still run it ({} s more for {})",
                 left.as_secs() + 1,
                 lost.address()
             ),
