@@ -31,11 +31,15 @@ pub(super) async fn answer(
 ) -> Result<String, String> {
     let is_order = node.upgrade().is_some_and(|it| log_order(&it, by, "this node", &question));
     let answer = carry_out(node, question, by).await;
-    if let (true, Err(why)) = (is_order, &answer) {
+    answer.inspect_err(|why| log_refusal(is_order, by, why))
+}
+
+/// Says in the log that nothing may have come of an order, if that is logged itself.
+pub(super) fn log_refusal(is_logged: bool, by: &str, why: &str) {
+    if is_logged {
         let why: String = why.chars().take(LONGEST_ORDER).collect();
         tracing::info!(by, why, "an operator's order was refused, or has failed");
     }
-    answer
 }
 
 async fn carry_out(node: &WeakNode, question: Question, by: &str) -> Result<String, String> {

@@ -1,6 +1,6 @@
 //! Questions to another member, which this node asks for those who do not reach it.
 
-use super::answer::{log_order, members};
+use super::answer::{log_order, log_refusal, members};
 use super::client::{AdminError, ask_admin};
 use super::question::{Question, path_at};
 use crate::address::Address;
@@ -21,15 +21,15 @@ pub(super) async fn pass_on(
     by: &str,
 ) -> Result<String, String> {
     // Not held while it waits: a node ends with its last handle.
-    let (there, by_way_of) = {
+    let (there, by_way_of, is_logged) = {
         let here = node.upgrade().ok_or("the node has stopped")?;
         if !members(&here).iter().any(|member| member.node().address() == to) {
             return Err(format!(
                 "{to} is no member of its cluster, and it passes questions on to members alone"
             ));
         }
-        log_order(&here, by, to.as_str(), question);
-        (here.resolve(path_at(to)).map_err(|error| error.to_string())?, here.address())
+        let is_logged = log_order(&here, by, to.as_str(), question);
+        (here.resolve(path_at(to)).map_err(|error| error.to_string())?, here.address(), is_logged)
     };
     let is_member = || {
         let lives = |it: &Member| it.node().address() == to && it.status() != MemberStatus::Down;
@@ -38,13 +38,14 @@ pub(super) async fn pass_on(
             members.is_empty() || members.iter().any(lives)
         })
     };
-    let by = question.is_order().then_some(by);
-    ask_admin(&there, (None, by), question).await.map_err(|error| match error {
+    let answer = ask_admin(&there, (None, question.is_order().then_some(by)), question).await;
+    let answer = answer.map_err(|error| match error {
         // Whoever asks is not this node, and can do no more than ask through another member.
         AdminError::NotAllowed { node } if !is_member() => format!("{node} is no member any more"),
         AdminError::NotAllowed { node } => {
             format!("{node} {TAKES_NO_QUESTIONS} of the member {by_way_of}")
         }
         error => error.to_string(),
-    })
+    });
+    answer.inspect_err(|why| log_refusal(is_logged, by, why))
 }

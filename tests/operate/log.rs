@@ -125,6 +125,8 @@ async fn an_order_to_join_that_is_refused_leaves_nothing_behind() {
     until("the other side to hear why", || open.stats().handshakes_refused == 1).await;
     assert_eq!(count(&log, "an operator's order was refused"), 3);
     assert_eq!(admin.problems().await.unwrap(), [""; 0]);
+    let itself = format!("localhost:{}", member.address().port());
+    assert!(admin.join([itself]).await.unwrap_err().to_string().contains("leads back"));
     let alike = node().shared_secret(secret).start().await.unwrap();
     admin.join([alike.address().to_string()]).await.unwrap();
 }

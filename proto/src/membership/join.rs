@@ -495,6 +495,9 @@ impl Joiner {
                 later.push(node);
             }
         }
+        if let (Some(node), true) = (self.unlike.first(), unlike.is_empty()) {
+            remarks.push(format!("{node} had other settings, so more than half are needed"));
+        }
         for (nodes, why) in
             &[(unlike, "other settings"), (later, "last in a cluster without this node")]
         {

@@ -36,10 +36,14 @@ impl Core {
         let trial = async {
             let link = dial(self, at, limit).await.map_err(|error| with_causes(&error))?;
             self.try_over(link, at).await.inspect_err(|why| {
-                // No alarm: it is over with the answer to whoever wanted to know.
+                // No alarm, nor does it stand for a later one: it is over with the answer.
                 Counters::add(&self.observers.counters.handshakes_refused, 1);
                 let (peer, why) = (Some(at.clone()), why.clone());
-                self.observers.event(NodeEvent::HandshakeRefused { peer, uid: None, why });
+                let event = NodeEvent::HandshakeRefused { peer, uid: None, why };
+                if let Some(held_back) = self.log.admit() {
+                    tracing::info!(held_back, "{event}");
+                }
+                self.observers.publish_event(event);
             })
         };
         timeout(limit, trial).await.unwrap_or_else(|_| Err(self.no_answer()))
@@ -84,5 +88,6 @@ impl Core {
 /// Returns whether a refusal holds however a node is asked: one that has another address than that
 /// by which it was dialled says so, and is asked there.
 fn lasts(why: &Refusal) -> bool {
-    why.is_about_proof() || matches!(why, Refusal::System { .. } | Refusal::Version { .. })
+    why.is_about_proof()
+        || matches!(why, Refusal::System { .. } | Refusal::Version { .. } | Refusal::OwnAddress)
 }
