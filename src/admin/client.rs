@@ -49,9 +49,10 @@ pub enum AdminError {
     },
     /// The node takes questions, but not of this one.
     #[error(
-        "{node} takes no questions of this node: `.admin(…)` in its program says whose it takes. With \
-         `Peers::Members` ask through a member; with `Peers::Trusted` also from its machine, or with a certificate \
-         or the shared secret; with `Peers::Authenticated` only with one of these two; with `Peers::named`, with a certificate that has one of the names, \
+        "{node} takes no questions of this node: `.admin(…)` in its program says whose it takes. \
+         With `Peers::Members` ask through a member; with `Peers::Trusted` also from its machine, \
+         or with a certificate or the shared secret; with `Peers::Authenticated` only with one of \
+         these two; with `Peers::named`, with a certificate that has one of the names, \
          unless it allows anonymous clients: then it sees none"
     )]
     NotAllowed {

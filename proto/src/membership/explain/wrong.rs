@@ -199,7 +199,8 @@ impl Missing {
             ),
             (
                 "were members",
-                "are not back: start them again, see `explain` there if they run, or wait if they are",
+                "are not back: start them again, see `explain` there if they run, \
+                 or wait if they are",
             ),
         ];
         words.map(|(was, advice)| {

@@ -285,7 +285,7 @@ impl Membership {
         }
     }
 
-    /// Asks a node whether it is in another cluster, and has singletons wait a while for it to join.
+    /// Asks a node whether it is in another cluster, and has singletons wait a while for it.
     fn call(&mut self, now: Instant, node: &Address) {
         if self.gossip.members_at(node).next().is_none() {
             self.unwarned.insert(UniqueAddress::new(node.clone(), Uid::new(0)), now);
@@ -383,7 +383,7 @@ impl Membership {
         }
         let missing = former.members().iter().filter(|member| !is_here(member));
         let missing = missing.map(|member| member.address.clone()).collect();
-        // Whose strategy is that of the former cluster is not known, and each may keep another side.
+        // Nobody knows whose strategy the former cluster had, and each may keep another side.
         if here * 2 <= all && self.joiner.has_met_unlike() {
             return false;
         }
