@@ -118,7 +118,7 @@ fn record(node: &Node, with: &str, payloads: bool, by: &str) -> Result<Arc<Recor
     Ok(recorder)
 }
 
-/// Logs who has given an order to a node, if the question is one. Returns whether it is.
+/// Logs who has given an order to a node, if the question is one. Returns whether it was logged.
 pub(super) fn log_order(node: &Node, by: &str, at: &str, question: &Question) -> bool {
     match question {
         Question::Join { seeds } => log(node, by, &format!("{at} joins {}", seeds.join(", "))),
