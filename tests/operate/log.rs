@@ -130,3 +130,25 @@ async fn an_order_to_join_that_is_refused_leaves_nothing_behind() {
     let alike = node().shared_secret(secret).start().await.unwrap();
     admin.join([alike.address().to_string()]).await.unwrap();
 }
+
+#[tokio::test]
+async fn the_first_line_says_where_a_node_listens_that_advertises_a_name() {
+    let (log, _guard) = Log::start();
+    let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0");
+    let _node = builder.advertise("tcp://localhost:2551").start().await.unwrap();
+    assert_eq!(count(&log, "listens=tcp://127.0.0.1:"), 1, "{:#?}", log.lines());
+}
+
+#[tokio::test]
+async fn who_passes_an_order_on_says_that_it_was_refused() {
+    let (log, _guard) = Log::start();
+    let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
+    let between = node().admin(Peers::Members).start().await.unwrap();
+    between.cluster().join([between.address()]).await.unwrap();
+    let deaf = node().seeds([between.address()]).start().await.unwrap();
+    deaf.cluster().when_up().await.unwrap();
+    let admin = Admin::new(&between, &between.address()).unwrap();
+    admin.of(&deaf.address()).leave().await.unwrap_err();
+    let lines = ["order has come", "order was refused"].map(|words| count(&log, words));
+    assert_eq!(lines, [1, 1], "{:#?}", log.lines());
+}

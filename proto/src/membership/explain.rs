@@ -65,6 +65,8 @@ pub struct Explanation {
     pub accusations: Vec<Accusation>,
     /// Nodes that ask this one to let them in, and have other settings.
     pub turned_away: Vec<(Address, JoinRefusal)>,
+    /// Which values such nodes have in place of the cluster's, in words.
+    pub(super) contrasts: Vec<(Address, String)>,
     /// Nodes that were members with this one before its cluster was formed anew, and are not back.
     pub missing: Vec<Missing>,
     /// Members that are not Up yet, and why.
@@ -320,7 +322,7 @@ impl Explanation {
             writeln!(f, "{}", OneLine(line))?;
         }
         for (joiner, why) in self.turned_away.iter().take(MOST_LISTED) {
-            writeln!(f, "{joiner} is not let in: {why}")?;
+            writeln!(f, "{}", self.kept_out(joiner, why))?;
         }
         for waiting in &self.waiting {
             writeln!(f, "{waiting}")?;

@@ -100,6 +100,8 @@ pub(super) struct Joiner {
     is_unproven: bool,
     /// Nodes that are asked, are in no cluster, and have other settings.
     unlike: BTreeSet<Address>,
+    /// One of them, and which values it has in place of those of this node.
+    contrast: Option<(Address, String)>,
     attempts: u32,
     steps: VecDeque<JoinStep>,
 }
@@ -139,6 +141,7 @@ impl Joiner {
             is_unlike: false,
             is_unproven: false,
             unlike: BTreeSet::new(),
+            contrast: None,
             attempts: 0,
             steps: VecDeque::new(),
         }
@@ -338,11 +341,14 @@ impl Joiner {
     }
 
     /// Takes note of whether a node that looks for a cluster as well has the settings of this one.
-    pub(super) fn handle_settings(&mut self, of: &Address, fit: bool) {
+    pub(super) fn handle_settings(&mut self, of: &Address, fit: bool, contrast: Option<String>) {
         if fit {
             self.unlike.remove(of);
         } else if self.asks(of) && self.unlike.len() < MOST_UNLIKE {
             self.unlike.insert(of.clone());
+        }
+        if self.unlike.first() == Some(of) {
+            self.contrast = contrast.map(|it| (of.clone(), it));
         }
     }
 
@@ -498,8 +504,14 @@ impl Joiner {
         if let (Some(node), true) = (self.unlike.first(), unlike.is_empty()) {
             remarks.push(format!("{node} had other settings, so more than half are needed"));
         }
+        let other = match &self.contrast {
+            Some((node, has)) if unlike.contains(&node) => {
+                format!("other settings ({node} has {has})")
+            }
+            _ => "other settings".to_owned(),
+        };
         for (nodes, why) in
-            &[(unlike, "other settings"), (later, "last in a cluster without this node")]
+            &[(unlike, other.as_str()), (later, "last in a cluster without this node")]
         {
             if !nodes.is_empty() {
                 remarks.push(format!("it does not count {}: {why}", list(nodes)));

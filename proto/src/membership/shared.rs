@@ -26,18 +26,42 @@ impl SharedSettings {
         texts.filter(differs).map(|(name, _)| name)
     }
 
-    /// Returns the names of the settings that have a value here and in `other`, and not the same.
-    fn different_values(&self, other: &Self) -> Vec<Label> {
-        let values = other.0.iter().filter(|(name, _)| name.as_str().contains(VALUE));
-        let differs = |(name, value): &(&Label, &Label)| {
-            self.0.get(*name).is_some_and(|theirs| theirs != *value)
-        };
-        let setting = |name: &Label| name.as_str().split(VALUE).next()?.parse().ok();
-        // Several values of one setting follow each other.
+    /// Returns the values that are here and in `other`, and not the same: name, this one, that one.
+    fn different_values<'a>(&'a self, other: &'a Self) -> Vec<(&'a str, &'a Label, &'a Label)> {
+        let mut all = Vec::new();
+        for (name, that) in &other.0 {
+            match self.0.get(name) {
+                Some(this) if this != that && name.as_str().contains(VALUE) => {
+                    all.push((name.as_str(), this, that));
+                }
+                _ => {}
+            }
+        }
+        all
+    }
+
+    /// Returns the names of the settings that have such values.
+    fn different_settings(&self, other: &Self) -> Vec<Label> {
+        let setting = |(name, ..): (&str, _, _)| name.split(VALUE).next()?.parse().ok();
         let mut names: Vec<_> =
-            values.filter(differs).filter_map(|(name, _)| setting(name)).collect();
+            self.different_values(other).into_iter().filter_map(setting).collect();
+        // Several values of one setting follow each other.
         names.dedup();
         names
+    }
+
+    /// Says which values these have in place of the `required` ones. A node of the first version
+    /// names no values.
+    pub(super) fn contrast(&self, required: &Self) -> Option<String> {
+        let mut said = Vec::new();
+        for (name, this, that) in self.different_values(required) {
+            said.push(match name.split_once(VALUE)? {
+                // The only setting with several values.
+                (setting @ "detector", value) => format!("{setting} {value} {this}, not {that}"),
+                (setting, _) => format!("{setting} {this}, not {that}"),
+            });
+        }
+        (!said.is_empty()).then(|| said.join("; "))
     }
 
     /// Adds the word that the node knows every PDU of this version, if there is room for it.
@@ -61,7 +85,7 @@ impl SharedSettings {
     #[must_use]
     pub fn check(&self, required: &Self) -> Admission {
         let names = match self.is_marked() {
-            true => self.different_values(required),
+            true => self.different_settings(required),
             false => self.mismatches(required).cloned().collect(),
         };
         if names.is_empty() { Admission::Granted } else { Admission::Incompatible { names } }

@@ -135,8 +135,9 @@ pub(crate) async fn persist<T>(
                 | AdminError::Unknown { .. }),
             ) if begin.elapsed() < PERSISTENCE => {
                 if !was_away {
+                    let why = clean(&error.to_string());
                     // Whoever reads only the answers has closed the rest.
-                    drop(writeln!(stderr(), "tellwire: {}", clean(&error.to_string())));
+                    drop(writeln!(stderr(), "tellwire: trying again for {PERSISTENCE:?}: {why}"));
                     was_away = true;
                 }
                 sleep(Duration::from_secs(1)).await;

@@ -56,7 +56,7 @@ impl Explanation {
         add(self.missing.iter().filter(is_away).map(Missing::wrong).collect());
         let is_said = |why: &JoinRefusal| is_unlike && matches!(why, JoinRefusal::Settings { .. });
         let kept = self.turned_away.iter().filter(|(_, why)| !is_said(why));
-        add(kept.map(|(who, why)| kept_out(who, why)).collect());
+        add(kept.map(|(who, why)| self.kept_out(who, why)).collect());
         add(self.islands.iter().filter(lasts).map(Island::wrong).collect());
         add(self.waiting.iter().filter(waits).map(Waiting::wrong).collect());
         let remarks = self.remarks.iter().filter(|it| !self.is_of_unreachable(it));
@@ -71,6 +71,26 @@ impl Explanation {
         let blocking = self.accusations.iter().filter(|it| it.effect == AccusationEffect::Blocks);
         let mut lost = blocking.map(|it| it.subject.address());
         lost.any(|node| remark.ends_with(&out_of_reach(node)))
+    }
+
+    /// Says that a node is not let in.
+    #[inline]
+    pub(super) fn kept_out(&self, node: &Address, why: &JoinRefusal) -> Wrong {
+        let of_several = match why {
+            JoinRefusal::Settings { names } => format!(
+                "they must have the same settings as the cluster, and differ in {}{}",
+                list(names),
+                crate::membership::event::or_lease(names)
+            ),
+            JoinRefusal::WasRemoved | JoinRefusal::Full => why.to_string(),
+        };
+        let contrast = self.contrasts.iter().find(|(who, _)| who == node);
+        let has = |who| contrast.map_or_else(String::new, |(_, it)| format!(" ({who} {it})"));
+        let said = [
+            format!("is not let in: {why}{}", has("it has")),
+            format!("are not let in: {of_several}{}", has("they have")),
+        ];
+        Wrong::of_each(node, node, said, Met::default())
     }
 
     /// Returns whether a node asks this one in vain to be let in.
@@ -167,21 +187,6 @@ fn reasons(silent: &[SilentSeed]) -> Vec<(&str, Vec<&Address>)> {
 #[must_use]
 pub fn out_of_reach(host: &Address) -> String {
     format!("this node does not reach {host}, where it runs")
-}
-
-/// Says that a node is not let in.
-#[inline]
-fn kept_out(node: &Address, why: &JoinRefusal) -> Wrong {
-    let of_several = match why {
-        JoinRefusal::Settings { names } => format!(
-            "they must have the same settings as the cluster, and differ in {}{}",
-            list(names),
-            crate::membership::event::or_lease(names)
-        ),
-        JoinRefusal::WasRemoved | JoinRefusal::Full => why.to_string(),
-    };
-    let said = [format!("is not let in: {why}"), format!("are not let in: {of_several}")];
-    Wrong::of_each(node, node, said, Met::default())
 }
 
 impl Missing {

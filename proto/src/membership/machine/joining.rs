@@ -89,7 +89,7 @@ impl Membership {
     ) {
         let fit = settings.check(&self.shared) == Admission::Granted;
         if theirs.is_none() {
-            self.joiner.handle_settings(from.address(), fit);
+            self.joiner.handle_settings(from.address(), fit, settings.contrast(&self.shared));
             if let Some(card) = self.known_card(now).filter(|_| fit && settings.is_marked()) {
                 self.send_card(from, card);
             }
@@ -135,7 +135,7 @@ impl Membership {
             None => {
                 // Its time runs with all that it asks, whichever of them it joins through.
                 self.holds_back(now, from);
-                self.report_refused_joiner(now, from, &self.admission(from, settings));
+                self.report_refused_joiner(now, from, settings);
             }
             Some(theirs) if self.cluster == Some(theirs) => self.take_as_stranger(now, from),
             Some(theirs) => {
@@ -510,10 +510,10 @@ impl Membership {
         &mut self,
         now: Instant,
         joiner: &UniqueAddress,
-        admission: &Admission,
+        settings: &SharedSettings,
     ) {
-        let why = refusal(admission.clone());
-        self.note_turned_away(now, joiner.address(), why.as_ref());
+        let why = refusal(self.admission(joiner, settings));
+        self.note_turned_away(now, joiner.address(), why.as_ref(), settings);
         if let Some(why) = why {
             self.report_join_refused(now, joiner.clone(), self.own.clone(), why);
         }

@@ -161,7 +161,7 @@ pub struct Membership {
     refused_at: Option<Instant>,
     /// Whom this member does not let in because of its settings, with the time of the last
     /// question.
-    turned_away: LiteMap<Address, (Instant, JoinRefusal)>,
+    turned_away: LiteMap<Address, outsiders::TurnedAway>,
     pledges: Pledges,
     strangers: Strangers,
     acquaintances: Acquaintances,

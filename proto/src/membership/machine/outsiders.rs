@@ -12,6 +12,15 @@ use crate::membership::event::JoinRefusal;
 use crate::membership::explain::Missing;
 use crate::membership::pdu::{Admission, MembershipPdu};
 use crate::membership::returning::Returning;
+use crate::membership::shared::SharedSettings;
+
+/// The last question of a node with other settings.
+#[derive(Debug, Clone)]
+pub(super) struct TurnedAway {
+    at: Instant,
+    why: JoinRefusal,
+    contrast: Option<String>,
+}
 
 impl Membership {
     /// Notes each question of a node that is not let in as it is. Who is full is not at fault, and
@@ -21,14 +30,17 @@ impl Membership {
         now: Instant,
         joiner: &Address,
         why: Option<&JoinRefusal>,
+        settings: &SharedSettings,
     ) {
-        self.turned_away.retain(|_, (at, _)| now < *at + ASKS_AGAIN_WITHIN);
+        self.turned_away.retain(|_, it| now < it.at + ASKS_AGAIN_WITHIN);
         let Some(why @ JoinRefusal::Settings { .. }) = why else {
             self.turned_away.remove(joiner);
             return;
         };
         if self.turned_away.len() < MOST_REFUSED || self.turned_away.contains_key(joiner) {
-            self.turned_away.insert(joiner.clone(), (now, why.clone()));
+            let contrast = settings.contrast(&self.shared);
+            self.turned_away
+                .insert(joiner.clone(), TurnedAway { at: now, why: why.clone(), contrast });
         }
     }
 
@@ -65,8 +77,19 @@ impl Membership {
         let still_asks = |joiner: &Address, at: Instant| {
             now < at + ASKS_AGAIN_WITHIN && self.gossip.members_at(joiner).next().is_none()
         };
-        let lately = self.turned_away.iter().filter(|(joiner, (at, _))| still_asks(joiner, *at));
-        lately.map(|(joiner, (_, why))| (joiner.clone(), why.clone())).collect()
+        let lately = self.turned_away.iter().filter(|(joiner, it)| still_asks(joiner, it.at));
+        lately.map(|(joiner, it)| (joiner.clone(), it.why.clone())).collect()
+    }
+
+    /// Returns which values they have in place of the cluster's.
+    pub(super) fn contrasts(&self) -> Vec<(Address, String)> {
+        let mut all = Vec::new();
+        for (joiner, question) in &self.turned_away {
+            if let Some(contrast) = &question.contrast {
+                all.push((joiner.clone(), contrast.clone()));
+            }
+        }
+        all
     }
 
     /// Returns the seeds that may be in another cluster: those that were never members with this

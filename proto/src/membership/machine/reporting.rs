@@ -45,6 +45,7 @@ impl Membership {
             unreachable_data_centres: self.lost_data_centres(),
             accusations: self.accusations(&obstacles.unreachable),
             turned_away: self.turned_away(now),
+            contrasts: self.contrasts(),
             missing: self.missing(now),
             waiting: self.waiting(&view),
             downing: self.forecast(now),

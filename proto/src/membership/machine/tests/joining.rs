@@ -324,6 +324,8 @@ fn a_node_that_other_settings_keep_out_is_named_as_long_as_it_asks() {
     let named = |world: &World| world.nodes[&1].explain(world.now).turned_away.len();
     world.run(600);
     assert_eq!(named(&world), 1);
+    let said = world.nodes[&1].explain(world.now).problems().concat();
+    assert!(said.contains("detector pause 5s, not "), "{said}");
     world.crash(3);
     world.run(60);
     assert_eq!(named(&world), 0);

@@ -203,6 +203,7 @@ fn a_node_without_a_file_and_with_other_settings_is_no_company_either() {
     world.run(30);
     let said = world.nodes[&1].explain(world.now).problems().concat();
     assert!(said.contains("it does not count mem://Test@node:2: other settings"), "{said}");
+    assert!(said.contains("(mem://Test@node:2 has heartbeat.interval 1s, not 2s)"), "{said}");
     world.crash(2);
     world.run(10);
     let said = world.nodes[&1].explain(world.now).problems().concat();
