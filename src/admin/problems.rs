@@ -342,6 +342,16 @@ mod tests {
     }
 
     #[test]
+    fn who_is_refused_and_cannot_be_asked_for_that_is_one_line() {
+        let why = "the certificate of the peer has expired: it was valid until May";
+        let unasked = of([3], &format!(" is a member, but this command cannot ask it: {why}"));
+        let refused = |node| format!("a handshake was refused: {why} ({})", of([node], ""));
+        assert_eq!(distinct(vec![refused(3), unasked.clone()]), [&*unasked]);
+        assert!(!covers(&unasked, &refused(4)));
+        assert!(covers(&of([3], &format!(" is unreachable ({why})")), &unasked));
+    }
+
+    #[test]
     fn another_cluster_is_one_line_whoever_of_it_is_known() {
         let line = |node, id: &str| {
             of([node], &format!(" belongs to another cluster, {id}, members: 2: they"))

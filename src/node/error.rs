@@ -159,7 +159,7 @@ pub enum AskError {
     /// [`Reason::NoReply`] and [`Reason::Panicked`] it may have been processed, and with
     /// [`Reason::TooLarge`] and [`Reason::OutboxFull`], which may be about the reply; with the
     /// others it was not.
-    #[error("the ask has failed: {0}")]
+    #[error("the ask has failed: {}{}", .0, where_to_look(*.0))]
     Failed(Reason),
     /// The peer was not reached at all in that time, for this reason. A message that waits for it
     /// may still arrive if it comes back soon.
@@ -188,6 +188,14 @@ impl AskError {
             }
             Self::Failed(reason) => reason.may_have_run(),
         }
+    }
+}
+
+/// Says where the cause is that a reason has no room for.
+fn where_to_look(reason: Reason) -> &'static str {
+    match reason {
+        Reason::HandshakeRefused => " (the log says why, as does `NodeEvent::HandshakeRefused`)",
+        _ => "",
     }
 }
 

@@ -404,3 +404,25 @@ async fn members_that_take_questions_of_the_operator_alone_are_all_asked() {
     assert!(letter.contains("of operator only, not of laptop"), "who has tried: {letter}");
     assert!(letter.contains("/user/ear") && first.stats().dead_letters_total() == 1, "{letter}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_several_members_say_of_themselves_is_one_line() {
+    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"]
+        .map(|name| folder.path().join(name).to_str().unwrap().to_owned());
+    std::fs::write(&ca, authority.pem()).unwrap();
+    crate::causes::renew(folder.path(), &authority, 3);
+    let start = async |seeds: Vec<String>| {
+        let tls = Tls::new(Identity::from_pem_files(&cert, &key, &ca).unwrap());
+        let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
+        node.preset(Preset::Local).admin(Peers::Trusted).seeds(seeds).start().await.unwrap()
+    };
+    let first = start(Vec::new()).await;
+    let at = first.address().to_string();
+    let second = start(vec![at.clone()]).await;
+    within("a member", second.cluster().when_up()).await.unwrap();
+    let said = tellwire(&["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"]).await;
+    let (said, other) = (text(&said.stdout), second.address());
+    let both = format!("- {at}, {other}: the certificate of each of these nodes expires soon");
+    assert!(said.contains(&both) && said.matches("expires soon").count() == 1, "{said}");
+}

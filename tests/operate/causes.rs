@@ -158,8 +158,6 @@ async fn expired_member(folder: &Path, authority: &Authority, seed: &Node) -> (I
             };
             within(state, async { while !is_said().await {} }).await;
         }
-        // Peers take it for good until that second is over.
-        until("its last second", || SystemTime::now() > end + Duration::from_secs(1)).await;
         return (identity, node);
     }
     panic!("no node has come up in time");

@@ -19,6 +19,8 @@ pub(super) enum Cause<'a> {
     KeptOut(Vec<&'a str>),
     /// A node says itself why it is in no cluster.
     Outside(&'a str, &'a str),
+    /// The command line does not get to a member, for the reason in these words.
+    Unasked(&'a str, &'a str),
     /// An actor does not answer.
     Silent(&'a str),
     /// The certificate of a node has this fault, as it says itself.
@@ -48,6 +50,9 @@ impl<'a> Cause<'a> {
         }
         if let ([node], true) = (&nodes[..], said.starts_with(OUTSIDE)) {
             return Self::Outside(node, said);
+        }
+        if let ([node], Some(why)) = (&nodes[..], said.strip_prefix(UNASKED)) {
+            return Self::Unasked(node, why);
         }
         let (words, details) = line.rsplit_once(" (").unwrap_or((line, ""));
         if let Some((node, fault)) = line.split_once(": the certificate of this node ") {
@@ -82,6 +87,10 @@ impl<'a> Cause<'a> {
                 .iter()
                 .all(|node| known.iter().any(|it| it.names(node) && !it.lacks_reason_of(line))),
             Self::KeptOut(nodes) => nodes.iter().all(is_kept_out),
+            Self::Unasked(node, why) => known.iter().any(|it| {
+                it == self
+                    || matches!(it, Cause::Away(..)) && it.names(node) && !it.lacks_reason_of(why)
+            }),
             // Of a node that is away no actor answers.
             Self::Silent(actor) => {
                 let node = actor.match_indices('/').nth(2).map(|(end, _)| &actor[..end]);
@@ -136,6 +145,7 @@ impl<'a> Cause<'a> {
             }
             Self::Outside(outside, _) => *outside == node,
             Self::Silent(_)
+            | Self::Unasked(..)
             | Self::Certificate(..)
             | Self::Island(_)
             | Self::Named(_)
@@ -152,6 +162,7 @@ impl<'a> Cause<'a> {
             Self::Away(nodes, line) => {
                 line.contains(fault) && nodes.iter().any(|node| may_be(peer, node))
             }
+            Self::Unasked(node, why) => why.contains(fault) && may_be(peer, node),
             _ => false,
         }
     }
@@ -210,6 +221,7 @@ const AWAY: [&str; 14] = [
 ];
 const KEPT_OUT: [&str; 2] = ["is not let in", "are not let in"];
 const OUTSIDE: &str = "is in no cluster yet";
+const UNASKED: &str = "is a member, but this command cannot ask it: ";
 /// How a line begins that is about a handshake.
 const REFUSED: &str = "a handshake was refused: ";
 /// What is said of a member of another cluster, in front of its id.

@@ -75,6 +75,7 @@ pub(crate) async fn explain(
     if as_json {
         json(&all)?;
     } else {
+        merge_alike(&mut all);
         show(&latest, &all, expect)?;
     }
     if is_fine { Ok(()) } else { Err(Trouble::Found) }
@@ -131,6 +132,29 @@ fn unsaid(all: &mut [Said], mut new: Vec<String>) -> Vec<String> {
     let said = new.join("\n");
     all.iter_mut().for_each(|it| it.problems.retain(|problem| !covers(&said, problem)));
     new
+}
+
+/// Makes one line of what several nodes say of themselves in the same words, as when they were
+/// given the same files.
+fn merge_alike(mut all: &mut [Said]) {
+    while let Some((first, others)) = all.split_first_mut() {
+        for problem in &mut first.problems {
+            let Some(words) = problem.strip_prefix(&format!("{}: ", first.node)) else { continue };
+            let mut nodes = vec![first.node.clone()];
+            for other in &mut *others {
+                let same = format!("{}: {words}", other.node);
+                if other.problems.contains(&same) {
+                    other.problems.retain(|it| *it != same);
+                    nodes.push(other.node.clone());
+                }
+            }
+            if nodes.len() > 1 {
+                let words = words.replacen("this node", "each of these nodes", 1);
+                *problem = format!("{}: {words}", nodes.join(", "));
+            }
+        }
+        all = others;
+    }
 }
 
 /// Returns what the first node that is asked knows to be wrong, or at least not there yet.

@@ -123,7 +123,8 @@ impl Facts {
         let (from, until) = (self.from.to_system_time(), self.until.to_system_time());
         match now {
             _ if now < from => Some("is not valid yet"),
-            _ if now > until => Some("has expired"),
+            // Its last second counts whole, as for peers.
+            _ if now >= until + Duration::from_secs(1) => Some("has expired"),
             _ if now + SOON > until => Some(EXPIRES_SOON),
             _ => None,
         }
