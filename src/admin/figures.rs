@@ -68,7 +68,7 @@ const FIGURES: &[(&str, &str, Take)] = &[
     ("tellwire_ready", "1 if the node takes part", |it| Gauge(u64::from(is_ready(it.node)))),
     ("tellwire_members", "Members of the cluster", |it| Gauges("status", it.members())),
     ("tellwire_unreachable_members", "Members that somebody cannot reach",
-        |it| Gauge(it.node.cluster().state().unreachable().len() as u64)),
+        |it| Gauge(it.unreachable())),
     ("tellwire_associations", "Associations with peers", |it| Gauges("state", it.states())),
     ("tellwire_queued_messages", "Messages that wait to be sent", |it| it.sum(|link| link.queued_frames)),
     ("tellwire_queued_bytes", "Bytes that wait to be sent", |it| it.sum(waiting_bytes)),
@@ -114,6 +114,12 @@ impl Source<'_> {
             (label(&status.to_string()), count as u64)
         };
         statuses.map(count).collect()
+    }
+
+    /// Counts among the members alone, of which a node that is out has none.
+    fn unreachable(&self) -> u64 {
+        let lost = self.node.cluster().state().unreachable().len();
+        lost.min(members(self.node).len()) as u64
     }
 
     /// Counts the associations in each state.

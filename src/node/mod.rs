@@ -470,11 +470,12 @@ impl Node {
                 cluster.while_inside(shutdown.hand_over(&core)).await;
             }
             let patience = core.settings.cluster.leave_timeout.min(shutdown.time_to_leave());
+            let (end, services) = (shutdown.left_by(), core.directory.services());
             let work = async {
                 shutdown.finish_work(&core).await;
-                cluster.while_inside(core.directory.services().take_leave(patience / 4)).await;
+                cluster.while_inside(services.take_leave(patience / 4, Some(end))).await;
             };
-            let has_left = cluster.leave_after(work, patience).await;
+            let has_left = cluster.leave_after(work, patience, end).await;
             drop(done.send(shutdown.run(&core, has_left).await));
         });
         report.await.unwrap_or_default()

@@ -163,6 +163,12 @@ impl Shutdown {
         (self.deadline / 4 * 3).saturating_sub(self.begun.elapsed())
     }
 
+    /// Returns when leaving is over, however far it has come: the rest of the time is for saying
+    /// what was left undone.
+    pub(crate) fn left_by(&self) -> Instant {
+        self.begun + self.deadline / 16 * 15
+    }
+
     /// Refuses what peers send from now on, and waits until the actors have handled what they have,
     /// and no peer waits for a reply.
     pub(crate) async fn finish_work(&self, core: &Core) {

@@ -185,3 +185,17 @@ async fn a_member_that_fails_with_all_records_while_another_handles_them() {
         orders.append(&100).await.unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_has_left_behind_a_cut_counts_nobody_as_unreachable() {
+    let shop = Shop::start(2, |number, builder| builder.data_centre(format!("c{number}"))).await;
+    shop.when_up(2).await;
+    shop.mesh.deafen(0, 1);
+    shop.mesh.deafen(1, 0);
+    let (cluster, page) = (shop.nodes[1].cluster(), shop.nodes[1].page_address().unwrap());
+    until("the other to be missed", || !cluster.state().unreachable().is_empty()).await;
+    let figures = async || crate::page::get(page, "/metrics", "x").await;
+    assert!(figures().await.contains("tellwire_unreachable_members 1"));
+    cluster.leave().await.unwrap();
+    assert!(figures().await.contains("tellwire_unreachable_members 0"));
+}

@@ -408,3 +408,19 @@ async fn who_has_ended_is_not_said_to_be_kept_out() {
     sleep(Duration::from_secs(2)).await;
     assert_eq!(said().await, [""; 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_keeps_its_deadline_when_each_of_its_steps_takes_all_its_time() {
+    let network = cluster(3, WhenDowned::Rejoin).await;
+    let node = network.node(0).unwrap();
+    let slow = async |_: u32, _: &mut Context| sleep(Duration::from_secs(60)).await;
+    node.spawn("/user/slow", slow).unwrap();
+    (0..3_u32).for_each(|n| node.resolve("/user/slow").unwrap().tell(&n).unwrap());
+    network.isolate(0).unwrap();
+    node.state::<u32>("stock").set("apples", &1).unwrap();
+    // The clock is paused, so this counts waits.
+    let (begin, deadline) = (tokio::time::Instant::now(), Duration::from_secs(5));
+    let report = node.shutdown(deadline).await;
+    assert!(begin.elapsed() <= deadline + Duration::from_millis(110), "{:?}", begin.elapsed());
+    assert!(report.unhandled >= 2, "{report:?}");
+}

@@ -6,6 +6,7 @@ mod failing;
 #[cfg(all(feature = "store", feature = "admin"))]
 mod aside;
 mod barriers;
+mod centres;
 mod clocks;
 #[cfg(feature = "entities")]
 mod entities;

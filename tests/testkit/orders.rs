@@ -28,29 +28,16 @@ use crate::singletons::{Books, Only, SLOW};
 #[test]
 fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
     // A newcomer's only acquaintances are one that is started again, and one that leaves.
-    let setting = Setting { seeds: 3, has_files: false, rare: &[2088] };
+    let setting = Setting { centres: 1, seeds: 3, has_files: false, rare: &[2088] };
     play(setting, async |story| {
-        for _ in 0..story.rng.u8(3..=10) {
-            match story.rng.u8(0..10) {
-                0..=2 => story.change_network(),
-                3 => story.declare_dead().await,
-                4 => story.crash().await,
-                5 | 6 => story.send_off(),
-                _ => story.start().await,
-            }
-            story.wait().await;
-        }
-        story.mend().await;
-        if story.is_leased {
-            story.has_run_once_at_a_time();
-        }
+        story.order_anything().await;
     });
 }
 
 #[test]
 fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
     // A Welcome is lost, and the only member that is left is no seed.
-    let setting = Setting { seeds: 3, has_files: false, rare: &[1869] };
+    let setting = Setting { centres: 1, seeds: 3, has_files: false, rare: &[1869] };
     play(setting, async |story| {
         story.waits = &[200, 1_000, 2_000, 6_000];
         for _ in 0..story.rng.u8(6..=20) {
@@ -69,7 +56,7 @@ fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
 #[test]
 fn whoever_leaves_in_trouble_the_singleton_never_runs_twice() {
     // A node is Down when its own decision is due.
-    let setting = Setting { seeds: 3, has_files: false, rare: &[1838] };
+    let setting = Setting { centres: 1, seeds: 3, has_files: false, rare: &[1838] };
     play(setting, async |story| {
         for _ in 0..story.rng.u8(2..=6) {
             match story.rng.u8(0..3) {
@@ -86,7 +73,16 @@ fn whoever_leaves_in_trouble_the_singleton_never_runs_twice() {
 
 #[test]
 fn however_nodes_are_started_again_in_order_a_busy_singleton_never_runs_twice() {
-    let setting = Setting { seeds: 6, has_files: false, rare: &[] };
+    restart_in_order(1);
+}
+
+#[test]
+fn with_data_centres_a_busy_singleton_never_runs_twice_however_nodes_are_started_again() {
+    restart_in_order(3);
+}
+
+fn restart_in_order(centres: usize) {
+    let setting = Setting { centres, seeds: 6, has_files: false, rare: &[] };
     play(setting, async |story| {
         story.waits = &[200, 1_000, 4_000];
         for _ in 0..story.rng.u8(8..=24) {
@@ -105,29 +101,18 @@ fn however_nodes_are_started_again_in_order_a_busy_singleton_never_runs_twice() 
 #[test]
 fn with_members_files_the_singleton_never_runs_twice_whoever_is_killed_and_started() {
     // Two nodes form a cluster at the same moment.
-    let setting = Setting { seeds: 6, has_files: true, rare: &[343, 489] };
+    let setting = Setting { centres: 1, seeds: 6, has_files: true, rare: &[343, 489] };
     play(setting, async |story| {
         // Once, as nodes that change sides may count for both. So may one that reaches both, with
         // an old file: that takes a lease, and fails about one story in a thousand (1079).
         story.change_network();
-        for _ in 0..story.rng.u8(3..=10) {
-            match story.rng.u8(0..8) {
-                0 => story.crash().await,
-                1 | 2 => story.cut_power().await,
-                3 | 4 => story.send_off(),
-                _ => story.start().await,
-            }
-            story.wait().await;
-            story.has_run_once_at_a_time();
-        }
-        story.mend().await;
-        story.has_run_once_at_a_time();
+        story.kill_and_start().await;
     });
 }
 
 #[test]
 fn with_members_files_the_singleton_never_runs_twice_whoever_has_another_strategy() {
-    let setting = Setting { seeds: 6, has_files: true, rare: &[] };
+    let setting = Setting { centres: 1, seeds: 6, has_files: true, rare: &[] };
     play(setting, async |story| {
         for _ in 0..story.rng.u8(3..=10) {
             match story.rng.u8(0..8) {
@@ -141,6 +126,29 @@ fn with_members_files_the_singleton_never_runs_twice_whoever_has_another_strateg
         }
         sleep(LONG / 2).await;
         story.has_run_once_at_a_time();
+    });
+}
+
+#[test]
+fn with_data_centres_the_singleton_never_runs_twice_whoever_is_killed_and_started() {
+    // Two of three data centres are started again behind the cut.
+    let setting = Setting { centres: 3, seeds: 6, has_files: true, rare: &[71] };
+    play(setting, async |story| {
+        if story.rng.bool() {
+            story.cut_centre_off()
+        } else {
+            story.change_network()
+        }
+        story.kill_and_start().await;
+    });
+}
+
+#[test]
+fn with_data_centres_whatever_is_ordered_nothing_is_wrong_in_the_end() {
+    let setting = Setting { centres: 3, seeds: 3, has_files: false, rare: &[] };
+    play(setting, async |story| {
+        story.cut_centre_off();
+        story.order_anything().await;
     });
 }
 
@@ -160,6 +168,8 @@ fn play(setting: Setting, plot: impl AsyncFn(&mut Story)) {
 
 #[derive(Clone, Copy)]
 struct Setting {
+    /// The most data centres.
+    centres: usize,
     /// The most nodes that are seeds.
     seeds: usize,
     /// Whether the nodes have members files.
@@ -171,6 +181,8 @@ struct Setting {
 struct Story {
     rng: Rng,
     size: usize,
+    /// The nodes are dealt out to so many data centres.
+    centres: usize,
     /// Whether the cluster and the singleton have a lease.
     is_leased: bool,
     /// A bit for each node that has another strategy when it is started.
@@ -187,15 +199,18 @@ struct Story {
 }
 
 impl Story {
-    async fn begin(seed: u64, Setting { seeds, has_files, .. }: Setting) -> Self {
+    async fn begin(seed: u64, Setting { centres, seeds, has_files, .. }: Setting) -> Self {
         let mut rng = Rng::with_seed(seed);
         let (size, is_leased) = (rng.usize(2..=6), rng.u8(0..3) == 0);
         let jitter = Duration::from_millis(rng.choice([0, 20, 150]).unwrap());
         let (leases, folder) = (Leases::new(), tempfile::tempdir().unwrap());
         let unlike = Arc::<AtomicU8>::default();
         let bits = Arc::clone(&unlike);
+        let centres = if centres > 1 { rng.usize(2..=centres) } else { 1 };
         let each = move |number: usize, node: NodeBuilder| {
             let node = node.preset(Preset::Lan).admin(Peers::Any);
+            let node =
+                if centres > 1 { node.data_centre(format!("c{}", number % centres)) } else { node };
             let file = folder.path().join(number.to_string());
             let node = if has_files { node.members_file(file) } else { node };
             let is_unlike = bits.load(Ordering::Relaxed) >> number & 1 == 1;
@@ -206,9 +221,11 @@ impl Story {
         let network =
             network.jitter(jitter).invariants(Vec::new()).trace_lines(0).start().await.unwrap();
         network.members().all_up(size).await;
+        let start = format!("TELLWIRE_SEED={seed}: {size} nodes in {centres}, lease: {is_leased}");
         let mut story = Self {
             rng,
             size,
+            centres,
             is_leased,
             unlike,
             network,
@@ -216,11 +233,45 @@ impl Story {
             singletons: BTreeMap::new(),
             sent_off: BTreeMap::new(),
             waits: &[500, 3_000, 10_000, 30_000],
-            told: vec![format!("TELLWIRE_SEED={seed}: {size} nodes, with a lease: {is_leased}")],
+            told: vec![start],
         };
         (0..size).for_each(|node| story.offer_singleton(node));
         sleep(Duration::from_secs(5)).await;
         story
+    }
+
+    async fn order_anything(&mut self) {
+        for _ in 0..self.rng.u8(3..=10) {
+            match self.rng.u8(0..10) {
+                0..=2 => self.change_network(),
+                3 => self.declare_dead().await,
+                4 => self.crash().await,
+                5 | 6 => self.send_off(),
+                _ => self.start().await,
+            }
+            self.wait().await;
+        }
+        self.mend().await;
+        if self.is_leased {
+            self.has_run_once_at_a_time();
+        }
+    }
+
+    async fn kill_and_start(&mut self) {
+        for _ in 0..self.rng.u8(3..=10) {
+            match self.rng.u8(0..8) {
+                0 => self.crash().await,
+                1 | 2 => self.cut_power().await,
+                3 | 4 => self.send_off(),
+                _ => self.start().await,
+            }
+            self.wait().await;
+            self.has_run_once_at_a_time();
+        }
+        // The singleton of a second cluster waits a while.
+        sleep(LONG / 2).await;
+        self.mend().await;
+        self.has_run_once_at_a_time();
     }
 
     fn offer_singleton(&mut self, number: usize) {
@@ -250,6 +301,14 @@ impl Story {
         };
         done.unwrap();
         self.told.push(told);
+    }
+
+    fn cut_centre_off(&mut self) {
+        let centre = self.rng.usize(..self.centres);
+        let (here, there): (Vec<_>, Vec<_>) =
+            (0..self.size).partition(|it| it % self.centres == centre);
+        self.network.split(&[&here, &there]).unwrap();
+        self.told.push(format!("split {here:?} {there:?}"));
     }
 
     fn change_strategies(&mut self) {
@@ -345,6 +404,15 @@ impl Story {
             self.require(order.is_finished() && is_out, &("is not out", number, phase));
         }
         let staying = self.staying();
+        if self.centres > 1 {
+            // The last members of a data centre stay until they are back, or downed by hand.
+            for gone in (0..self.size).filter(|node| !staying.contains_key(node)) {
+                for node in staying.values() {
+                    drop(node.cluster().down(&self.network.address(gone).unwrap()).await);
+                }
+            }
+            sleep(LONG).await;
+        }
         if staying.values().any(|node| node.cluster().phase() == Phase::Member) {
             self.are_one_cluster().await;
         }

@@ -63,6 +63,9 @@ pub struct Explanation {
     /// Members that somebody cannot reach, and who cannot: the other thing that may block
     /// convergence.
     pub accusations: Vec<Accusation>,
+    /// What comes of those accusations that have to do with several data centres, and that no
+    /// lost one accounts for.
+    pub(super) across_centres: Vec<(UniqueAddress, Outcome)>,
     /// Nodes that ask this one to let them in, and have other settings.
     pub turned_away: Vec<(Address, JoinRefusal)>,
     /// Which values such nodes have in place of the cluster's, in words.
@@ -201,6 +204,30 @@ pub enum AccusationEffect {
     /// It does not: the member is Down or Exiting, or elsewhere, or is this node, or its accusers
     /// are Down.
     Harmless,
+}
+
+/// What comes of it that a member cannot be reached, for the cluster as a whole.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// Its data centre waits for it, and will decide.
+    Blocks,
+    /// Its own data centre reaches it.
+    Harmless,
+    /// Its data centre has no full member left.
+    Undecided,
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Blocks => AccusationEffect::Blocks.fmt(f),
+            Self::Harmless => f.write_str("between data centres that blocks nothing"),
+            Self::Undecided => f.write_str(
+                "no full member of that data centre is left to decide, so nobody comes up there; \
+                 down by hand who is gone",
+            ),
+        }
+    }
 }
 
 /// A node that was in the former cluster, and has not come back to the one that was formed in its

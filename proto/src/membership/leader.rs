@@ -111,7 +111,8 @@ pub fn role_leader<'a>(view: &Perspective<'a>, role: &str) -> Option<&'a UniqueA
 /// Works out what the leader of a converged data centre is to do.
 ///
 /// 1. Remove: who is Down or Exiting and cannot be reached; who is Exiting and has confirmed that
-///    its tasks are done; who is Down or Exiting in another data centre.
+///    its tasks are done; who is Down in another data centre. Who is Exiting there is left to its
+///    own leader, if a full member stays there.
 /// 2. Move Joining and WeaklyUp members to Up if there are enough members, numbered in the order
 ///    of addresses from one above the greatest number in the cluster.
 /// 3. Move Leaving members to Exiting.
@@ -167,12 +168,21 @@ fn fitness(member: &Member) -> Option<u8> {
 
 fn removals(view: &Perspective<'_>) -> Vec<(UniqueAddress, MemberStatus)> {
     let unreachable = view.unreachable();
+    let is_led = |leaver: &Member| {
+        let mut full = view.gossip.members().filter(|it| it.status().takes_part());
+        full.any(|it| it.profile().data_centre() == leaver.profile().data_centre())
+    };
     let is_done = |member: &&Member| {
         let node = member.node();
         let is_elsewhere = member.profile().data_centre() != view.data_centre;
-        let has_confirmed =
-            member.status() == MemberStatus::Exiting && view.exiting_confirmed.contains(node);
-        member.status().is_ending() && (is_elsewhere || has_confirmed || unreachable.contains(node))
+        match member.status() {
+            MemberStatus::Down => is_elsewhere || unreachable.contains(node),
+            MemberStatus::Exiting if view.exiting_confirmed.contains(node) => true,
+            MemberStatus::Exiting => {
+                unreachable.contains(node) && !(is_elsewhere && is_led(member))
+            }
+            _ => false,
+        }
     };
     let done = view.gossip.members().filter(is_done);
     done.map(|member| (member.node().clone(), member.status())).collect()
@@ -367,14 +377,21 @@ mod tests {
     }
 
     #[test]
-    fn the_ending_of_other_data_centres_are_removed() {
+    fn who_is_exiting_in_another_data_centre_has_its_time() {
         let mut state = gossip_of(&[(1, Up)]);
         join(&mut state, 2, moon(), Exiting);
         join(&mut state, 3, moon(), Down);
         join(&mut state, 4, moon(), Leaving);
         let plan = planned(&state, &[], &Minimum::default());
-        assert_eq!(plan.remove, [(unique(2), Exiting), (unique(3), Down)]);
+        assert_eq!(plan.remove, [(unique(3), Down)]);
         assert_eq!(plan.exit, []);
+        let removed =
+            |state: &Gossip, done: &[u16]| planned(state, done, &Minimum::default()).remove.len();
+        assert_eq!(removed(&state, &[2]), 2);
+        lose(&mut state, 1, 2);
+        assert_eq!(removed(&state, &[]), 1, "its own leader knows better");
+        state.advance(&unique(4), Exiting).unwrap();
+        assert_eq!(removed(&state, &[]), 2);
     }
 
     #[test]

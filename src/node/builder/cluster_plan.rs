@@ -98,8 +98,15 @@ impl ClusterPlan {
         }
         let remembered = known.remembered.filter(|_| !self.is_standalone);
         match remembered.map(|it| (use_of(&it, own.address(), &seeds), it)) {
-            Some((Use::Return, Remembered { cluster, members, .. })) => {
-                machine.handle_remembered(now(), seeds, cluster, members)?;
+            Some((Use::Return, known)) => {
+                let centres = known.by_centre();
+                machine.handle_remembered_in(
+                    now(),
+                    seeds,
+                    known.cluster,
+                    known.members,
+                    &centres,
+                )?;
             }
             Some((Use::AskToo, Remembered { mut members, .. })) => {
                 // A scheme that no seed has any more is one that the cluster has moved from.

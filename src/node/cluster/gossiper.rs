@@ -345,7 +345,7 @@ impl Gossiper {
         self.core.tasks.spawn(async move {
             let time = core.settings.cluster.leave_timeout / 4;
             core.directory.services().hand_over(2 * time).await;
-            core.directory.services().take_leave(time).await;
+            core.directory.services().take_leave(time, None).await;
             drop(working);
         });
         ended

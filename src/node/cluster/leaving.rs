@@ -42,12 +42,13 @@ impl Duties {
 
 impl Cluster {
     /// Leaves for good. `work` begins once the members know that this node goes, and it is gone
-    /// after it, if they agree within `patience`. Returns whether no cluster counts on this node
-    /// any more.
+    /// after it, if they agree within `patience`, or after long work by `end`. Returns whether no
+    /// cluster counts on this node any more.
     pub(crate) async fn leave_after(
         &self,
         work: impl Future<Output = ()>,
         patience: Duration,
+        end: Instant,
     ) -> bool {
         if patience.is_zero() {
             work.await;
@@ -68,7 +69,7 @@ impl Cluster {
         work.await;
         drop(working);
         // Who cannot be reached holds that up, but may be declared dead meanwhile.
-        let until = until.max(Instant::now() + patience / 8);
+        let until = until.max(Instant::now() + patience / 8).min(end);
         drop(timeout_at(until, self.when(|view| view.is_out().then_some(()))).await);
         let until = until.min(Instant::now() + self.detection_time().min(patience));
         while was_inside && Instant::now() < until && self.shared.view.borrow().will_hear_of_end() {

@@ -9,6 +9,7 @@
 //! ```
 //! A node that is let into another cluster than that of its file remembers that one at once, with
 //! `# entering` and its own address in a last line: it does not count there before it is up.
+//! Where there are several data centres, a line `# in north: ADDRESS` follows for each member.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Seek, Write};
@@ -37,11 +38,24 @@ pub(crate) struct Remembered {
     pub(crate) cluster: ClusterId,
     /// The oldest members, in their order; enough to find the others.
     pub(crate) members: Vec<Address>,
+    /// The data centre of each of them; empty if all are in one.
+    centres: Vec<String>,
     /// Whether this node was let in, and is not among them since it was not up yet.
     pub(crate) is_entering: bool,
 }
 
 impl Remembered {
+    /// Returns the members of each data centre, if there are several.
+    pub(crate) fn by_centre(&self) -> Vec<Vec<Address>> {
+        let mut all = vec![Vec::new(); self.centres.len()];
+        for (member, centre) in self.members.iter().zip(&self.centres) {
+            let first = self.centres.iter().position(|it| it == centre).unwrap_or_default();
+            all[first].push(member.clone());
+        }
+        all.retain(|members| !members.is_empty());
+        all
+    }
+
     /// Returns whether it is worth more than what is written. A node that enters has nothing better
     /// than that, unless it meets members that it would not count against its own side.
     fn replaces(&self, written: Option<&Self>) -> bool {
@@ -88,7 +102,17 @@ impl MembersFile {
         let id = first.trim().strip_prefix(HEAD).and_then(|id| u64::from_str_radix(id, 16).ok());
         let id = id.ok_or_else(|| refused("its first line is none of a members file"))?;
         let is_entering = text.lines().any(|line| line.trim() == self.entering());
-        Ok(Some(Remembered { cluster: ClusterId::new(id), members: file.read()?, is_entering }))
+        let members = file.read()?;
+        let mut centres = vec![String::new(); members.len()];
+        for line in text.lines() {
+            let said = line.trim().strip_prefix(IN).and_then(|it| it.split_once(": "));
+            let Some((centre, member)) = said else { continue };
+            if let Some(place) = members.iter().position(|it| it.as_str() == member) {
+                centre.clone_into(&mut centres[place]);
+            }
+        }
+        let centres = if_several(centres);
+        Ok(Some(Remembered { cluster: ClusterId::new(id), members, centres, is_entering }))
     }
 
     /// Returns the line that says that this node is not up yet: a comment to earlier versions.
@@ -100,6 +124,9 @@ impl MembersFile {
     fn write(&self, remembered: &Remembered) -> io::Result<()> {
         let mut text = format!("{HEAD}{}\n", remembered.cluster);
         remembered.members.iter().for_each(|member| text += &format!("{member}\n"));
+        for (member, centre) in remembered.members.iter().zip(&remembered.centres) {
+            text += &format!("{IN}{centre}: {member}\n");
+        }
         if remembered.is_entering {
             text += &format!("{}\n", self.entering());
         }
@@ -219,10 +246,25 @@ fn remember(view: &ClusterView) -> Option<Remembered> {
     let mut oldest: Vec<&Member> = Vec::new();
     for member in view.state.members().iter().filter(was_up) {
         oldest.insert(oldest.partition_point(|other| other.age_order(member).is_le()), member);
-        oldest.truncate(MAX_SEEDS);
+        if oldest.len() > MAX_SEEDS {
+            oldest.remove(least_needed(&oldest));
+        }
     }
     let members: Vec<_> = oldest.iter().map(|member| member.node().address().clone()).collect();
-    (!members.is_empty()).then_some(Remembered { cluster, members, is_entering })
+    let centres =
+        if_several(oldest.iter().map(|it| it.profile().data_centre().to_string()).collect());
+    (!members.is_empty()).then_some(Remembered { cluster, members, centres, is_entering })
+}
+
+/// Returns the place of the youngest member without which its data centre is still remembered.
+fn least_needed(oldest: &[&Member]) -> usize {
+    let centre = |place: usize| oldest[place].profile().data_centre();
+    let older = |place: usize| (0..place).filter(|it| centre(*it) == centre(place)).count();
+    (0..oldest.len()).rfind(|place| older(*place) >= OF_EACH_CENTRE).unwrap_or(oldest.len() - 1)
+}
+
+fn if_several(centres: Vec<String>) -> Vec<String> {
+    if centres.iter().any(|it| *it != centres[0]) { centres } else { Vec::new() }
 }
 
 fn beside(path: &Path) -> PathBuf {
@@ -233,6 +275,10 @@ fn beside(path: &Path) -> PathBuf {
 
 /// How the first line begins: the version of the format, then the cluster's id.
 const HEAD: &str = "# tellwire members 1 of ";
+/// How a line begins that names the data centre of a member: a comment to earlier versions.
+const IN: &str = "# in ";
+/// Members of a data centre that are remembered before further older ones of others.
+const OF_EACH_CENTRE: usize = 5;
 /// The pause after a write that has failed.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// Links that may follow each other, as for the system.
@@ -256,6 +302,7 @@ mod tests {
         let remembered = Remembered {
             cluster: ClusterId::new(0xabc),
             members: members.into(),
+            centres: ["north", "south"].map(String::from).into(),
             is_entering: false,
         };
         file.write(&remembered).unwrap();
@@ -271,8 +318,12 @@ mod tests {
 
         let file = file("mode");
         let mode = || std::fs::metadata(&file.path).unwrap().permissions().mode() & 0o777;
-        let remembered =
-            Remembered { cluster: ClusterId::new(1), members: Vec::new(), is_entering: false };
+        let remembered = Remembered {
+            cluster: ClusterId::new(1),
+            members: Vec::new(),
+            centres: Vec::new(),
+            is_entering: false,
+        };
         // What a crash has left of one that anybody could read.
         std::fs::write(beside(&file.path), "half").unwrap();
         file.write(&remembered).unwrap();
@@ -290,8 +341,12 @@ mod tests {
         use std::os::unix::fs::{MetadataExt, chown};
 
         let file = file("group");
-        let remembered =
-            Remembered { cluster: ClusterId::new(1), members: Vec::new(), is_entering: false };
+        let remembered = Remembered {
+            cluster: ClusterId::new(1),
+            members: Vec::new(),
+            centres: Vec::new(),
+            is_entering: false,
+        };
         file.write(&remembered).unwrap();
         let owners = || fs::metadata(&file.path).map(|it| (it.uid(), it.gid())).unwrap();
         // Only root may give a file away.
@@ -339,6 +394,7 @@ mod tests {
         let members = |texts: &[&str]| Remembered {
             cluster: ClusterId::new(0xabc),
             members: texts.iter().map(|text| text.parse().unwrap()).collect(),
+            centres: Vec::new(),
             is_entering: false,
         };
         let long = members(&["tcp://Shop@a:1", "tcp://Shop@b:2"]);
@@ -362,8 +418,12 @@ mod tests {
         let (link, to) = (file("link"), file("linked"));
         std::os::unix::fs::symlink(to.path.file_name().unwrap(), &link.path).unwrap();
         for members in [vec![], vec!["tcp://Shop@a:1".parse().unwrap()]] {
-            let remembered =
-                Remembered { cluster: ClusterId::new(0xabc), members, is_entering: false };
+            let remembered = Remembered {
+                cluster: ClusterId::new(0xabc),
+                members,
+                centres: Vec::new(),
+                is_entering: false,
+            };
             link.write(&remembered).unwrap();
             assert_eq!(
                 (link.read(), to.read()),

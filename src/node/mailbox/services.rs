@@ -108,11 +108,12 @@ impl Services {
     }
 
     /// Has them do what they do before the node leaves its cluster: the later ones first, which
-    /// leave work to those that they stand on.
-    pub(crate) async fn take_leave(&self, wait: Duration) {
+    /// leave work to those that they stand on. Each has `wait`, or half of the time until `end`.
+    pub(crate) async fn take_leave(&self, wait: Duration, end: Option<Instant>) {
         let calls = Arc::clone(&self.before_leaving.read());
         for call in calls.iter().rev() {
-            call(wait).await;
+            let left = end.map(|end| end.saturating_duration_since(Instant::now()));
+            call(left.map_or(wait, |left| wait.min(left / 2))).await;
         }
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use litemap::LiteMap;
 
-use super::{Accusation, AccusationEffect, Explanation, Met, Wrong, list};
+use super::{Accusation, AccusationEffect, Explanation, Met, Outcome, Wrong, list};
 use crate::address::{Address, UniqueAddress};
 
 impl Explanation {
@@ -14,38 +14,51 @@ impl Explanation {
     /// one line in place of theirs.
     #[inline]
     pub(super) fn complaints(&self, met: &dyn Fn(&Address) -> Met) -> Vec<Wrong> {
-        let blocking = self.blocking();
+        let accused = self.accused();
         let (mut healthy, mut lines) = (BTreeSet::new(), Vec::new());
         for (observer, subjects) in self.lone_complaints() {
-            let is_accused = blocking.iter().any(|it| it.subject == *observer);
+            let is_accused = accused.iter().any(|(it, _)| it.subject == *observer);
             if healthy.contains(observer) || (subjects.len() == 1 && !is_accused) {
                 continue;
             }
             if !is_accused {
                 let names = list(&subjects);
-                let said = format!("alone does not reach {names}: blocks convergence");
+                let of_them = accused.iter().filter(|(it, _)| subjects.contains(&&it.subject));
+                let outcome = of_them
+                    .map(|(_, it)| *it)
+                    .find(|it| *it != Outcome::Harmless)
+                    .unwrap_or(Outcome::Harmless);
+                let said = format!("alone does not reach {names}: {outcome}");
                 lines.push(Wrong::of_one(observer.address(), observer, said));
             }
             healthy.extend(subjects);
         }
-        let others = blocking.iter().filter(|it| !healthy.contains(&it.subject));
-        lines.extend(others.map(|it| it.wrong(met(it.subject.address()))));
+        let others = accused.iter().filter(|(it, _)| !healthy.contains(&it.subject));
+        lines.extend(others.map(|(it, outcome)| it.wrong(met(it.subject.address()), *outcome)));
         lines
     }
 
-    /// Returns the accusations that block convergence somewhere: also that of this node by one of
-    /// which it complains itself, so that both say the same.
+    /// Returns what comes of an accusation, if that is worth a line.
     #[inline]
-    fn blocking(&self) -> Vec<Accusation> {
-        let blocks = |it: &Accusation| it.effect == AccusationEffect::Blocks;
-        let is_missed = |node: &UniqueAddress| {
+    pub(super) fn outcome(&self, accusation: &Accusation) -> Option<Outcome> {
+        let across = self.across_centres.iter().find(|(node, _)| *node == accusation.subject);
+        let here = (accusation.effect == AccusationEffect::Blocks).then_some(Outcome::Blocks);
+        across.map(|(_, outcome)| *outcome).or(here)
+    }
+
+    /// Returns the accusations that are worth a line: also that of this node by one of which it
+    /// complains itself, so that both say the same.
+    #[inline]
+    fn accused(&self) -> Vec<(&Accusation, Outcome)> {
+        let missed = |node: &UniqueAddress| {
             let mut own = self.accusations.iter().filter(|it| it.observers.contains(&self.own));
-            own.any(|it| blocks(it) && it.subject == *node)
+            self.outcome(own.find(|it| it.subject == *node)?)
         };
-        let is_mutual =
-            |it: &Accusation| it.subject == self.own && it.observers.iter().any(is_missed);
-        let blocking = self.accusations.iter().filter(|it| blocks(it) || is_mutual(it)).cloned();
-        blocking.map(|it| Accusation { effect: AccusationEffect::Blocks, ..it }).collect()
+        let outcome = |it: &Accusation| match it.subject == self.own {
+            true => it.observers.iter().find_map(missed),
+            false => self.outcome(it),
+        };
+        self.accusations.iter().filter_map(|it| Some((it, outcome(it)?))).collect()
     }
 
     /// Returns the members that complain of some of which nobody else does, with these; first who
@@ -53,9 +66,9 @@ impl Explanation {
     #[inline]
     fn lone_complaints(&self) -> Vec<(&UniqueAddress, Vec<&UniqueAddress>)> {
         let mut lone: LiteMap<&UniqueAddress, Vec<&UniqueAddress>> = LiteMap::new();
-        for Accusation { subject, observers, effect, .. } in &self.accusations {
+        for accusation @ Accusation { subject, observers, .. } in &self.accusations {
             // What others say of this node blocks nothing here.
-            let counts = *effect == AccusationEffect::Blocks || *subject == self.own;
+            let counts = self.outcome(accusation).is_some() || *subject == self.own;
             if let ([observer], true) = (&observers[..], counts) {
                 lone.entry(observer).or_default().push(subject);
             }
@@ -72,9 +85,9 @@ impl Explanation {
 }
 
 impl Accusation {
-    fn wrong(&self, met: Met) -> Wrong {
+    fn wrong(&self, met: Met, outcome: Outcome) -> Wrong {
         let Self { subject, status, observers, .. } = self;
         let said = ["is", "are"].map(|is| format!("{is} {status}"));
-        Wrong::of_each(subject.address(), subject, said, met).according_to(observers)
+        Wrong::of_each(subject.address(), subject, said, met).according_to(observers, outcome)
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 
-use super::{AccusationEffect, list};
+use super::{Outcome, list};
 use crate::address::{Address, UniqueAddress};
 use crate::event::{OneLine, cause};
 
@@ -24,6 +24,8 @@ pub struct Wrong {
     of_several: Option<String>,
     /// Members that cannot reach them, if that is what is wrong.
     observers: BTreeSet<UniqueAddress>,
+    /// What comes of that.
+    outcome: Outcome,
     met: Met,
     /// Those of the nodes for which the reason there is known.
     explained: BTreeSet<Address>,
@@ -64,9 +66,10 @@ impl Wrong {
         Self { of_several: Some(of_several), met, explained, ..line }
     }
 
-    /// Adds who says so, and that the cluster waits for it.
+    /// Adds who says so, and what comes of it.
     #[must_use]
-    pub(super) fn according_to(mut self, observers: &[UniqueAddress]) -> Self {
+    pub(super) fn according_to(mut self, observers: &[UniqueAddress], outcome: Outcome) -> Self {
+        self.outcome = outcome;
         self.observers = observers.iter().cloned().collect();
         self
     }
@@ -117,7 +120,7 @@ impl Wrong {
         let is_mutual = observers().any(|it| self.is_about(it) || other.is_about(it));
         let is_same_loss = self.observers == other.observers
             || self.observers.len().min(other.observers.len()) > 1 && !is_mutual;
-        is_same && is_same_loss && is_same_why && is_same_moment
+        is_same && self.outcome == other.outcome && is_same_loss && is_same_why && is_same_moment
     }
 }
 
@@ -128,6 +131,7 @@ impl From<String> for Wrong {
             of_one: words,
             of_several: None,
             observers: BTreeSet::new(),
+            outcome: Outcome::Blocks,
             met: Met::default(),
             explained: BTreeSet::new(),
         }
@@ -144,7 +148,7 @@ impl fmt::Display for Wrong {
         line += self.of_several.as_ref().filter(|_| names.len() > 1).unwrap_or(&self.of_one);
         if !self.observers.is_empty() {
             let observers: Vec<_> = self.observers.iter().collect();
-            line += &format!(" according to {}: {}", list(&observers), AccusationEffect::Blocks);
+            line += &format!(" according to {}: {}", list(&observers), self.outcome);
         }
         if let Some(why) = &self.met.why {
             let explained: Vec<_> = self.explained.iter().collect();
@@ -249,7 +253,7 @@ mod tests {
         let missed = |n: u16, by: [u16; 2]| {
             let said = ["is lost", "are lost"].map(str::to_owned);
             Wrong::of_each(unique(n).address(), &n, said, Met::default())
-                .according_to(&by.map(unique))
+                .according_to(&by.map(unique), Outcome::Blocks)
         };
         let ring = [missed(1, [2, 3]), missed(2, [1, 3]), missed(3, [1, 2])];
         assert_eq!(Wrong::together(ring).len(), 3);
@@ -260,7 +264,8 @@ mod tests {
         let missed = |n: u16, by: &[u16]| {
             let said = ["is lost", "are lost"].map(str::to_owned);
             let by: Vec<_> = by.iter().map(|n| unique(*n)).collect();
-            Wrong::of_each(unique(n).address(), &n, said, Met::default()).according_to(&by)
+            Wrong::of_each(unique(n).address(), &n, said, Met::default())
+                .according_to(&by, Outcome::Blocks)
         };
         let lines = Wrong::together([missed(5, &[1, 2]), missed(6, &[2, 3]), missed(7, &[2])]);
         let lines: Vec<_> = lines.iter().map(ToString::to_string).collect();

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::line::without_address;
 use super::{
-    AccusationEffect, Explanation, Island, IslandOutlook, LostDataCentre, MOST_LISTED, Met,
-    Missing, SilentSeed, WaitReason, Waiting, Wrong, list,
+    Explanation, Island, IslandOutlook, LostDataCentre, MOST_LISTED, Met, Missing, Outcome,
+    SilentSeed, WaitReason, Waiting, Wrong, list,
 };
 use crate::address::Address;
 use crate::event::{OneLine, cause};
@@ -38,8 +38,12 @@ impl Explanation {
         }
         let lasts =
             |it: &&Island| it.outlook != IslandOutlook::Reuniting || it.known_for >= LONG_ABOUT;
+        // Newcomers elsewhere wait for what has a line.
+        let is_held_up = !self.unreachable_data_centres.is_empty()
+            || self.across_centres.iter().any(|(_, outcome)| *outcome != Outcome::Harmless);
         let waits = |it: &&Waiting| {
-            matches!(it.reason, WaitReason::TooFewMembers | WaitReason::OtherDataCentre)
+            it.reason == WaitReason::TooFewMembers
+                || it.reason == WaitReason::OtherDataCentre && !is_held_up
         };
         // Who runs, and is not let in, is not missing.
         // Nor may those be that are in a cluster with other settings, of which one alone is known.
@@ -68,7 +72,7 @@ impl Explanation {
     /// which has a line.
     #[inline]
     fn is_of_unreachable(&self, remark: &str) -> bool {
-        let blocking = self.accusations.iter().filter(|it| it.effect == AccusationEffect::Blocks);
+        let blocking = self.accusations.iter().filter(|it| self.outcome(it).is_some());
         let mut lost = blocking.map(|it| it.subject.address());
         lost.any(|node| remark.ends_with(&out_of_reach(node)))
     }
@@ -234,8 +238,10 @@ impl Island {
 
 impl Waiting {
     fn wrong(&self) -> Wrong {
-        let said = format!("is {}: {}", self.status, self.reason);
-        Wrong::of_one(self.node.address(), &self.node, said)
+        let Self { node, status, reason } = self;
+        let of_several = format!("are {status}: {reason}").replace(" its ", " their ");
+        let said = [format!("is {status}: {reason}"), of_several];
+        Wrong::of_each(node.address(), node, said, Met::default())
     }
 }
 

@@ -36,7 +36,12 @@ impl Membership {
         node: &Address,
     ) -> Result<Vec<String>, RequestError> {
         let mut nodes = self.members_at(node)?;
-        nodes.retain(|node| !self.exiting_confirmed.contains(node));
+        // Of another data centre the word that it is Exiting may never come.
+        let is_settled = |it: &Member| it.status().is_ending() || !self.has_other_centres();
+        nodes.retain(|node| {
+            !(self.exiting_confirmed.contains(node)
+                && self.gossip.member(node).is_some_and(is_settled))
+        });
         if nodes.is_empty() {
             return Err(RequestError::HasLeft { address: node.clone() });
         }
@@ -142,7 +147,8 @@ impl Membership {
         let (view, lost) = (self.view(), &self.reported.lost_centres);
         let missing = view.unreachable();
         let mut near = view.neighbours().filter(|member| member.status().takes_part());
-        let mut far = self.gossip.members().map(|member| member.profile().data_centre());
+        let full = self.gossip.members().filter(|member| member.status().takes_part());
+        let mut far = full.map(|member| member.profile().data_centre());
         near.all(|member| missing.contains(member.node()))
             && far.any(|centre| centre != view.data_centre && !lost.contains_key(centre))
     }

@@ -204,7 +204,8 @@ impl Membership {
         witnesses.is_empty() || witnesses.iter().any(|it| self.gossip.has_seen(it.node()))
     }
 
-    /// Returns the two that will lead when this node is gone, for one of them may go as well.
+    /// Returns the two that will lead when this node is gone, for one of them may go as well. After
+    /// the last one of a data centre, those of the others.
     fn next_leaders(&self) -> Vec<UniqueAddress> {
         let unreachable = self.view().unreachable();
         let may_lead = |member: &&Member| {
@@ -212,7 +213,9 @@ impl Membership {
                 && member.status().takes_part()
                 && !unreachable.contains(member.node())
         };
-        let leaders = self.view().neighbours().filter(may_lead).take(NEXT_LEADERS);
+        let is_last = !self.view().neighbours().any(|it| may_lead(&it));
+        let heirs = self.gossip.members().filter(|it| is_last || self.is_near(it));
+        let leaders = heirs.filter(may_lead).take(NEXT_LEADERS);
         leaders.map(|member| member.node().clone()).collect()
     }
 }

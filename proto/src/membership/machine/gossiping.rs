@@ -208,7 +208,7 @@ impl Membership {
         centres::speakers(&self.gossip, centre).map(Member::node)
     }
 
-    fn is_near(&self, member: &Member) -> bool {
+    pub(super) fn is_near(&self, member: &Member) -> bool {
         member.profile().data_centre() == self.profile.data_centre()
     }
 

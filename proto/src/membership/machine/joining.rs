@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use super::downing::has_vote;
 use super::outsiders::is_same_place;
 use super::{Membership, Phase, Rounds};
 use crate::address::{Address, UniqueAddress};
@@ -183,6 +184,9 @@ impl Membership {
     /// Takes the question of a fellow member, which therefore does not know this node as one. If
     /// nobody hears this node, that is all it ever learns of its removal.
     fn take_as_stranger(&mut self, now: Instant, from: &UniqueAddress) {
+        if self.may_be_far(from) {
+            return self.meet_far_stranger(now, from);
+        }
         let patience = self.settings.join.retry_after;
         let is_known =
             self.joined_at.is_some_and(|at| now.saturating_duration_since(at) >= patience);
@@ -267,6 +271,9 @@ impl Membership {
     /// Joins once more, through another member: whoever let this node in may be gone without having
     /// told the others.
     fn join_again(&mut self, now: Instant, of: &UniqueAddress, cluster: ClusterId) {
+        if self.gossip.member(&self.own).is_some_and(has_vote) && self.may_be_far(of) {
+            return self.send_join(of, cluster);
+        }
         let patience = self.settings.join.retry_after;
         if self.joined_at.is_none_or(|at| now.saturating_duration_since(at) < patience) {
             return;

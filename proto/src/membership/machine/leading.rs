@@ -92,7 +92,10 @@ impl Membership {
     /// that one is [found silent](Self::handle_traffic).
     pub(super) fn confirm_exit(&mut self, node: UniqueAddress) {
         let Some(member) = self.gossip.member(&node) else { return };
-        if member.up_number().is_none() {
+        self.exiting_confirmed.insert(node.clone());
+        let unseen =
+            if member.up_number().is_none() { vec![node] } else { self.last_leavers(member) };
+        for node in unseen {
             for status in [MemberStatus::Leaving, MemberStatus::Exiting] {
                 // Refused for one that is further along.
                 if self.gossip.advance(&node, status).is_ok() {
@@ -100,7 +103,6 @@ impl Membership {
                 }
             }
         }
-        self.exiting_confirmed.insert(node);
     }
 
     /// Returns the members at an address.

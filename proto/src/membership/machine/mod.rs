@@ -36,6 +36,7 @@
 //!    just that, once a round.
 
 mod acquaintances;
+mod bridging;
 mod downing;
 mod ending;
 mod events;
@@ -173,12 +174,16 @@ pub struct Membership {
     futile_returns: u32,
     /// The cluster that it was in before, as it was when that ended for this node.
     former: Option<View>,
+    /// The data centres of that cluster which decide by themselves, beside what that view has.
+    former_centres: Vec<View>,
     /// Whether that is only what an earlier process has written down.
     is_former_remembered: bool,
     /// Who was lost from it when others were out of reach.
     former_losses: Vec<renewing::LateLoss>,
     /// Who was leaving it, and is not known to have finished.
     former_leavers: Vec<ViewMember>,
+    /// When a member of another data centre was last lost.
+    far_loss_at: Option<Instant>,
     /// Since when enough of them are there to form a cluster without the others.
     can_form_since: Option<Instant>,
     /// What this node has gone by when it formed a cluster in place of a former one.
@@ -263,6 +268,8 @@ impl Membership {
             former: None,
             is_former_remembered: false,
             former_losses: Vec::new(),
+            far_loss_at: None,
+            former_centres: Vec::new(),
             former_leavers: Vec::new(),
             can_form_since: None,
             claim: None,
@@ -302,7 +309,10 @@ impl Membership {
         match self.gossip.member(from).map(Member::status) {
             Some(status) if status.is_ending() || self.exiting_confirmed.contains(from) => {}
             Some(_) => self.heartbeats.handle_traffic(now, from),
-            None => self.meet(now, from),
+            None => {
+                self.meet_successor(now, from);
+                self.meet(now, from);
+            }
         }
     }
 
@@ -311,6 +321,7 @@ impl Membership {
     pub fn handle_replaced(&mut self, now: Instant, node: &UniqueAddress) {
         self.unwarned.remove(node);
         if self.is_member() && self.gossip.contains(node) {
+            self.await_successor(now, node);
             self.down_replaced(node);
             self.ask_stranger(node.address().clone());
             self.settle(now);
@@ -499,6 +510,7 @@ impl Membership {
             self.note_removals(now);
             self.note_agreement();
             self.note_warned();
+            self.note_far_losses(now);
             self.end_probations(now);
             self.report_changes(now);
             self.follow_own_status(now);

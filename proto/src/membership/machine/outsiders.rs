@@ -180,7 +180,7 @@ impl Membership {
             missing.retain(|node| !is_unmissed || *node != member.address.address());
         }
         // Who was about to come up there may have moved, and its old address was not removed yet.
-        let known = self.former.iter().flat_map(View::members);
+        let known = self.former.iter().chain(&self.former_centres).flat_map(View::members);
         let settled: Vec<_> = known.filter(|member| !member.status.is_arriving()).collect();
         here.retain(|node| !settled.iter().any(|member| member.address.address() == *node));
         for newcomer in here {

@@ -106,6 +106,10 @@ impl Membership {
                 missing += usize::from(self.reported.unreachable.contains(member.node()));
             }
         }
+        if staying == 0 {
+            // The last one of a data centre is removed by the others.
+            missing = self.reported.lost_centres.len();
+        }
         let since = self.out_of_reach.map_or(now, |(since, _)| since);
         self.out_of_reach = (missing > 0).then_some((since, 2 * missing >= staying));
     }
@@ -122,20 +126,24 @@ impl Membership {
         })
     }
 
-    /// Notes the former members without which this node, which was started again, forms a cluster.
-    /// They may have been cut off only just before it found them silent.
+    /// Notes the former members without which this node forms a cluster, and about which it has
+    /// seen no decision: all if it was started again, else those of other data centres. They may
+    /// have been cut off only just before it found them silent.
     pub(super) fn note_left_out(&mut self, silent_since: Instant, company: &BTreeSet<Address>) {
-        let Some(former) = self.former.as_ref().filter(|_| self.is_former_remembered) else {
-            return;
+        let undecided = match self.is_former_remembered {
+            true => self.former.as_slice(),
+            false => &self.former_centres,
         };
-        let wait = self.settings.downing.stable_after.for_members(former.members().len());
-        // Who is set to miss nobody never gives up, so there is nothing to wait for.
-        let Some(decided_at) = (silent_since + wait).checked_add(self.detection_time()) else {
-            return;
-        };
-        for member in former.members() {
-            if !company.contains(member.address.address()) {
-                self.unwarned.insert(member.address.clone(), decided_at);
+        for former in undecided {
+            let wait = self.settings.downing.stable_after.for_members(former.members().len());
+            // Who is set to miss nobody never gives up, so there is nothing to wait for.
+            let Some(decided_at) = (silent_since + wait).checked_add(self.detection_time()) else {
+                return;
+            };
+            for member in former.members() {
+                if !company.contains(member.address.address()) {
+                    self.unwarned.insert(member.address.clone(), decided_at);
+                }
             }
         }
     }

@@ -9,6 +9,7 @@ use super::downing::{as_up, has_vote};
 use super::{JoinError, Membership, Phase, Setup};
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::membership::card::{Card, MOST_CONTACTS, Stance};
+use crate::membership::centres;
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::downing::{Decision, View, ViewMember, ViewStatus};
 use crate::membership::event::{ClusterEvent, StopCause};
@@ -61,7 +62,8 @@ impl Membership {
         if matches!(self.phase, Phase::Stopped(_)) {
             // The same that it will say when it has begun anew.
             let (former, leavers) = (self.last_view(now), self.unfinished_leavers());
-            return addresses_of(Some(&former), &leavers).contains(node.address());
+            return addresses_of(Some(&former), &self.other_centres(), &leavers)
+                .contains(node.address());
         }
         // Of very many, not all are known.
         self.lost.len() >= MOST_LOST || self.lost.iter().any(|it| it == node.address())
@@ -109,7 +111,7 @@ impl Membership {
         }
         let (cluster, former) = self.former_membership(now);
         let late_losses = self.late_losses();
-        let leavers = self.unfinished_leavers();
+        let (centres, leavers) = (self.other_centres(), self.unfinished_leavers());
         self.note_met_seeds();
         let setup = Setup {
             own: own.clone(),
@@ -130,7 +132,7 @@ impl Membership {
         self.met_seeds = std::mem::take(&mut ended.met_seeds);
         self.events.push_back(ClusterEvent::Renewed { previous, own });
         self.joiner.keep_seeds(ended.joiner);
-        self.former_leavers = leavers;
+        (self.former_centres, self.former_leavers) = (centres, leavers);
         self.return_from(now, cluster, former, ended.destination);
         self.former_losses = late_losses;
     }
@@ -146,6 +148,21 @@ impl Membership {
         cluster: ClusterId,
         members: Vec<Address>,
     ) -> Result<(), JoinError> {
+        self.handle_remembered_in(now, seeds, cluster, members, &[])
+    }
+
+    /// The same, with the members of each data centre, if there were several.
+    ///
+    /// # Errors
+    /// [`JoinError`] says why not.
+    pub fn handle_remembered_in(
+        &mut self,
+        now: Instant,
+        seeds: Vec<Address>,
+        cluster: ClusterId,
+        members: Vec<Address>,
+        centres: &[Vec<Address>],
+    ) -> Result<(), JoinError> {
         if !seeds.is_empty() {
             self.check_seeds(&seeds)?;
         }
@@ -158,6 +175,11 @@ impl Membership {
             up_number,
         };
         let former = self.whole((1..).zip(members).map(member).collect());
+        for centre in centres {
+            let mut there = former.members().to_vec();
+            there.retain(|member| centre.contains(member.address.address()));
+            self.former_centres.push(self.whole(there));
+        }
         self.is_former_remembered = true;
         self.return_from(now, Some(cluster), Some(former), None);
         Ok(())
@@ -184,8 +206,27 @@ impl Membership {
         } else if let Some(view) = self.downing.undecided() {
             view.clone()
         } else {
-            self.whole(self.gossip.members().filter(|it| was_up(it)).map(as_up).collect())
+            self.whole(self.view().neighbours().filter(|it| was_up(it)).map(as_up).collect())
         }
+    }
+
+    /// Returns the other data centres of the cluster that this node was in. No decision here has
+    /// ended them, however small they are.
+    fn other_centres(&self) -> Vec<View> {
+        if self.cluster.is_none() {
+            return self.former_centres.clone();
+        }
+        let mut all = Vec::new();
+        for centre in centres::others(&self.gossip, self.profile.data_centre()) {
+            let mut there = Vec::new();
+            for member in self.gossip.members() {
+                if member.profile().data_centre() == centre && was_up(member) {
+                    there.push(as_up(member));
+                }
+            }
+            all.push(self.whole(there));
+        }
+        all
     }
 
     /// Returns who counted when all members last knew the same, and was declared dead or started
@@ -226,7 +267,7 @@ impl Membership {
         destination: Option<Card>,
     ) {
         self.phase = Phase::Joining;
-        let addresses = addresses_of(former.as_ref(), &self.former_leavers);
+        let addresses = addresses_of(former.as_ref(), &self.former_centres, &self.former_leavers);
         self.lost = addresses.iter().take(MOST_LOST).cloned().collect();
         (self.former, self.can_form_since) = (former, None);
         let returning = cluster.map(|cluster| {
@@ -357,9 +398,12 @@ impl Membership {
     }
 
     /// Returns whether the former members at these addresses may go on without the others, by the
-    /// rule for partitions.
+    /// rule for partitions, in each data centre.
     fn would_stay(&self, company: &BTreeSet<Address>) -> bool {
         let Some(former) = &self.former else { return true };
+        if !self.former_centres.iter().all(|centre| self.would_stay_in(centre, company)) {
+            return false;
+        }
         let former = self.with_unheard_losses(former, company);
         // Those that are missing may count the leavers, or not; and so those declared dead last.
         let stays_with = |more: &[ViewMember]| {
@@ -424,8 +468,12 @@ pub(super) struct Claim {
 }
 
 /// Returns where those were who may come back to a former cluster: not who has left it in order.
-fn addresses_of(former: Option<&View>, leavers: &[ViewMember]) -> BTreeSet<Address> {
-    let members = former.into_iter().flat_map(View::members);
+fn addresses_of(
+    former: Option<&View>,
+    centres: &[View],
+    leavers: &[ViewMember],
+) -> BTreeSet<Address> {
+    let members = former.into_iter().chain(centres).flat_map(View::members);
     let staying = members.filter(|member| member.status != ViewStatus::Exiting);
     staying.chain(leavers).map(|member| member.address.address().clone()).collect()
 }

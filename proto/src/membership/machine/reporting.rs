@@ -8,7 +8,8 @@ use crate::address::UniqueAddress;
 use crate::membership::convergence::Perspective;
 use crate::membership::downing::Cause;
 use crate::membership::explain::{
-    Accusation, AccusationEffect, Explanation, Forecast, LostDataCentre, WaitReason, Waiting,
+    Accusation, AccusationEffect, Explanation, Forecast, JoinProgress, LostDataCentre, WaitReason,
+    Waiting,
 };
 use crate::membership::leader;
 use crate::membership::member::Member;
@@ -29,13 +30,18 @@ impl Membership {
         let obstacles = view.obstacles();
         let mut remarks = self.probations(now);
         self.joiner.add_uncounted(now, &mut remarks);
+        let joining = self.joiner.progress(now);
+        let reaches_none = matches!(&joining, Some(JoinProgress::Returning { out_of_reach, .. }) if out_of_reach.is_empty());
+        if reaches_none && !self.former_centres.is_empty() {
+            remarks.push("enough of each data centre are needed, as each goes on alone".to_owned());
+        }
         Explanation {
             own: self.own.clone(),
             phase: self.phase,
             cluster: self.cluster,
             leader: leader::leader(&view).cloned(),
             members: self.gossip.member_count(),
-            joining: self.joiner.progress(now),
+            joining,
             silent: Vec::new(),
             unheard: Vec::new(),
             unproven: Vec::new(),
@@ -44,6 +50,7 @@ impl Membership {
             not_seen: obstacles.not_seen.into_iter().cloned().collect(),
             unreachable_data_centres: self.lost_data_centres(),
             accusations: self.accusations(&obstacles.unreachable),
+            across_centres: self.across_centres(),
             turned_away: self.turned_away(now),
             contrasts: self.contrasts(),
             missing: self.missing(now),

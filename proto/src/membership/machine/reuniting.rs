@@ -103,7 +103,9 @@ impl Membership {
     /// Takes what another cluster says of itself, through one of its members.
     pub(super) fn take_card(&mut self, now: Instant, from: &UniqueAddress, other: Card) {
         let Some(own) = self.card() else { return };
-        if own.cluster == other.cluster && self.gossip.contains(&other.speaker) {
+        if own.cluster == other.cluster
+            && (self.gossip.contains(&other.speaker) || self.is_bridging_to(now, &other.speaker))
+        {
             return;
         }
         self.note_card(now, from, &other);

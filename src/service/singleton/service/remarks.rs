@@ -14,6 +14,8 @@ impl Task {
         let name = &self.plan.name;
         let state = self.singletons.cluster.state();
         let fits = |member: &Member| self.plan.selector.includes(member.profile());
+        // It would not start it anyway.
+        let is_new = state.self_member().is_some_and(|own| own.status().is_entering());
         let remark = if self.actor.is_some() && self.starting.is_none() {
             None
         } else if self.groups.has_member(name) {
@@ -30,7 +32,7 @@ impl Task {
                 "it is starting here, and tells wait for up to `association.give_up_after`"
                     .to_owned(),
             )
-        } else if !takes_part {
+        } else if !takes_part && !is_new {
             // It may be about to be declared dead by the other side of a partition.
             let is_member = self.singletons.cluster.phase() == Phase::Member;
             let why = if is_member { "may have to go" } else { "is in no cluster" };

@@ -1,5 +1,6 @@
 //! Tests of how data centres watch each other.
 
+use super::restarting::renew;
 use super::{
     BTreeSet, ClusterEvent, MemberStatus, Phase, Profile, StopCause, World, address, label,
     settings,
@@ -214,4 +215,65 @@ fn who_declares_a_member_of_another_centre_dead_hears_that_it_never_gives_up() {
     let said = world.with(1, |node, now| node.handle_down_with_warnings(now, &address(3)));
     let said = said.unwrap().join("\n");
     assert!(said.contains("until the two meet") && !said.contains("gives up"), "{said}");
+}
+
+/// Lets seconds pass in which nodes begin anew, and returns how many are members then.
+fn members_after(world: &mut World, seconds: u32) -> usize {
+    for _ in 0..seconds {
+        world.run(1);
+        renew(world, 0);
+    }
+    world.nodes.values().filter(|node| node.phase() == Phase::Member).count()
+}
+
+#[test]
+fn a_data_centre_that_has_ended_behind_a_cut_waits_for_the_others() {
+    let mut world = formed(&[1, 2, 3], &[11, 12]);
+    world.cut_off(&[1, 2, 3], &[11, 12]);
+    world.crash(11);
+    members_after(&mut world, 30);
+    start_on_moon(&mut world, 11, &[1, 2]);
+    assert_eq!(members_after(&mut world, 60), 3);
+    let said = world.nodes[&12].explain(world.now).problems().concat();
+    assert!(said.contains("enough of each data centre"), "{said}");
+
+    // The others end as well, and enough of each are left.
+    world.crash(2);
+    world.crash(3);
+    members_after(&mut world, 30);
+    world.start(2, &[1, 2]);
+    assert_eq!(members_after(&mut world, 60), 0);
+    world.heal();
+    assert_eq!(members_after(&mut world, 60), 4);
+    assert_eq!(world.members(12).len(), 4);
+}
+
+#[test]
+fn a_cut_between_two_members_of_different_data_centres_is_one_line_wherever_it_is_asked() {
+    let mut world = formed(&[1, 2, 3], &[11, 12]);
+    world.cut_off(&[2], &[12]);
+    world.run(30);
+    let said: BTreeSet<_> =
+        world.nodes.values().map(|it| it.explain(world.now).problems()).collect();
+    let is_it = |line: &str| {
+        line.contains("is unreachable according to") && line.ends_with("blocks nothing")
+    };
+    assert!(
+        matches!(&Vec::from_iter(said.iter().flatten())[..], [line] if is_it(line)),
+        "{said:#?}"
+    );
+    assert_eq!(said.len(), 1, "{said:#?}");
+}
+
+#[test]
+fn the_dead_for_whom_guests_wait_are_one_line_that_says_what_to_do() {
+    let mut world = formed(&[1, 2], &[11, 12, 13]);
+    [11, 12, 13].into_iter().for_each(|n| world.crash(n));
+    [11, 12].into_iter().for_each(|n| start_on_moon(&mut world, n, &[1, 2]));
+    world.run(60);
+    for n in [1, 11] {
+        let said = world.nodes[&n].explain(world.now).problems();
+        let is_it = |line: &str| line.starts_with(address(13).as_str()) && line.contains("by hand");
+        assert!(matches!(&said[..], [line] if is_it(line)), "{n}: {said:#?}");
+    }
 }

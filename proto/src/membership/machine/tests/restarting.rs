@@ -57,7 +57,7 @@ fn play(seed: u64) -> BTreeSet<ClusterId> {
 }
 
 /// Has those begin anew whose time has come, but for one that may have been told to leave.
-fn renew(world: &mut World, but: u16) {
+pub(super) fn renew(world: &mut World, but: u16) {
     let is_due = |node: &Membership| node.poll_renewal().is_some_and(|at| at <= world.now);
     let due = world.nodes.iter().filter(|(n, node)| **n != but && is_due(node));
     for n in due.map(|(n, _)| *n).collect::<Vec<_>>() {

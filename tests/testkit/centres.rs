@@ -1,0 +1,59 @@
+//! Data centres whose members come and go while they do not reach each other.
+#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
+use std::time::Duration;
+
+use tellwire::UniqueAddress;
+use tellwire::node::NodeBuilder;
+use tellwire::settings::Preset;
+use tellwire::testkit::Network;
+use tokio::time::sleep;
+
+/// Starts two data centres, and cuts them apart.
+async fn parted(north: &[usize], south: &[usize]) -> Network {
+    let (size, first_south) = (north.len() + south.len(), south[0]);
+    let each = move |number, node: NodeBuilder| {
+        node.preset(Preset::Lan).data_centre(if number < first_south { "north" } else { "south" })
+    };
+    let network = Network::builder(size).seeds(0..size).each(each).start().await.unwrap();
+    network.members().all_up(size).await;
+    network.split(&[north, south]).unwrap();
+    sleep(Duration::from_secs(10)).await;
+    network
+}
+
+fn incarnations(network: &Network) -> Vec<UniqueAddress> {
+    (0..network.size()).map(|it| network.node(it).unwrap().unique_address()).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_rolling_restart_behind_a_cut_nobody_has_to_begin_anew() {
+    for restarted in [3..6, 0..3, 0..6] {
+        let network = parted(&[0, 1, 2], &[3, 4, 5]).await;
+        for node in restarted.clone() {
+            network.node(node).unwrap().shutdown(Duration::from_secs(30)).await;
+            network.restart(node).await.unwrap();
+            network.node(node).unwrap().cluster().when_up().await.unwrap();
+        }
+        sleep(Duration::from_secs(30)).await;
+        let all = incarnations(&network);
+        network.recover();
+        sleep(Duration::from_secs(60)).await;
+        for node in 0..6 {
+            let members = network.node(node).unwrap().cluster().members();
+            let known = Vec::from_iter(members.iter().map(|it| it.node().clone()));
+            assert_eq!(known, all, "{node}, after {restarted:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_data_centre_that_has_left_behind_a_cut_is_removed_when_it_says_so() {
+    let network = parted(&[0, 1], &[2, 3]).await;
+    for node in [2, 3] {
+        network.node(node).unwrap().cluster().leave().await.unwrap();
+    }
+    network.recover();
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(network.node(0).unwrap().cluster().members().len(), 2);
+}
