@@ -101,6 +101,36 @@ pub fn covers(known: &str, problem: &str) -> bool {
     Cause::of(problem).is_among(&known)
 }
 
+/// Makes one line of what several nodes say of themselves in the same words, as when they were
+/// given the same files. It takes the lines of each node.
+pub fn merge_alike(mut all: &mut [&mut Vec<String>]) {
+    fn of_itself(line: &str) -> Option<(&str, &str)> {
+        line.split_once(": ").filter(|(node, _)| node.parse::<Address>().is_ok())
+    }
+    while let Some((first, others)) = all.split_first_mut() {
+        for problem in &mut **first {
+            let Some((node, words)) = of_itself(problem) else { continue };
+            let mut nodes = vec![node.to_owned()];
+            for other in &mut *others {
+                other.retain(|line| {
+                    let same = of_itself(line).filter(|(_, said)| *said == words);
+                    nodes.extend(same.map(|(node, _)| node.to_owned()));
+                    same.is_none()
+                });
+            }
+            if nodes.len() > MOST_LISTED {
+                let more = nodes.split_off(MOST_LISTED).len();
+                nodes.push(format!("and {more} more"));
+            }
+            if nodes.len() > 1 {
+                let words = words.replacen("this node", "each of these nodes", 1);
+                *problem = format!("{}: {words}", nodes.join(", "));
+            }
+        }
+        all = others;
+    }
+}
+
 /// Returns the part of a line that names the cause: of one that says that nodes are away, the first
 /// of them.
 pub fn cause_of(problem: &str) -> &str {
@@ -296,6 +326,17 @@ mod tests {
         // Other members may say it of some of them.
         assert!(covers(both, &lines[1]) && covers(&kinds, &lines[0]) && !covers(&lines[1], both));
         assert!(covers(&lines.join("\n"), both) && !covers(both, &lines[4]));
+    }
+
+    #[test]
+    fn singletons_share_a_line_of_bounded_length_whatever_their_details() {
+        let lines =
+            Vec::from_iter((100..200).map(|n| format!("singleton `{n}`: it waits ({n} s)")));
+        let said = named::together(&lines);
+        assert!(
+            matches!(&said[..], [it] if it.ends_with("`115`, `…`: it waits (100 s)")),
+            "{said:?}"
+        );
     }
 
     #[test]

@@ -415,7 +415,8 @@ async fn what_several_members_say_of_themselves_is_one_line() {
     let start = async |seeds: Vec<String>| {
         let tls = Tls::new(Identity::from_pem_files(&cert, &key, &ca).unwrap());
         let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
-        node.preset(Preset::Local).admin(Peers::Trusted).seeds(seeds).start().await.unwrap()
+        let node = node.preset(Preset::Local).admin(Peers::Trusted).page("127.0.0.1:0");
+        node.seeds(seeds).start().await.unwrap()
     };
     let first = start(Vec::new()).await;
     let at = first.address().to_string();
@@ -425,4 +426,8 @@ async fn what_several_members_say_of_themselves_is_one_line() {
     let (said, other) = (text(&said.stdout), second.address());
     let both = format!("- {at}, {other}: the certificate of each of these nodes expires soon");
     assert!(said.contains(&both) && said.matches("expires soon").count() == 1, "{said}");
+    if crate::browser::is_there() {
+        let page = crate::browser::Browser::open(first.page_address().unwrap()).await;
+        page.sees(&[&both[2..]]).await;
+    }
 }

@@ -153,3 +153,24 @@ async fn who_runs_none_since_its_program_differs_is_named() {
     within("one line", named).await;
     assert!(second.shards().is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_kinds_with_one_cause_are_all_named_in_one_line() {
+    let undecided =
+        |_, it: tellwire::node::NodeBuilder| it.cluster_settings(crate::causes::undecided());
+    let shop = Shop::start(2, undecided).await;
+    shop.when_up(2).await;
+    let mut hosts = Vec::new();
+    for (node, kind) in shop.nodes.iter().flat_map(|node| ('a'..='l').map(move |it| (node, it))) {
+        let idle = async |_: &mut u32, _: AddItem, _: &mut Context| {};
+        hosts.push(node.entities_with(&kind.to_string(), 0, idle).shards(16).start().unwrap());
+    }
+    until("an even share", || hosts.iter().all(|host| host.shards().len() == 8)).await;
+    shop.mesh.deafen(0, 1);
+    shop.mesh.deafen(1, 0);
+    let admin = Admin::new(&shop.nodes[0], &shop.nodes[0].address()).unwrap();
+    let names_all =
+        |said: &[String]| ('a'..='l').all(|it| said.concat().contains(&format!("`{it}`")));
+    within("all kinds", async { while !names_all(&admin.problems().await.unwrap()) {} }).await;
+    assert!(admin.problems().await.unwrap().len() <= 3);
+}

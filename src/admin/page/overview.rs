@@ -15,7 +15,7 @@ use crate::address::Address;
 use crate::admin::answer::{self, report};
 use crate::admin::entities;
 use crate::admin::passing::{TAKES_NO_QUESTIONS, pass_on};
-use crate::admin::problems::covers;
+use crate::admin::problems::{covers, merge_alike};
 use crate::admin::question::{Question, Since, misread};
 use crate::admin::recent::Records;
 use crate::admin::report::{
@@ -146,6 +146,7 @@ impl Overview {
             said.iter_mut().for_each(|it| it.retain(|problem| !covers(&new, problem)));
             said.push(&mut seen.problems);
         }
+        merge_alike(&mut said);
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) fn together(lines: &[String]) -> Vec<String> {
     for line in lines {
         let named = Named::of(line);
         let is_same = |it: &&mut Named<'_>| {
-            named.as_ref().is_some_and(|new| (new.noun, new.said) == (it.noun, it.said))
+            named.as_ref().is_some_and(|new| (new.noun, new.cause()) == (it.noun, it.cause()))
         };
         match all.iter_mut().filter_map(|(_, it)| it.as_mut()).find(is_same) {
             Some(first) => first.names.extend(named.into_iter().flat_map(|it| it.names)),
@@ -47,6 +47,10 @@ pub(super) fn together(lines: &[String]) -> Vec<String> {
     let line = |(first, named): (&String, Option<Named<'_>>)| match named {
         Some(Named { noun, mut names, said }) if names.len() > 1 => {
             names.sort_unstable();
+            if names.len() > MOST_NAMES {
+                names.truncate(MOST_NAMES);
+                names.push("…");
+            }
             format!("{noun} `{}`: {said}", names.join("`, `"))
         }
         _ => first.clone(),
@@ -54,4 +58,6 @@ pub(super) fn together(lines: &[String]) -> Vec<String> {
     all.into_iter().map(line).collect()
 }
 
+/// Names in one line.
+const MOST_NAMES: usize = 16;
 const NOUNS: [&str; 2] = ["singleton", "entities"];

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tellwire::Address;
-use tellwire::admin::{Admin, AdminError, MemberReport, NodeReport, cause_of, covers};
+use tellwire::admin::{Admin, AdminError, MemberReport, NodeReport, cause_of, covers, merge_alike};
 use tellwire::event::Reason;
 use tokio::time::timeout;
 
@@ -75,7 +75,7 @@ pub(crate) async fn explain(
     if as_json {
         json(&all)?;
     } else {
-        merge_alike(&mut all);
+        merge_alike(&mut Vec::from_iter(all.iter_mut().map(|it| &mut it.problems)));
         show(&latest, &all, expect)?;
     }
     if is_fine { Ok(()) } else { Err(Trouble::Found) }
@@ -132,29 +132,6 @@ fn unsaid(all: &mut [Said], mut new: Vec<String>) -> Vec<String> {
     let said = new.join("\n");
     all.iter_mut().for_each(|it| it.problems.retain(|problem| !covers(&said, problem)));
     new
-}
-
-/// Makes one line of what several nodes say of themselves in the same words, as when they were
-/// given the same files.
-fn merge_alike(mut all: &mut [Said]) {
-    while let Some((first, others)) = all.split_first_mut() {
-        for problem in &mut first.problems {
-            let Some(words) = problem.strip_prefix(&format!("{}: ", first.node)) else { continue };
-            let mut nodes = vec![first.node.clone()];
-            for other in &mut *others {
-                let same = format!("{}: {words}", other.node);
-                if other.problems.contains(&same) {
-                    other.problems.retain(|it| *it != same);
-                    nodes.push(other.node.clone());
-                }
-            }
-            if nodes.len() > 1 {
-                let words = words.replacen("this node", "each of these nodes", 1);
-                *problem = format!("{}: {words}", nodes.join(", "));
-            }
-        }
-        all = others;
-    }
 }
 
 /// Returns what the first node that is asked knows to be wrong, or at least not there yet.

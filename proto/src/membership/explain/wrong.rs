@@ -64,7 +64,8 @@ impl Explanation {
         add(self.islands.iter().filter(lasts).map(Island::wrong).collect());
         add(self.waiting.iter().filter(waits).map(Waiting::wrong).collect());
         let remarks = self.remarks.iter().filter(|it| !self.is_of_unreachable(it));
-        add(remarks.cloned().map(Wrong::from).collect());
+        // Many may come from one cause, and share a line in the end.
+        all.extend(remarks.take(MOST_REMARKS).cloned().map(Wrong::from));
         all
     }
 
@@ -245,6 +246,8 @@ impl Waiting {
     }
 }
 
+/// Remarks of services that are passed on.
+const MOST_REMARKS: usize = 256;
 /// Time that two clusters are about to become one until somebody should know.
 const LONG_ABOUT: Duration = Duration::from_secs(60);
 /// What is said of them then.
