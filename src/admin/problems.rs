@@ -345,6 +345,8 @@ mod tests {
         let why = "singleton `till`: it starts here when these have answered, or are removed: 5";
         assert!(covers(why, nowhere) && !covers(nowhere, why));
         assert!(!covers(&why.replace("till", "other"), nowhere));
+        let unheard = "singleton `till`: this node is not up yet, and has not heard where it runs";
+        assert!(covers(nowhere, unheard) && !covers(unheard, nowhere));
     }
 
     #[test]

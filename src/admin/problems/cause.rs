@@ -7,7 +7,7 @@ use super::named::Named;
 use crate::address::Address;
 use crate::event::cause;
 use crate::node::cluster::search::is_about_proof;
-use crate::service::singleton::NOWHERE;
+use crate::service::singleton::{NOWHERE, UNHEARD};
 
 /// What a line is about, read from its words. Nodes are without their incarnation.
 #[derive(Debug, PartialEq, Eq)]
@@ -110,8 +110,12 @@ impl<'a> Cause<'a> {
                         .any(|it| matches!(it, Cause::Refused(_, known) if known == fault))
             }
             Self::Named(this) => this.names.iter().all(|name| {
-                // Any other line about a singleton that runs nowhere says why.
-                let says_so = |it: &Named<'_>| [it.cause(), NOWHERE].contains(&this.cause());
+                // Any other line about a singleton that runs nowhere says why, or knows nothing.
+                let says_so = |it: &Named<'_>| match this.cause() {
+                    UNHEARD => true,
+                    NOWHERE => it.cause() != UNHEARD,
+                    cause => it.cause() == cause,
+                };
                 let names = |it: &Named<'_>| it.is_about(this, name) && says_so(it);
                 known.iter().any(|it| matches!(it, Cause::Named(it) if names(it)))
             }),

@@ -261,3 +261,5 @@ static CODECS: &[CodecEntry] = &[
 
 /// What `explain` says of a singleton if it knows no more.
 pub(crate) const NOWHERE: &str = "it runs nowhere at the moment";
+/// What a newcomer says of one of which it knows nothing.
+pub(crate) const UNHEARD: &str = "this node is not up yet, and has not heard where it runs";

@@ -101,6 +101,8 @@ pub struct View {
     seen: BTreeSet<UniqueAddress>,
     /// None unless all members know the rule of the fewest.
     marks: Option<Marks>,
+    /// Whether a member of another data centre passes the marks on to all.
+    is_bridged: bool,
     ties: TieRule,
     /// Who counted before the last changes, as long as some may not have heard of these; none
     /// unless all members know the rule for that.
@@ -147,6 +149,7 @@ impl View {
             rows: rows.into_iter().collect(),
             seen,
             marks: None,
+            is_bridged: false,
             ties: TieRule::LowestAddress,
             agreed: None,
             unconfirmed: Vec::new(),
@@ -180,6 +183,13 @@ impl View {
     #[doc(hidden)]
     pub fn with_agreed(self, agreed: BTreeSet<UniqueAddress>) -> Self {
         Self { agreed: Some(agreed), ..self }
+    }
+
+    /// Says whether all that talk do so with one member of another data centre. It comes before
+    /// the marks.
+    pub(crate) fn with_bridge(mut self, is_bridged: bool) -> Self {
+        self.is_bridged = is_bridged;
+        self
     }
 
     /// Says who has marked this version of the gossip, and that all members know the rule of the

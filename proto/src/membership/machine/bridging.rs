@@ -25,6 +25,27 @@ impl Membership {
         self.gossip.members().any(|member| !self.is_near(member))
     }
 
+    /// Returns whether a member of another data centre has this state, and is in touch with all of
+    /// this one that have it: then each of them hears what the others know.
+    pub(super) fn has_bridge(&self) -> bool {
+        let table = self.gossip.reachability();
+        'far: for far in self.gossip.members() {
+            if self.is_near(far) || !self.gossip.has_seen(far.node()) {
+                continue;
+            }
+            for near in self.view().neighbours() {
+                let (near, far) = (near.node(), far.node());
+                let is_open =
+                    table.is_reachable_from(near, far) && table.is_reachable_from(far, near);
+                if self.gossip.has_seen(near) && !is_open {
+                    continue 'far;
+                }
+            }
+            return true;
+        }
+        false
+    }
+
     /// Returns whether a node that has proved to be of this cluster may be in another data centre,
     /// and not have heard of this node.
     pub(super) fn may_be_far(&self, node: &UniqueAddress) -> bool {

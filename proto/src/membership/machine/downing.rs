@@ -100,6 +100,13 @@ impl Membership {
             return;
         }
         if let Some(verdict) = self.downing.poll_decision(now).filter(|it| !self.is_in_vain(it)) {
+            let is_guest =
+                |own: &Member| own.up_number().is_none() && own.status() == MemberStatus::Leaving;
+            let leaves = self.gossip.member(&self.own).is_some_and(is_guest);
+            if leaves && verdict.nodes.contains(&self.own) && self.has_other_centres() {
+                // Nobody of its own data centre can see it off, but the others hear it.
+                return self.go_unseen(now);
+            }
             self.decided = self.downing.account_for(&verdict);
             self.down(&verdict.nodes);
         }
@@ -205,7 +212,7 @@ impl Membership {
         let monitored = self.settings.heartbeat.monitored.get();
         let is_sure = view.neighbours().all(|member| member.profile().knows_agreed());
         let known = if is_sure { known.with_agreed(self.agreed_votes()) } else { known };
-        known.with_marks(Marks { marked, monitored })
+        known.with_bridge(self.has_bridge()).with_marks(Marks { marked, monitored })
     }
 
     /// Notes whom all know as what, and who has nothing left to do.

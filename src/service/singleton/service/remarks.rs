@@ -6,7 +6,7 @@ use crate::address::{Address, UniqueAddress};
 use crate::membership::explain::out_of_reach;
 use crate::membership::{Member, Phase};
 use crate::node::clock::now;
-use crate::service::singleton::NOWHERE;
+use crate::service::singleton::{NOWHERE, UNHEARD};
 
 impl Task {
     /// Notes why it runs nowhere, if that is so.
@@ -73,9 +73,17 @@ impl Task {
                 lost.address()
             ),
             (None, None) if state.self_member().is_some_and(|own| own.status().is_entering()) => {
-                "this node has only just joined, and has not heard where it runs".to_owned()
+                UNHEARD.to_owned()
             }
-            (None, None) => NOWHERE.to_owned(),
+            (None, None) => {
+                for node in &self.groups.standing_by(&self.plan.name) {
+                    if state.unreachable().contains(node) {
+                        let node = node.address();
+                        return format!("{NOWHERE} ({node} has to answer first, or be removed)");
+                    }
+                }
+                NOWHERE.to_owned()
+            }
         }
     }
 }

@@ -66,7 +66,7 @@ impl View {
         let ends = self.rows.iter().map(|row| (&row.observer, &row.subject));
         let holes = ends.filter(|(a, b)| talking.contains(a) && talking.contains(b)).collect();
         let table = SharedTable { talking, holes };
-        if table.is_known_to_all() { Table::Shared(table) } else { Table::Own }
+        if self.is_bridged || table.is_known_to_all() { Table::Shared(table) } else { Table::Own }
     }
 
     /// Returns how many of `observers` complain of each member.

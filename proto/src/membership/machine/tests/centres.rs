@@ -277,3 +277,30 @@ fn the_dead_for_whom_guests_wait_are_one_line_that_says_what_to_do() {
         assert!(matches!(&said[..], [line] if is_it(line)), "{n}: {said:#?}");
     }
 }
+
+#[test]
+fn the_fewest_go_where_only_another_data_centre_reaches_both_sides() {
+    for (goes, from) in [(3, &[1, 2][..]), (1, &[2, 3]), (12, &[11]), (1, &[2, 3, 11])] {
+        let mut world = formed(&[1, 2, 3], &[11, 12]);
+        let others = |world: &World| {
+            let others = world.nodes.iter().filter(|(n, _)| **n != goes);
+            Vec::from_iter(others.map(|(_, node)| (node.own().clone(), node.phase())))
+        };
+        let before = others(&world);
+        world.cut_off(&[goes], from);
+        assert_eq!(members_after(&mut world, 120), 4, "{goes}");
+        assert_eq!(others(&world), before, "{goes}");
+    }
+}
+
+#[test]
+fn a_guest_that_is_told_to_leave_is_not_declared_dead() {
+    let mut world = formed(&[1, 2], &[11, 12]);
+    [11, 12].into_iter().for_each(|n| world.crash(n));
+    start_on_moon(&mut world, 11, &[1, 2]);
+    world.run(40);
+    world.with(11, |node, now| node.handle_leave(now, &address(11))).unwrap();
+    world.run(30);
+    assert_eq!(world.nodes[&11].phase(), Phase::Stopped(StopCause::Left));
+    assert_eq!(world.members(1).len(), 3);
+}
