@@ -213,7 +213,7 @@ pub(super) enum Outcome {
     Blocks,
     /// Its own data centre reaches it.
     Harmless,
-    /// Its data centre has no full member left.
+    /// Its data centre has no full member within reach.
     Undecided,
 }
 
@@ -221,10 +221,10 @@ impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Blocks => AccusationEffect::Blocks.fmt(f),
-            Self::Harmless => f.write_str("between data centres that blocks nothing"),
+            Self::Harmless => f.write_str("between data centres nobody is downed for that"),
             Self::Undecided => f.write_str(
-                "no full member of that data centre is left to decide, so nobody comes up there; \
-                 down by hand who is gone",
+                "no full member of that data centre is reached from here, so nobody decides on \
+                 this side; down by hand only who is gone for good",
             ),
         }
     }

@@ -25,6 +25,11 @@ impl Membership {
         self.gossip.members().any(|member| !self.is_near(member))
     }
 
+    pub(super) fn is_in_lost_centre(&self, node: &UniqueAddress) -> bool {
+        let Some(member) = self.gossip.member(node) else { return false };
+        self.reported.lost_centres.contains_key(member.profile().data_centre())
+    }
+
     /// Returns whether a member of another data centre has this state, and is in touch with all of
     /// this one that have it: then each of them hears what the others know.
     pub(super) fn has_bridge(&self) -> bool {
@@ -105,8 +110,7 @@ impl Membership {
     /// Has singletons wait for who has replaced a member that was lost with its data centre: it may
     /// be a member there already, with others that are not known here.
     pub(super) fn await_successor(&mut self, now: Instant, former: &UniqueAddress) {
-        let is_far = self.gossip.member(former).is_some_and(|it| !self.is_near(it));
-        if is_far && !self.gossip.reachability().is_reachable(former) {
+        if self.is_in_lost_centre(former) {
             let next = UniqueAddress::new(former.address().clone(), Uid::new(0));
             self.unwarned.insert(next, now + BRIDGING);
         }

@@ -167,14 +167,20 @@ impl Membership {
 
     /// Returns when the strategy would decide about a member, if that is cut off by now.
     fn decided_at(&self, now: Instant, node: &UniqueAddress) -> Instant {
-        if self.gossip.reachability().is_reachable(node) {
+        let is_far = self.gossip.member(node).is_some_and(|it| !self.is_near(it));
+        if is_far && !self.is_in_lost_centre(node) {
+            // Since when its own data centre misses it is not known here.
+            let wait = self.settings.downing.stable_after.for_members(self.gossip.member_count());
+            return now + self.detection_time() + wait;
+        }
+        if !self.view().unreachable().contains(node) {
             return now + self.detection_time() + self.stable_after();
         }
         if self.is_down(node) {
             // It has no part in a forecast any more.
             return now + self.stable_after();
         }
-        // About another data centre it never does.
+        // About a lost data centre it never does.
         self.forecast(now).map_or(now, |forecast| now + forecast.due_in)
     }
 

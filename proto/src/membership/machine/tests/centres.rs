@@ -256,7 +256,7 @@ fn a_cut_between_two_members_of_different_data_centres_is_one_line_wherever_it_i
     let said: BTreeSet<_> =
         world.nodes.values().map(|it| it.explain(world.now).problems()).collect();
     let is_it = |line: &str| {
-        line.contains("is unreachable according to") && line.ends_with("blocks nothing")
+        line.contains("is unreachable according to") && line.ends_with("is downed for that")
     };
     assert!(
         matches!(&Vec::from_iter(said.iter().flatten())[..], [line] if is_it(line)),
@@ -303,4 +303,31 @@ fn a_guest_that_is_told_to_leave_is_not_declared_dead() {
     world.run(30);
     assert_eq!(world.nodes[&11].phase(), Phase::Stopped(StopCause::Left));
     assert_eq!(world.members(1).len(), 3);
+}
+
+#[test]
+fn an_order_spares_no_wait_because_another_data_centre_has_missed_the_member_before() {
+    for by in [2, 11] {
+        let mut world = formed(&[1, 2, 3], &[11, 12]);
+        world.cut_off(&[1], &[11, 12]);
+        world.run(10);
+        world.cut_off(&[1], &[2, 3]);
+        world.with(by, |node, now| node.handle_down(now, &address(1))).unwrap();
+        let node = &world.nodes[&by];
+        let until = node.unwarned_until().unwrap() + node.detection_time();
+        world.run_for(until - world.now);
+        assert_eq!(world.nodes[&1].phase(), Phase::Stopped(StopCause::Downed), "{by}");
+    }
+}
+
+#[test]
+fn singletons_wait_for_the_successor_of_a_member_only_if_its_data_centre_was_lost() {
+    for (cut, waits) in [(&[11][..], false), (&[11, 12, 13], true)] {
+        let mut world = formed(&[1, 2], &[11, 12, 13]);
+        world.cut_off(&[1, 2], cut);
+        world.run(10);
+        let former = world.nodes[&11].own().clone();
+        world.with(1, |node, now| node.handle_replaced(now, &former));
+        assert_eq!(world.nodes[&1].unwarned_until().is_some(), waits);
+    }
 }
