@@ -22,6 +22,7 @@ use crate::membership::machine::Phase;
 use crate::membership::{Member, MemberStatus};
 use crate::node::clock::now;
 use crate::node::{AssociationSnapshot, Node, UnansweredAsks, WeakNode};
+use crate::settings::WhenDowned;
 
 /// Answers whoever asks in JSON, or says why not in words.
 pub(super) async fn answer(
@@ -226,11 +227,13 @@ pub(super) fn why_not_ready(node: &Node) -> String {
                 format!("it is {} in its cluster", member.status())
             }
             _ if node.cluster().stays_out() => {
-                format!(
-                    "it is {}; it stays out until it is started again, as it was told to leave, or by \
-                 `cluster.when_downed`",
-                    node.cluster().phase()
-                )
+                let phase = node.cluster().phase();
+                let would_return = core.settings.cluster.when_downed == WhenDowned::Rejoin;
+                let why = match would_return || phase == Phase::Stopped(StopCause::Left) {
+                    true => "as it was told to leave",
+                    false => "by `cluster.when_downed`",
+                };
+                format!("it is {phase}; it stays out until it is started again, {why}")
             }
             _ => format!("it is {}", node.cluster().phase()),
         },

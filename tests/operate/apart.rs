@@ -191,7 +191,7 @@ async fn who_was_declared_dead_while_it_left_says_that_it_stays_out() {
     assert!(text(&left.stdout).contains("declared dead"), "{}", text(&left.stdout));
     let output = tellwire(&["-n", &at, "explain"]).await;
     let said = causes(&output.stdout);
-    let names_way = |line: &String| line.contains("it stays out until it is started again");
+    let names_way = |line: &String| line.contains("started again, as it was told to leave");
     assert!(said.iter().any(names_way), "{}", text(&output.stdout));
 
     // Whom it reaches again refuses it, so its end is known.
@@ -231,7 +231,8 @@ async fn who_is_told_to_go_on_without_former_members_names_them_as_the_others_do
     shop.when_up(2).await;
     let missing = async |admin: &Admin| {
         let said = admin.problems().await.unwrap();
-        let missing = said.iter().filter(|line| line.contains("before this cluster was formed"));
+        let missing =
+            said.iter().filter(|line| line.contains("before this cluster was formed or merged"));
         missing.map(|line| line.matches("://").count()).sum::<usize>()
     };
     within("the second to miss them", async { while missing(&second).await < 3 {} }).await;

@@ -279,9 +279,8 @@ async fn a_member_that_takes_no_questions_is_named_and_no_fault() {
     shop.when_up(3).await;
     let said = prints(&["-n", &shop.address(0), "explain"]).await;
     assert!(said.contains("nothing is wrong with those that answer"), "{said}");
-    for silent in [1, 2] {
-        assert!(said.contains(&format!("{} takes no questions", shop.address(silent))), "{said}");
-    }
+    let line = said.lines().find(|line| line.contains(" take no questions")).expect(&said);
+    assert!([1, 2].iter().all(|silent| line.contains(&shop.address(*silent))), "{said}");
     assert!(!said.contains("certificate"), "{said}");
     // Who is asked by name has not answered.
     let asked = tellwire(&["-n", &shop.address(0), "explain", &shop.address(1)]).await;

@@ -211,7 +211,7 @@ async fn a_member_that_was_declared_dead_is_one_line_and_is_not_asked() {
     assert!(ended.is_ok() && ordered.status.success());
     let said = text(&tellwire(&["-n", &first, "explain"]).await.stdout);
     let about = said.lines().filter(|it| it.starts_with(&format!("- {dead}")));
-    assert!(about.count() == 1 && !said.contains("takes no questions"), "{said}");
+    assert!(about.count() == 1 && !said.contains(" no questions"), "{said}");
     let refused = shop.nodes[2].stats().dead_letters;
     let is_question = |(reason, _): &(Reason, u64)| *reason == Reason::NotAccepted;
     assert!(!refused.iter().any(is_question), "it was asked in vain: {refused:?}");

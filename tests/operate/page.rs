@@ -197,7 +197,7 @@ async fn a_member_that_takes_no_questions_is_named_and_not_wrong() {
     if !browser::is_there() {
         return;
     }
-    let shop = Shop::start_asked_by(|_| tellwire::node::Peers::Nobody, 2, |_, it| it).await;
+    let shop = Shop::start_asked_by(|_| tellwire::node::Peers::Nobody, 3, |_, it| it).await;
     let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
-    browser.sees(&["Nothing is wrong with those that answer", "takes no questions"]).await;
+    browser.sees(&["Nothing is wrong with those that answer", "take no questions"]).await;
 }

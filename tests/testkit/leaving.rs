@@ -424,3 +424,21 @@ async fn a_shutdown_keeps_its_deadline_when_each_of_its_steps_takes_all_its_time
     assert!(begin.elapsed() <= deadline + Duration::from_millis(110), "{:?}", begin.elapsed());
     assert!(report.unhandled >= 2, "{report:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn members_that_have_just_stalled_do_not_keep_the_states_from_the_one_that_answers() {
+    let keeps_to_itself = |_, builder: NodeBuilder| {
+        let builder = builder.preset(Preset::Lan).setting("state.push_to", "members=0").unwrap();
+        builder.setting("state.gossip_interval", "1h").unwrap()
+    };
+    for heir in 1..4 {
+        let network = Network::builder(4).seeds([0]).each(keeps_to_itself);
+        let network = network.start().await.unwrap();
+        network.members().all_up(4).await;
+        (1..4).filter(|it| *it != heir).for_each(|stalled| network.isolate(stalled).unwrap());
+        let [node, heir] = [0, heir].map(|it| network.node(it).unwrap());
+        node.state::<u32>("stock").set("apples", &1).unwrap();
+        node.shutdown(Duration::from_secs(1)).await;
+        assert_eq!(heir.state::<u32>("stock").entries().count(), 1, "{}", heir.address());
+    }
+}

@@ -157,6 +157,10 @@ impl fmt::Display for ClusterEvent {
                 write!(f, "{} was removed, and was {previous} before", member.node())
             }
             Self::Unreachable(member) => write!(f, "{} cannot be reached", member.node()),
+            // Those who missed it may be Down as well, and have no say.
+            Self::Reachable(member) if member.status() == MemberStatus::Down => {
+                write!(f, "{} is Down, and no member waits for it any more", member.node())
+            }
             Self::Reachable(member) => write!(f, "{} can be reached again", member.node()),
             Self::DataCentreUnreachable(name) => write!(f, "data centre {name} cannot be reached"),
             Self::DataCentreReachable(name) => {

@@ -334,7 +334,12 @@ impl Explanation {
             writeln!(f, "  has not seen this version: {}", list(&self.not_seen))?;
         }
         for accusation in &self.accusations {
-            writeln!(f, "  {accusation}")?;
+            let (subject, status) = (&accusation.subject, accusation.status);
+            write!(f, "  {subject} is {status} according to {}: ", list(&accusation.observers))?;
+            match self.outcome(accusation) {
+                Some(outcome) => writeln!(f, "{outcome}")?,
+                None => writeln!(f, "{}", accusation.effect)?,
+            }
         }
         for lost in &self.unreachable_data_centres {
             writeln!(f, "{lost}")?;

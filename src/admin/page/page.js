@@ -130,13 +130,16 @@ function show(now) {
   const problems = [...new Set([...node.problems, ...now.seen.flatMap((one) => one.problems)])];
   const closed = [];
   for (const one of now.seen) {
-    if (one.is_closed) closed.push(`${one.silent}: what is wrong there is not known`);
+    if (one.is_closed) closed.push(one);
     else if (one.silent && !problems.some((text) => text.includes(one.by))) problems.push(one.silent);
   }
+  const several = `${closed.map((one) => one.by).join(", ")} take no questions of this node`;
+  const who = closed.length > 1 ? [several] : closed.map((one) => one.silent);
+  const unknown = who.map((text) => `${text}: what is wrong there is not known`);
   const fine = closed.length ? "Nothing is wrong with those that answer" : "Nothing is wrong";
   at("problems").className = problems.length ? "" : "none";
   at("problems-title").textContent = problems.length ? "What is wrong" : fine;
-  at("problem-list").replaceChildren(...[...problems, ...closed].map((text) => make("li", text)));
+  at("problem-list").replaceChildren(...[...problems, ...unknown].map((text) => make("li", text)));
 
   const time = performance.now();
   const links = linksOf(now);

@@ -215,7 +215,8 @@ fn show(first: &NodeReport, all: &[Said], expect: Option<usize>) -> Result<(), T
             line(&format!("{up} of {count} members are up{others}, as {own} sees it"))?;
         }
     }
-    let closed: Vec<_> = all.iter().filter(|said| said.takes_no_questions).collect();
+    let closed: Vec<_> =
+        all.iter().filter(|said| said.takes_no_questions).map(|it| &*it.node).collect();
     if all.iter().all(|said| said.problems.is_empty()) {
         let with = if closed.is_empty() { "" } else { " with those that answer" };
         line(&format!("nothing is wrong{with}"))?;
@@ -223,11 +224,12 @@ fn show(first: &NodeReport, all: &[Said], expect: Option<usize>) -> Result<(), T
     all.iter().try_for_each(Said::show)?;
     if !closed.is_empty() {
         line("")?;
-    }
-    for said in closed {
-        let unknown =
-            "that are passed on, and has answered none from here: what is wrong there is not known";
-        line(&format!("{} takes no questions {unknown}", said.node))?;
+        let (take, have) = if closed.len() == 1 { ("takes", "has") } else { ("take", "have") };
+        line(&format!(
+            "{} {take} no questions that are passed on, and {have} answered none from here: what \
+             is wrong there is not known",
+            closed.join(", ")
+        ))?;
     }
     let mut problems = all.iter().flat_map(|said| &said.problems);
     let is_away = |problem: &String| cause_of(problem).parse::<Address>().is_ok();

@@ -348,6 +348,15 @@ impl<'de, 'a: 'de> IntoDeserializer<'de, Fault> for Tree<'a> {
     }
 }
 
+/// Returns the choice that a text names, and its value: `fixed=20s`, or just `20s`.
+fn with_value<'a>(text: &'a str, choices: &[&str]) -> Option<(&'a str, &'a str)> {
+    if !text.as_bytes().first()?.is_ascii_digit() {
+        return text.split_once('=');
+    }
+    let choice = if choices.contains(&"fixed") { "fixed" } else { "members" };
+    choices.contains(&choice).then_some((choice, text))
+}
+
 /// Reads a text as whatever is wanted.
 macro_rules! parse {
     ($($method:ident $visit:ident),*) => {$(
@@ -382,7 +391,7 @@ impl<'de, 'a: 'de> Deserializer<'de> for Tree<'a> {
         visitor: V,
     ) -> Result<V::Value, Fault> {
         match self {
-            Self::Leaf(text) => match text.split_once('=') {
+            Self::Leaf(text) => match with_value(text, variants) {
                 Some((variant, value)) => {
                     let map = std::iter::once((variant.trim(), Self::Leaf(value.trim())));
                     MapAccessDeserializer::new(MapDeserializer::new(map))
@@ -488,7 +497,7 @@ mod tests {
     fn a_setting_is_changed_by_its_path() {
         let builder = || NodeBuilder::new("Shop".to_owned());
         let node = builder().setting("outbox.max_bytes", "2MiB").unwrap();
-        let node = node.setting("downing.stable_after", "fixed=20s").unwrap();
+        let node = node.setting("downing.stable_after", "20s").unwrap();
         assert_eq!(node.settings.outbox.max_bytes, 2 << 20);
         let stable_after = StableAfter::Fixed(Duration::from_secs(20));
         assert_eq!(node.cluster.settings.downing.stable_after, stable_after);

@@ -162,7 +162,7 @@ impl States {
         while self.ready.load(Ordering::Acquire) != own {
             let others = self.choose(core, PushTo::Members(1));
             let Some(other) = others.first() else { return };
-            if self.compare_all(core, other, |stored| stored.is_here).await {
+            if self.compare_all(core, other, ROUND, |stored| stored.is_here).await {
                 self.ready.store(own, Ordering::Release);
             }
         }
@@ -177,16 +177,19 @@ impl States {
         };
         // One that is busy answers late, and has part of it by then.
         let handing_over = async {
+            // One that has stalled is not missed yet, and must leave time for the others.
+            let mut patience = ROUND.min(wait / (2 * HEIRS as u32));
             loop {
                 let heirs = self.choose(&core, PushTo::Members(HEIRS));
                 if heirs.is_empty() {
                     return;
                 }
                 for heir in heirs {
-                    if self.compare_all(&core, &heir, |stored| stored.is_there).await {
+                    if self.compare_all(&core, &heir, patience, |stored| stored.is_there).await {
                         return;
                     }
                 }
+                patience = ROUND;
                 sleep(AGAIN_AFTER).await;
             }
         };
@@ -196,18 +199,19 @@ impl States {
     }
 
     /// Compares the whole table with a member's until it says that all is there, or here; gives up
-    /// if the member does not answer.
+    /// if the member does not answer, the first time within `patience`.
     async fn compare_all(
         &self,
         core: &Arc<Core>,
         member: &UniqueAddress,
+        patience: Duration,
         is_done: fn(&Stored) -> bool,
     ) -> bool {
         let Some(to) = RemoteRef::to_service(core, SERVICE_PATH, member.address()) else {
             return false;
         };
         let sum = StatePdu::Sum { sum: self.exchange.lock().table().sum(), forgotten: 0 };
-        match to.ask::<_, Stored>(&sum, ROUND).await {
+        match to.ask::<_, Stored>(&sum, patience).await {
             Ok(stored) if is_done(&stored) => return true,
             Ok(_) => {}
             Err(_) => return false,

@@ -75,8 +75,10 @@ impl Explanation {
         }
         // Who reaches nobody may be the last one that is left. Newcomers say nothing yet.
         lone.retain(|observer, _| {
-            let missed = self.accusations.iter().filter(|it| it.observers.contains(observer));
-            missed.count() + 1 + self.waiting.len() < self.members
+            let missed = || self.accusations.iter().filter(|it| it.observers.contains(observer));
+            let others = self.waiting.iter().map(|it| &it.node).filter(|node| node != observer);
+            let mute = others.filter(|node| !missed().any(|it| it.subject == **node));
+            missed().count() + 1 + mute.count() < self.members
         });
         let mut lone = lone.into_tuple_vec();
         lone.sort_by_key(|(_, subjects)| Reverse(subjects.len()));

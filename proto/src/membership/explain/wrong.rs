@@ -70,10 +70,11 @@ impl Explanation {
     }
 
     /// Returns whether a remark only says that an actor runs on a member that cannot be reached,
-    /// which has a line.
+    /// which has a line, and will be decided on.
     #[inline]
     fn is_of_unreachable(&self, remark: &str) -> bool {
-        let blocking = self.accusations.iter().filter(|it| self.outcome(it).is_some());
+        let blocking =
+            self.accusations.iter().filter(|it| self.outcome(it) == Some(Outcome::Blocks));
         let mut lost = blocking.map(|it| it.subject.address());
         lost.any(|node| remark.ends_with(&out_of_reach(node)))
     }
@@ -215,7 +216,7 @@ impl Missing {
         ];
         words.map(|(was, advice)| {
             format!(
-                "{was} before this cluster was formed, and {advice} gone for good (this line ends in {minutes} min)"
+                "{was} before this cluster was formed or merged, and {advice} gone for good (this line ends in {minutes} min)"
             )
         })
     }

@@ -141,7 +141,7 @@ impl Membership {
             let centre = member.profile().data_centre();
             (!self.reported.lost_centres.contains_key(centre)).then_some(centre)
         };
-        let table = self.gossip.reachability();
+        let (table, own) = (self.gossip.reachability(), self.profile.data_centre());
         let mut led = Vec::new();
         for member in self.gossip.members().filter(|it| it.status().takes_part()) {
             let (node, centre) = (member.node(), member.profile().data_centre());
@@ -160,7 +160,8 @@ impl Membership {
                 let is_near = centre_of(observer) == Some(centre);
                 let is_full =
                     self.gossip.member(observer).is_some_and(|it| it.status().takes_part());
-                is_missed |= centre_of(observer).is_some();
+                // A cut between two other data centres is for these to tell of.
+                is_missed |= centre_of(observer).is_some_and(|it| it == own || centre == own);
                 is_missed_there |= is_near;
                 is_judged |= is_near && is_full && table.is_reachable_from(&self.own, observer);
             }

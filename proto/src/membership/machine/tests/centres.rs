@@ -5,6 +5,7 @@ use super::{
     BTreeSet, ClusterEvent, MemberStatus, Phase, Profile, StopCause, World, address, label,
     settings,
 };
+use crate::membership::explain::out_of_reach;
 
 /// Forms a cluster of nodes here and on the moon.
 fn formed(here: &[u16], moon: &[u16]) -> World {
@@ -330,4 +331,54 @@ fn singletons_wait_for_the_successor_of_a_member_only_if_its_data_centre_was_los
         world.with(1, |node, now| node.handle_replaced(now, &former));
         assert_eq!(world.nodes[&1].unwarned_until().is_some(), waits);
     }
+}
+
+#[test]
+fn a_cut_between_two_data_centres_is_said_by_these_alone() {
+    let mut world = formed(&[1, 2], &[11]);
+    world.start_with(21, &[1], settings(), Profile::default().with_data_centre(label("mars")));
+    world.run(30);
+    world.cut_off(&[1, 2], &[11]);
+    world.run(30);
+    let lines = [1, 11, 21].map(|n| world.nodes[&n].explain(world.now).problems().len());
+    assert_eq!(lines, [1, 1, 0]);
+}
+
+#[test]
+fn what_waits_for_an_operator_is_said_so_in_full_and_with_its_singleton() {
+    let mut world = formed(&[1, 2], &[11, 12]);
+    [11, 12].into_iter().for_each(|n| world.crash(n));
+    start_on_moon(&mut world, 11, &[1, 2]);
+    world.run(60);
+    let mut explanation = world.nodes[&1].explain(world.now);
+    assert!(!explanation.to_string().contains("blocks nothing"), "{explanation}");
+    let remark = format!("singleton `till`: {}", out_of_reach(&address(12)));
+    explanation.remarks.push(remark.clone());
+    assert!(explanation.problems().contains(&remark), "{explanation}");
+}
+
+#[test]
+fn two_guests_that_do_not_reach_each_other_are_one_line() {
+    let mut world = formed(&[1, 2], &[11, 12, 13]);
+    [11, 12, 13].into_iter().for_each(|n| world.crash(n));
+    [11, 12].into_iter().for_each(|n| start_on_moon(&mut world, n, &[1, 2]));
+    world.run(60);
+    world.cut_off(&[11], &[12]);
+    world.run(30);
+    let said = world.nodes[&1].explain(world.now).problems();
+    assert_eq!(said.len(), 2, "with that of the dead one: {said:#?}");
+}
+
+#[test]
+fn nobody_is_said_to_be_back_because_who_missed_it_was_declared_dead_as_well() {
+    let mut world = formed(&[1, 2, 3], &[11, 12]);
+    world.cut_off(&[2], &[3]);
+    world.run(8);
+    for n in [2, 3] {
+        world.with(1, |node, now| node.handle_down_with_warnings(now, &address(n))).unwrap();
+    }
+    world.run(1);
+    let said = world.events[&1].iter().map(ToString::to_string);
+    let back = format!("{} can be reached again", world.nodes[&2].own());
+    assert!(!Vec::from_iter(said).contains(&back));
 }
