@@ -8,7 +8,7 @@ use self::Value::{Counter, Counters, Gauge, Gauges, Names, Times};
 use super::answer::{by_reason, is_ready, members, unanswered, waiting_bytes};
 use super::recent::Records;
 use super::report::{EntitiesReport, label};
-use super::silence::silent_actors;
+use super::silence::{MOST_SILENT, silent_actors};
 use super::{entities, journals};
 use crate::association::AssociationState;
 use crate::membership::MemberStatus;
@@ -133,7 +133,7 @@ impl Source<'_> {
 
     fn silent(&self) -> Vec<String> {
         let silent = silent_actors(self.node, &Records::of(self.node).awaited);
-        silent.into_iter().map(|actor| actor.path).collect()
+        silent.into_iter().take(MOST_SILENT).map(|actor| actor.path).collect()
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::report::AsideReport;
+use crate::membership::explain::left_out;
 use crate::node::Node;
 #[cfg(any(feature = "metrics", feature = "page"))]
 use crate::service::journal::Passing;
@@ -24,16 +25,19 @@ pub(super) async fn problems(node: &Node) -> Vec<String> {
     let others = others.chain(slow_actors(node.core()));
     let others = others.chain(unfed(node.core()).into_iter().filter_map(|it| it.problem()));
     let line = |why| format!("a store of {} cannot be written: {why}", node.address());
-    let mut problems: Vec<_> = stores.iter().map(line).chain(others).take(MOST_LISTED).collect();
+    let mut problems: Vec<_> = stores.iter().map(line).chain(others).collect();
     let aside = async {
         for shelf in Shelf::all(node.core()) {
-            if problems.len() < MOST_LISTED {
+            if problems.len() <= MOST_LISTED {
                 problems.extend(shelf.problem(node.core()).await);
             }
         }
     };
     // A store that does not answer has its line above.
     drop(timeout(FOR_STORES, aside).await);
+    let more = left_out(problems.len().saturating_sub(MOST_LISTED));
+    problems.truncate(MOST_LISTED);
+    problems.extend(more);
     problems
 }
 

@@ -13,12 +13,12 @@ use self::cause::Cause;
 use super::answer::{is_ready, why_not_ready};
 use super::journals;
 use super::recent::Records;
-use super::silence::silent_actors;
+use super::silence::{MOST_SILENT, silent_actors};
 use crate::address::Address;
 use crate::association::AssociationState;
 use crate::event::{CALLED_FROM, NodeEvent, OneLine, cause};
 use crate::membership::MemberStatus;
-use crate::membership::explain::{Accusation, Explanation, Met, Wrong};
+use crate::membership::explain::{Accusation, Explanation, Met, Wrong, left_out, list};
 use crate::membership::machine::Phase;
 use crate::node::Node;
 
@@ -39,7 +39,9 @@ pub(super) async fn problems(
     if explanation.is_some_and(Explanation::is_outside) {
         silent.retain(|it| is_on(&it.path, node.core().address().as_str()));
     }
-    problems.extend(silent.iter().map(|it| format!("{} does not answer ({})", it.path, it.sign)));
+    let named = silent.iter().take(MOST_SILENT);
+    problems.extend(named.map(|it| format!("{} does not answer ({})", it.path, it.sign)));
+    problems.extend(left_out(silent.len().saturating_sub(MOST_SILENT)));
     problems.extend(journals::problems(node).await);
     problems.extend(different_fields(node));
     problems.extend(different_secrets(node));
@@ -172,10 +174,11 @@ fn different_fields(node: &Node) -> Vec<String> {
         format!(
             "`{name}` has different fields on some nodes, which refuse it of each other ({} has others than {})",
             node.address(),
-            peers.join(", ")
+            list(&peers)
         )
     };
-    differing.into_iter().take(MOST_LISTED).map(line).collect()
+    let more = left_out(differing.len().saturating_sub(MOST_LISTED));
+    differing.into_iter().take(MOST_LISTED).map(line).chain(more).collect()
 }
 
 /// Says which peers are let in only because the secret is optional.
@@ -184,7 +187,7 @@ fn different_secrets(node: &Node) -> Option<String> {
     for peer in node.core().peers.remote() {
         let view = peer.view();
         let is_node = view.state == AssociationState::Up && !peer.address.is_nowhere();
-        if is_node && view.has_other_secret && peers.len() < MOST_LISTED {
+        if is_node && view.has_other_secret {
             peers.push(peer.address.to_string());
         }
     }
@@ -193,7 +196,7 @@ fn different_secrets(node: &Node) -> Option<String> {
             "some nodes have different shared secrets, and will refuse each other once these are \
              not optional ({} has another one than {})",
             node.address(),
-            peers.join(", ")
+            list(&peers)
         )
     })
 }

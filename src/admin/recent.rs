@@ -121,7 +121,8 @@ impl Records {
     /// Returns whether enough is known of what would push all else out: a node that is gone is
     /// looked for again and again, and anybody can have handshakes refused.
     fn is_known(&self, event: &NodeEvent) -> bool {
-        if !matches!(event, NodeEvent::GaveUp { .. } | NodeEvent::HandshakeRefused { .. }) {
+        use NodeEvent::{GaveUp, HandshakeRefused, QuarantinedBy};
+        if !matches!(event, GaveUp { .. } | HandshakeRefused { .. } | QuarantinedBy { .. }) {
             return false;
         }
         let (new, now) = (happened(event), self.clock.ms());
@@ -132,7 +133,8 @@ impl Records {
                 .count(|it| it.kind == new.kind && lately.contains(&it.time_ms) && is_alike(it))
         };
         match event {
-            NodeEvent::GaveUp { .. } => count(&|it| it.peer == new.peer) > 0,
+            GaveUp { .. } => count(&|it| it.peer == new.peer) > 0,
+            QuarantinedBy { .. } => count(&|it| it.text == new.text) > 0,
             _ => {
                 count(&|it| cause(&it.text) == cause(&new.text)) > 0
                     || new.peer.is_some() && count(&|it| it.peer == new.peer) >= MOST_OF_ONE

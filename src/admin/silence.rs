@@ -56,7 +56,7 @@ impl Awaited {
     }
 }
 
-/// Returns the actors that do not answer, as far as a node knows; some of them if there are many.
+/// Returns the actors that do not answer, as far as a node knows.
 pub(super) fn silent_actors(node: &Node, awaited: &Awaited) -> Vec<SilentActor> {
     let core = node.core();
     let mut peers = core.peers.remote();
@@ -74,7 +74,6 @@ pub(super) fn silent_actors(node: &Node, awaited: &Awaited) -> Vec<SilentActor> 
     let mut all: Vec<_> = of_peer.chain(awaited.stuck(core)).collect();
     all.sort_by(|one, other| one.path.cmp(&other.path));
     all.dedup_by(|one, other| one.path == other.path);
-    all.truncate(MOST_SILENT);
     all
 }
 
@@ -95,7 +94,7 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How long an actor may be busy with what it took while asks wait.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Actors that are named.
-const MOST_SILENT: usize = 16;
+pub(super) const MOST_SILENT: usize = 16;
 
 #[cfg(test)]
 mod tests {

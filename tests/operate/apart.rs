@@ -206,6 +206,11 @@ async fn who_was_declared_dead_while_it_left_says_that_it_stays_out() {
         }
     };
     within("the refusal", refused).await;
+    for _ in 0..2 {
+        Admin::new(node, &other).unwrap().ping().await.unwrap_err();
+    }
+    let events = prints(&["-n", &at, "events"]).await;
+    assert_eq!(events.matches(&format!("{other} has quarantined")).count(), 1, "{events}");
     let report = node.shutdown(Duration::from_secs(10)).await;
     assert!(report.has_left, "{report}");
 }

@@ -53,6 +53,7 @@ impl Association {
         self.close(link, "the peer refused the handshake");
         let is_final = !matches!(why, Refusal::Stopping | Refusal::TooManyPeers);
         self.outgoing_failed(now, why.as_answer(&self.remote, self.identity.local.address()));
+        self.is_refused = is_final;
         let why = why.of_peer(&self.remote, self.identity.local.address());
         if is_final && matches!(self.state, State::Backoff { .. }) {
             self.away_since = None;
@@ -163,6 +164,7 @@ impl Association {
         self.close_all_but(link);
         let up = Up { link, since: now, liveness: Liveness::new(now), incoming: None };
         self.state = State::Up(up);
+        (self.dial_at, self.is_refused) = (None, false);
         (self.away_since, self.is_last_try) = (None, false);
         self.actions.push_back(Action::Activate { link, peer, terms, generation });
     }

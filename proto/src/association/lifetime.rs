@@ -10,6 +10,7 @@ use crate::event::Reason;
 
 impl Association {
     pub(super) fn dial(&mut self, now: Instant) {
+        self.dial_at = None;
         let link = self.new_link();
         let timeout = self.settings.connect_timeout;
         let outgoing = OutgoingLink {
@@ -79,7 +80,7 @@ impl Association {
     }
 
     pub(super) fn outgoing_failed(&mut self, now: Instant, why: String) {
-        self.last_why = why;
+        (self.last_why, self.is_refused) = (why, false);
         if let State::Pending(pending) = &mut self.state {
             pending.outgoing = None;
         }
@@ -214,7 +215,10 @@ impl Association {
     }
 
     fn back_off(&mut self, now: Instant) -> State {
-        State::Backoff { until: deadline(now, self.backoff.next(&mut self.rng)) }
+        let latest = deadline(now, self.backoff.next(&mut self.rng));
+        let until = self.dial_at.unwrap_or(latest).max(now).min(latest);
+        self.dial_at = Some(until);
+        State::Backoff { until }
     }
 }
 

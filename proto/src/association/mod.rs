@@ -141,7 +141,11 @@ pub struct Association {
     /// Whether what waits is given up with the links that are under way: its incarnation was
     /// quarantined while these could still lead to a later one.
     is_last_try: bool,
+    /// When the next dial is due. Links of the peer that come to nothing do not put it off.
+    dial_at: Option<Instant>,
     last_why: String,
+    /// Whether that is the peer's refusal, which says more than the end of a link that it dials.
+    is_refused: bool,
     next_link: u64,
     is_stopping: bool,
     has_drained: bool,
@@ -167,7 +171,9 @@ impl Association {
             rng: fastrand::Rng::with_seed(seed),
             away_since: None,
             is_last_try: false,
+            dial_at: None,
             last_why: "nobody has answered yet".to_owned(),
+            is_refused: false,
             next_link: 0,
             is_stopping: false,
             has_drained: false,
@@ -299,7 +305,9 @@ impl Association {
             }
             State::Pending(pending) => {
                 if pending.incoming.take_if(|incoming| incoming.id == link).is_some() {
-                    self.last_why = why;
+                    if !self.is_refused {
+                        self.last_why = why;
+                    }
                     self.retry_without_links(now);
                 } else if self.outgoing_mut(link).is_some() {
                     self.outgoing_failed(now, why);

@@ -12,7 +12,7 @@ use std::time::Duration;
 #[doc(hidden)]
 pub use self::line::{Met, Wrong};
 #[doc(hidden)]
-pub use self::wrong::out_of_reach;
+pub use self::wrong::{left_out, out_of_reach};
 use super::cluster_id::ClusterId;
 use super::downing::{Cause, Decision};
 use super::event::JoinRefusal;
@@ -307,8 +307,18 @@ impl fmt::Display for Explanation {
         for event in self.unproven.iter().take(MOST_LISTED) {
             writeln!(f, "{event}")?;
         }
-        for remark in self.remarks.iter().take(MOST_LISTED) {
+        for remark in self.remarks.iter().take(MOST_REMARKS) {
             writeln!(f, "{}", OneLine(remark))?;
+        }
+        let Self { silent, unproven, islands, missing, turned_away, remarks, .. } = self;
+        let mut more = remarks.len().saturating_sub(MOST_REMARKS);
+        for lines in
+            &[silent.len(), unproven.len(), islands.len(), missing.len(), turned_away.len()]
+        {
+            more += lines.saturating_sub(MOST_LISTED);
+        }
+        if let Some(line) = left_out(more) {
+            writeln!(f, "{line}")?;
         }
         for (why, count) in self.refusals.iter() {
             writeln!(f, "refused messages about the cluster: {count} {why}")?;
@@ -528,7 +538,8 @@ impl fmt::Display for Forecast {
 }
 
 /// Writes a few of many, so that a text about a thousand members stays readable.
-pub(super) fn list<T: fmt::Display>(items: &[T]) -> String {
+#[doc(hidden)]
+pub fn list<T: fmt::Display>(items: &[T]) -> String {
     let shown: Vec<_> = items.iter().take(MOST_LISTED).map(T::to_string).collect();
     match items.len().saturating_sub(MOST_LISTED) {
         0 => shown.join(", "),
@@ -542,6 +553,8 @@ pub(super) fn seconds(time: Duration) -> String {
 
 /// Items of a list that are written out.
 const MOST_LISTED: usize = 8;
+/// Remarks of services that are passed on.
+const MOST_REMARKS: usize = 256;
 
 #[cfg(test)]
 mod tests {

@@ -36,7 +36,9 @@ pub(crate) async fn explain(
     let (own, at_first) = (first.address().to_owned(), found(&first, expect));
     let mut all = vec![Said::new(&connection.admin, own, at_first.clone(), full).await];
     // The others may know what this one does not.
-    let others = if nodes.is_empty() { others(&first) } else { nodes.to_vec() };
+    let mut others = if nodes.is_empty() { others(&first) } else { nodes.to_vec() };
+    let unasked = if nodes.is_empty() { others.len().saturating_sub(MOST_ASKED) } else { 0 };
+    others.truncate(others.len() - unasked);
     for node in others {
         let mut admin = connection.to(&node, &first.members).await?;
         let problems = match nodes.is_empty() {
@@ -77,6 +79,9 @@ pub(crate) async fn explain(
     } else {
         merge_alike(&mut Vec::from_iter(all.iter_mut().map(|it| &mut it.problems)));
         show(&latest, &all, expect)?;
+        if unasked > 0 {
+            lines(&format!("\nmembers that were not asked: {unasked}; `explain NODE…` asks any"))?;
+        }
     }
     if is_fine { Ok(()) } else { Err(Trouble::Found) }
 }
@@ -110,7 +115,7 @@ async fn problems(
 /// Returns the other members that can be asked.
 fn others(first: &NodeReport) -> Vec<String> {
     let others = first.members.iter().filter(|it| it.takes_questions() && it.node != first.node);
-    others.take(MOST_ASKED).map(|it| it.address().to_owned()).collect()
+    others.map(|it| it.address().to_owned()).collect()
 }
 
 /// Says that two nodes are in different clusters: neither of these may know of the other one.

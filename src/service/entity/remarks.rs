@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 
 use super::homes::OwnFile;
 use super::kind::Kind;
-use crate::address::{Address, UniqueAddress};
 use crate::event::OneLine;
+use crate::membership::explain::list;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::door;
@@ -113,16 +113,13 @@ impl Kind {
         }
         let (away, hosts) = homes.out_of_reach();
         if away > 0 {
-            let hosts: Vec<_> = hosts.into_iter().take(MOST_LISTED).map(Address::as_str).collect();
-            let hosts = hosts.join(", ");
+            let hosts = list(&Vec::from_iter(hosts));
             remarks.push(format!(
                 "entities `{name}`: {away} of {all} shards are on nodes that this one cannot reach, \
                  and what is for them waits: {hosts}"
             ));
         }
         let missing = self.missing.lock();
-        let missing: Vec<_> =
-            missing.iter().take(MOST_LISTED).map(UniqueAddress::to_string).collect();
         if homeless <= overtaken {
             // That says all.
         } else if missing.is_empty() {
@@ -130,7 +127,7 @@ impl Kind {
                 "entities `{name}`: {homeless} of {all} shards run nowhere at the moment"
             ));
         } else {
-            let missing = missing.join(", ");
+            let missing = list(&Vec::from_iter(missing.iter()));
             remarks.push(format!(
                 "entities `{name}`: {homeless} of {all} shards run nowhere until these have \
                  answered, or are removed: {missing}"
@@ -140,7 +137,5 @@ impl Kind {
     }
 }
 
-/// Members that are listed in a remark.
-const MOST_LISTED: usize = 8;
 /// How long a trouble is named that has not come again.
 const LASTS: Duration = Duration::from_secs(60);

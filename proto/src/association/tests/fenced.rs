@@ -116,3 +116,16 @@ fn another_incarnation_is_quarantined_without_harm_to_the_present_one() {
     assert_eq!(pair.states(), [AssociationState::Up; 2]);
     assert_eq!(pair.numbers_at(BOB), [1, 2]);
 }
+
+#[test]
+fn links_of_the_peer_that_come_to_nothing_neither_put_the_own_dial_off_nor_hide_its_refusal() {
+    let mut pair = fenced(ADA);
+    for _ in 0..100 {
+        pair.tell(ADA);
+        pair.tell(BOB);
+        pair.run_for(SECOND);
+        let why = pair.shells[BOB].machine.last_why();
+        assert!(why.contains("quarantined"), "{why}");
+    }
+    assert!(!pair.has_given_up(BOB, Reason::Unreachable));
+}

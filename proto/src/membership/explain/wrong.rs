@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::line::without_address;
 use super::{
-    Explanation, Island, IslandOutlook, LostDataCentre, MOST_LISTED, Met, Missing, Outcome,
-    SilentSeed, WaitReason, Waiting, Wrong, list,
+    Explanation, Island, IslandOutlook, LostDataCentre, MOST_LISTED, MOST_REMARKS, Met, Missing,
+    Outcome, SilentSeed, WaitReason, Waiting, Wrong, list,
 };
 use crate::address::Address;
 use crate::event::{OneLine, cause};
@@ -50,9 +50,11 @@ impl Explanation {
         let is_unlike =
             self.islands.iter().any(|it| matches!(it.outlook, IslandOutlook::Settings { .. }));
         let is_away = |it: &&Missing| !self.is_turned_away(&it.node) && !is_unlike;
-        let mut all = Vec::new();
+        let (mut all, mut more) = (Vec::new(), 0);
         let mut add = |some: Vec<Wrong>| {
-            all.extend(Wrong::together(some).into_iter().take(MOST_LISTED));
+            let lines = Wrong::together(some);
+            more += lines.len().saturating_sub(MOST_LISTED);
+            all.extend(lines.into_iter().take(MOST_LISTED));
         };
         add(self.complaints(met));
         let centres = self.unreachable_data_centres.iter().map(LostDataCentre::to_string);
@@ -63,9 +65,10 @@ impl Explanation {
         add(kept.map(|(who, why)| self.kept_out(who, why)).collect());
         add(self.islands.iter().filter(lasts).map(Island::wrong).collect());
         add(self.waiting.iter().filter(waits).map(Waiting::wrong).collect());
-        let remarks = self.remarks.iter().filter(|it| !self.is_of_unreachable(it));
+        let mut remarks = self.remarks.iter().filter(|it| !self.is_of_unreachable(it));
         // Many may come from one cause, and share a line in the end.
-        all.extend(remarks.take(MOST_REMARKS).cloned().map(Wrong::from));
+        all.extend(remarks.by_ref().take(MOST_REMARKS).cloned().map(Wrong::from));
+        all.extend(left_out(more + remarks.count()).map(Wrong::from));
         all
     }
 
@@ -188,6 +191,13 @@ fn reasons(silent: &[SilentSeed]) -> Vec<(&str, Vec<&Address>)> {
     reasons
 }
 
+/// Says how many lines there is no room for, if any: what is not said would look mended.
+#[doc(hidden)]
+#[must_use]
+pub fn left_out(lines: usize) -> Option<String> {
+    (lines > 0).then(|| format!("more lines like these are left out ({lines})"))
+}
+
 /// Says of an actor that it runs on a member which this node does not reach.
 #[doc(hidden)]
 #[must_use]
@@ -247,8 +257,6 @@ impl Waiting {
     }
 }
 
-/// Remarks of services that are passed on.
-const MOST_REMARKS: usize = 256;
 /// Time that two clusters are about to become one until somebody should know.
 const LONG_ABOUT: Duration = Duration::from_secs(60);
 /// What is said of them then.

@@ -2,8 +2,8 @@
 
 use super::Task;
 use super::runs::ENDS_EARLY;
-use crate::address::{Address, UniqueAddress};
-use crate::membership::explain::out_of_reach;
+use crate::address::Address;
+use crate::membership::explain::{list, out_of_reach};
 use crate::membership::{Member, Phase};
 use crate::node::clock::now;
 use crate::service::singleton::{NOWHERE, UNHEARD};
@@ -40,11 +40,9 @@ impl Task {
         } else if !state.members().iter().any(fits) {
             Some(format!("no member has {}", self.plan.selector))
         } else if let Some(missing) = self.candidate.waits_for().filter(|it| !it.is_empty()) {
-            let missing: Vec<_> =
-                missing.iter().take(MOST_LISTED).map(UniqueAddress::to_string).collect();
             Some(format!(
                 "it starts here when these have answered, or are removed: {}",
-                missing.join(", ")
+                list(&Vec::from_iter(missing))
             ))
         } else {
             Some(self.whereabouts())
@@ -92,6 +90,3 @@ impl Task {
 pub(super) fn finishes_on(host: &Address) -> String {
     format!("it finishes on {host} what it was told, and later tells wait")
 }
-
-/// Members that are listed in a remark.
-const MOST_LISTED: usize = 8;

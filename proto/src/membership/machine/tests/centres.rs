@@ -382,3 +382,13 @@ fn nobody_is_said_to_be_back_because_who_missed_it_was_declared_dead_as_well() {
     let back = format!("{} can be reached again", world.nodes[&2].own());
     assert!(!Vec::from_iter(said).contains(&back));
 }
+
+#[test]
+fn an_explanation_says_how_many_lines_it_leaves_out() {
+    let world = formed(&[1], &[11]);
+    let mut explanation = world.nodes[&1].explain(world.now);
+    explanation.remarks.extend((0..300).map(|n| format!("singleton `{n}`: it waits")));
+    for said in [explanation.to_string(), explanation.problems().join("\n")] {
+        assert!(said.contains("`255`") && said.contains("are left out (44)"), "{said}");
+    }
+}
