@@ -348,6 +348,9 @@ mod tests {
         let why = "singleton `till`: it starts here when these have answered, or are removed: 5";
         assert!(covers(why, nowhere) && !covers(nowhere, why));
         assert!(!covers(&why.replace("till", "other"), nowhere));
+        let homeless = "entities `carts`: 3 of 16 shards run nowhere at the moment";
+        let until = homeless.replace("at the moment", "until these have answered");
+        assert!(covers(&until, homeless) && !covers(homeless, &until));
         let unheard = "singleton `till`: this node is not up yet, and has not heard where it runs";
         assert!(covers(nowhere, unheard) && !covers(unheard, nowhere));
     }

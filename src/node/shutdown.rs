@@ -30,7 +30,8 @@ pub struct ShutdownReport {
     /// The number of tells and replies that were not flushed, or may not have arrived; each is a
     /// dead letter. Not among them are asks, whose callers are told.
     pub unflushed: u64,
-    /// Whether every association, and every actor, ended in order before the deadline.
+    /// Whether every association, and every actor, ended in order before the deadline, and services
+    /// have handed over what this node alone had.
     pub in_time: bool,
     /// Whether no cluster counts on this node any more, as far as it knows: it was in none, or
     /// those who stay have heard that it is gone. If not, they may have to find that out.
@@ -69,7 +70,9 @@ impl fmt::Display for ShutdownReport {
             )?;
         }
         if !self.in_time {
-            f.write_str("; it did not end in order before the deadline")?;
+            f.write_str(
+                "; it did not end in order before the deadline, or could not hand all over",
+            )?;
         }
         if !self.has_left {
             f.write_str("; its cluster may not know that it has left, and find it unreachable")?;

@@ -17,7 +17,7 @@ mod leases;
 mod leaving;
 mod members;
 mod network;
-#[cfg(feature = "admin")]
+#[cfg(all(feature = "admin", feature = "entities"))]
 mod orders;
 mod probes;
 mod proxy;

@@ -5,8 +5,8 @@
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -14,14 +14,15 @@ use tellwire::Node;
 use tellwire::admin::Admin;
 use tellwire::membership::downing::{Alone, KeepOldest};
 use tellwire::membership::{MemberStatus, Phase};
-use tellwire::node::{NodeBuilder, Peers};
+use tellwire::node::{Context, NodeBuilder, Peers};
+use tellwire::service::entity::Entities;
 use tellwire::service::singleton::Singleton;
 use tellwire::settings::Preset;
 use tellwire::testkit::cluster::Seeds;
 use tellwire::testkit::{Leases, Network};
 use tokio::runtime::Builder;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::singletons::{Books, Only, SLOW};
 
@@ -152,6 +153,33 @@ fn with_data_centres_whatever_is_ordered_nothing_is_wrong_in_the_end() {
     });
 }
 
+#[test]
+fn whatever_is_ordered_all_entities_answer_in_the_end() {
+    for centres in [1, 3] {
+        play(Setting { centres, seeds: 3, has_files: false, rare: &[] }, async |story| {
+            story.add_entities().await;
+            story.order_anything().await;
+        });
+    }
+}
+
+#[test]
+fn with_members_files_no_entity_runs_twice_whoever_is_killed_and_started() {
+    // In 3, the coordinator is killed before the next one has heard of all newcomers.
+    for centres in [1, 3] {
+        play(Setting { centres, seeds: 6, has_files: true, rare: &[] }, async |story| {
+            story.add_entities().await;
+            match centres > 1 && story.rng.bool() {
+                true => story.cut_centre_off(),
+                false => story.change_network(),
+            }
+            story.kill_and_start().await;
+            let twice = story.stays.lock().unwrap().twice.clone();
+            story.require(twice.is_none(), &twice);
+        });
+    }
+}
+
 /// Plays the usual stories, and those with a `rare` turn unless a variable says which.
 fn play(setting: Setting, plot: impl AsyncFn(&mut Story)) {
     let play = |seed| {
@@ -177,6 +205,14 @@ struct Setting {
     rare: &'static [u64],
 }
 
+#[derive(Default)]
+struct Stays {
+    /// The number with which each entity has handled its last message.
+    last: BTreeMap<String, u64>,
+    /// The first one that went on after a later stay had begun, and its node.
+    twice: Option<(String, usize)>,
+}
+
 /// A cluster, and what was done to it.
 struct Story {
     rng: Rng,
@@ -190,6 +226,10 @@ struct Story {
     network: Network,
     books: Arc<Books>,
     singletons: BTreeMap<usize, Singleton>,
+    /// The kinds of entities, if the story has any, and what each node has of them.
+    kinds: &'static [&'static str],
+    hosts: BTreeMap<(usize, &'static str), Entities>,
+    stays: Arc<Mutex<Stays>>,
     /// The nodes that were told to leave or to end since they were started: whether to end, and
     /// that order.
     sent_off: BTreeMap<usize, (bool, JoinHandle<()>)>,
@@ -231,6 +271,9 @@ impl Story {
             network,
             books: Arc::default(),
             singletons: BTreeMap::new(),
+            kinds: &[],
+            hosts: BTreeMap::new(),
+            stays: Arc::default(),
             sent_off: BTreeMap::new(),
             waits: &[500, 3_000, 10_000, 30_000],
             told: vec![start],
@@ -269,7 +312,7 @@ impl Story {
             self.has_run_once_at_a_time();
         }
         // The singleton of a second cluster waits a while.
-        sleep(LONG / 2).await;
+        self.pass(LONG / 2).await;
         self.mend().await;
         self.has_run_once_at_a_time();
     }
@@ -279,6 +322,45 @@ impl Story {
         let singleton = node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books));
         let singleton = if self.is_leased { singleton.leased() } else { singleton };
         self.singletons.insert(number, singleton.start().unwrap());
+    }
+
+    async fn add_entities(&mut self) {
+        self.kinds = if self.centres > 1 { &["anywhere", "c0"] } else { &["anywhere"] };
+        (0..self.size).for_each(|node| self.offer_entities(node));
+        sleep(Duration::from_secs(5)).await;
+    }
+
+    fn offer_entities(&mut self, number: usize) {
+        for kind in self.kinds {
+            let stays = Arc::clone(&self.stays);
+            let echo = move |_: &mut u32, said: u32, cx: &mut Context| {
+                let (entity, mut stays) = (cx.entity().unwrap(), stays.lock().unwrap());
+                let key = format!("{kind}/{}", entity.key);
+                if stays.last.insert(key.clone(), entity.number) > Some(entity.number) {
+                    stays.twice.get_or_insert((key, number));
+                }
+                drop(cx.reply(&said));
+                std::future::ready(())
+            };
+            let host = self.network.node(number).unwrap().entities_with(kind, 0, echo).shards(16);
+            let host = if *kind == "anywhere" { host } else { host.data_centre(*kind) };
+            self.hosts.insert((number, kind), host.start().unwrap());
+        }
+    }
+
+    /// Lets time pass, in which all nodes keep some entities busy.
+    async fn pass(&mut self, time: Duration) {
+        let end = Instant::now() + time;
+        while Instant::now() < end && !self.kinds.is_empty() {
+            for (node, kind) in self.hosts.keys() {
+                let Ok(node) = self.network.node(*node) else { continue };
+                for key in ["a", "b", "c", "d", "e"] {
+                    drop(node.entity(kind, key).tell(&0_u32));
+                }
+            }
+            sleep_until(end.min(Instant::now() + Duration::from_millis(500))).await;
+        }
+        sleep_until(end).await;
     }
 
     /// Draws two nodes.
@@ -379,13 +461,14 @@ impl Story {
         self.sent_off.remove(&node);
         self.network.restart(node).await.unwrap();
         self.offer_singleton(node);
+        self.offer_entities(node);
     }
 
     async fn wait(&mut self) {
         let longest = *self.rng.choice(self.waits).unwrap();
         let time = Duration::from_millis(self.rng.u64(..longest));
         self.told.push(format!("wait {time:?}"));
-        sleep(time).await;
+        self.pass(time).await;
     }
 
     /// Returns the nodes that run, and were not sent off.
@@ -437,7 +520,15 @@ impl Story {
             let explanation = node.cluster().explain().await.unwrap().to_string();
             self.require(is_up && members.len() == staying.len(), &explanation);
             let answer = node.group("only").ask_any::<u32, u32>(&1, Duration::from_secs(5)).await;
-            self.require(answer.is_ok(), &(answer, explanation));
+            self.require(answer.is_ok(), &(answer, &explanation));
+            let has_first_centre = staying.keys().any(|it| it % self.centres == 0);
+            for kind in self.kinds.iter().take(1 + usize::from(has_first_centre)) {
+                for key in 0..24 {
+                    let entity = node.entity(kind, &key.to_string());
+                    let answer = entity.ask::<u32, u32>(&1, Duration::from_secs(5)).await;
+                    self.require(answer.is_ok(), &(answer, &explanation));
+                }
+            }
         }
         let runs = staying.keys().filter(|node| self.singletons[*node].runs_here().is_some());
         let runs = Vec::from_iter(runs);

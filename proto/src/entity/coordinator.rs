@@ -42,6 +42,8 @@ pub struct Coordinator {
     asked_at: Instant,
     /// When the last shards of a round have moved, if nobody was asked since.
     moved_at: Option<Instant>,
+    /// Since when shards have no home, for no reason that it knows.
+    amiss_since: Option<Instant>,
     seats: BTreeMap<UniqueAddress, Seat>,
     /// Orders without an answer. No shard is in two of them.
     orders: Vec<Pending>,
@@ -103,6 +105,7 @@ impl Coordinator {
             ask_at: Some(now),
             asked_at: now,
             moved_at: None,
+            amiss_since: None,
             seats: BTreeMap::new(),
             orders: Vec::new(),
             balked: BTreeSet::new(),
@@ -175,6 +178,17 @@ impl Coordinator {
         (self.ask_at, self.moved_at) = (None, None);
         self.seats.clear();
         self.orders.clear();
+    }
+
+    /// Notes whether some shards have no home, by what hosts say. If that lasts while nothing is
+    /// under way, all are asked again: a host that feared to be declared dead has ended its own.
+    pub fn note_homeless(&mut self, now: Instant, are_some: bool) {
+        let is_idle = self.orders.is_empty() && self.waits_for().next().is_none();
+        let is_amiss = are_some && is_idle && !self.view.is_early(now, self.margin);
+        self.amiss_since = self.amiss_since.or(Some(now)).filter(|_| is_amiss);
+        if self.amiss_since.take_if(|since| now >= *since + AMISS_FOR).is_some() {
+            self.ask_by(now);
+        }
     }
 
     fn ask_by(&mut self, at: Instant) {
@@ -272,6 +286,8 @@ impl Coordinator {
 
 /// The time before a member is asked again, and before the next round.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// Time in which a coordinator has heard what hosts say of the shards that it gave them.
+const AMISS_FOR: Duration = Duration::from_secs(3);
 /// How long shards are left to another cluster at first, and at last.
 const SHORTEST_TRUCE: Duration = Duration::from_secs(10);
 const LONGEST_TRUCE: Duration = Duration::from_secs(600);

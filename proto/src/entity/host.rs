@@ -123,6 +123,12 @@ impl Host {
         self.is_leaving = true;
     }
 
+    /// Returns whether it takes no shards since others may have declared it dead. That can pass.
+    #[must_use]
+    pub fn gives_way(&self) -> bool {
+        !self.view.members.is_empty() && !self.view.members.contains_key(&self.own)
+    }
+
     /// Returns the open shards and those that are handed off, with the numbers of their stays.
     #[must_use]
     pub fn stays(&self) -> &BTreeMap<u16, u64> {
@@ -270,7 +276,7 @@ impl Host {
 
     fn may_open(&self, shard: u16, number: u64) -> bool {
         let is_offered = self.offer.is_some_and(|offer| shard < offer.of);
-        is_offered && !self.is_leaving && number > self.floor
+        is_offered && !self.is_leaving && !self.gives_way() && number > self.floor
     }
 
     /// Opens shards, also those that were about to go.
@@ -299,7 +305,7 @@ impl Host {
             active: Vec::new(),
             staying: self.staying.keys().copied().collect(),
             giving: giving.collect(),
-            leaving: self.is_leaving,
+            leaving: self.is_leaving || self.gives_way(),
             of: self.offer.map_or(0, |offer| offer.of),
             store: self.offer.map_or(0, |offer| offer.store),
         }

@@ -1,6 +1,6 @@
 //! What a node knows of the cluster, as both machines are told it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,8 +9,10 @@ use crate::address::UniqueAddress;
 /// View of the cluster from one node, which may be behind.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View {
-    /// All members, this node among them unless it has been removed.
+    /// All members, this node among them unless it has been removed, or has to fear that.
     pub members: BTreeMap<UniqueAddress, Standing>,
+    /// Those of them that have only just joined, so that others may not know of them.
+    pub newcomers: BTreeSet<UniqueAddress>,
     /// When this node last learned that a member was removed.
     pub removed_at: Option<Instant>,
     /// Shards of which another cluster has begun a later stay, as a store says that both use; with

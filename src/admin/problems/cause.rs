@@ -114,6 +114,7 @@ impl<'a> Cause<'a> {
                 let says_so = |it: &Named<'_>| match this.cause() {
                     UNHEARD => true,
                     NOWHERE => it.cause() != UNHEARD,
+                    HOMELESS => it.cause().starts_with("shards run nowhere"),
                     cause => it.cause() == cause,
                 };
                 let names = |it: &Named<'_>| it.is_about(this, name) && says_so(it);
@@ -223,6 +224,8 @@ const AWAY: [&str; 14] = [
     "were declared dead",
     "were members before",
 ];
+/// What a node says of entities that does not know whom their coordinator waits for.
+const HOMELESS: &str = "shards run nowhere at the moment";
 const KEPT_OUT: [&str; 2] = ["is not let in", "are not let in"];
 const OUTSIDE: &str = "is in no cluster yet";
 const UNASKED: &str = "is a member, but this command cannot ask it: ";

@@ -11,8 +11,9 @@ use super::kind::{Kind, Stray};
 use super::service::{Kinds, SERVICE_PATH};
 use crate::address::UniqueAddress;
 use crate::entity::pdu::{Body, EntityAnswer, EntityPdu, Holdings, Order};
-use crate::entity::{Ask, Coordinator};
+use crate::entity::{Ask, Coordinator, Duty, View};
 use crate::event::Reason;
+use crate::membership::state::ClusterState;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::errands::Errands;
@@ -37,17 +38,19 @@ pub(super) fn stand_by(
 ) -> Result<Singleton, SingletonError> {
     let (kinds, kind, name) =
         (Arc::clone(kinds), Arc::clone(kind), format!("{OF_SERVICES}{}", kind.name));
+    let centre = selector.data_centre.clone();
     let start = move |node: &Node, run: Run| {
         let ended = CancellationToken::new();
         let actor = node.spawn(run.path, Presence(ended.clone().drop_guard()))?;
         let (core, kinds, kind) = (Arc::clone(node.core()), Arc::clone(&kinds), Arc::clone(&kind));
+        let centre = centre.clone();
         node.core().tasks.spawn(async move {
             let coordinator = Coordinator::new(now(), kinds.cluster.detection_time());
             let coordinator = match takes_over_after {
                 Some(time) => coordinator.taking_over_after(time),
                 None => coordinator,
             };
-            let coordinating = coordinate(core, (kinds, kind), run.number, coordinator);
+            let coordinating = coordinate(core, (kinds, kind), (run.number, centre), coordinator);
             ended.run_until_cancelled(coordinating).await;
         });
         Ok(actor)
@@ -58,7 +61,7 @@ pub(super) fn stand_by(
 async fn coordinate(
     core: Arc<Core>,
     (kinds, kind): (Arc<Kinds>, Arc<Kind>),
-    run: u64,
+    (run, centre): (u64, Option<String>),
     mut coordinator: Coordinator,
 ) {
     let mut answers = Errands::default();
@@ -67,7 +70,12 @@ async fn coordinate(
     let mut stray = Stray::default();
     loop {
         let mut asks = Vec::new();
-        coordinator.look(now(), first_number(&core), kinds.view(&kind), &mut asks);
+        let mut view = kinds.view(&kind);
+        if let Some(centre) = &centre {
+            leave_out_far(&mut view, &kinds.cluster.state(), centre);
+        }
+        coordinator.note_homeless(now(), kind.homes.read().has_homeless());
+        coordinator.look(now(), first_number(&core), view, &mut asks);
         for ask in asks {
             tracing::trace!(kind = %kind.name, ?ask, "entities are placed");
             let asking = send(Arc::clone(&core), kind.name.to_string(), run, ask);
@@ -85,6 +93,18 @@ async fn coordinate(
             _ = tick.tick() => kind.sweep(&core, &kinds.view(&kind), &mut stray),
         }
     }
+}
+
+/// Leaves out the members of other data centres that cannot answer, and are no hosts: nobody may
+/// ever declare them dead.
+fn leave_out_far(view: &mut View, state: &ClusterState, centre: &str) {
+    view.members.retain(|node, standing| {
+        let Some(place) = state.member(node).map(|it| it.profile().data_centre()) else {
+            return true;
+        };
+        let is_there = standing.is_reachable && !state.unreachable_data_centres().contains(place);
+        is_there || place.as_str() == centre || standing.duty != Duty::None
+    });
 }
 
 /// Returns a number for the stays that begin now: later ones have higher ones, and those of another

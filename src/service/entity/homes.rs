@@ -145,6 +145,11 @@ impl Homes {
         (self.rows.iter().filter(|row| row.home.is_none()).count(), self.rows.len())
     }
 
+    /// Returns whether shards have no home, other than those that another cluster has.
+    pub(super) fn has_homeless(&self) -> bool {
+        self.rows.is_empty() || self.homeless().0 > self.overtaken().len()
+    }
+
     /// Returns the shards that another cluster has taken by the store of this one, with the numbers
     /// of their stays there.
     pub(super) fn overtaken(&self) -> BTreeMap<u16, u64> {
@@ -215,12 +220,14 @@ impl Homes {
         if !shards.is_empty() && self.rows.len() != usize::from(of) {
             self.rows = vec![Row::default(); of.into()];
         }
+        // One that was forgotten may have the same stays as before.
+        let is_new = !self.hosts.contains_key(home.node.address());
         let mut listed = vec![false; self.rows.len()];
         for (shard, number) in shards {
             let place = usize::from(*shard);
             if let Some((row, listed)) = self.rows.get_mut(place).zip(listed.get_mut(place)) {
                 *listed = true;
-                if *number > row.number {
+                if *number > row.number || is_new && *number == row.number {
                     *row = Row { number: *number, home: Some(Arc::clone(home)) };
                 }
             }

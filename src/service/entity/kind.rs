@@ -264,7 +264,8 @@ impl Kind {
         } else if let Some(hosted) = &hosting.hosted {
             let has_some = !hosting.machine.stays().is_empty() && !hosting.is_closed;
             let states = if has_some { hosted.running.states() } else { 0 };
-            self.note_lost(core, (states, "it is no member any more"), hosted.is_leaving);
+            let why = "it is no member any more, or others may have declared it dead";
+            self.note_lost(core, (states, why), hosted.is_leaving);
         }
         let overtaken = hosting.hosted.as_ref().map(|it| it.running.take_overtaken());
         let overtaken = overtaken.unwrap_or_default();
@@ -419,7 +420,8 @@ impl Kind {
     fn say(&self, core: &Arc<Core>, hosting: &mut Hosting) {
         let hosted = hosting.hosted.as_ref().filter(|_| hosting.machine.is_host());
         let said = hosted.map(|it| {
-            let said = Said::new(hosting.own.uid().get(), it.offer, it.is_leaving);
+            let is_leaving = it.is_leaving || hosting.machine.gives_way();
+            let said = Said::new(hosting.own.uid().get(), it.offer, is_leaving);
             let said = said.with_overtaken(hosting.machine.overtaken());
             said.with_shards(hosting.machine.open_shards().filter(|_| !hosting.is_closed))
         });

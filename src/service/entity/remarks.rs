@@ -120,8 +120,8 @@ impl Kind {
             ));
         }
         let missing = self.missing.lock();
-        if homeless <= overtaken {
-            // That says all.
+        if homeless <= overtaken || !homes.has_hosts() {
+            // That says all, or nobody wants them.
         } else if missing.is_empty() {
             remarks.push(format!(
                 "entities `{name}`: {homeless} of {all} shards run nowhere at the moment"

@@ -16,7 +16,7 @@ use super::watching;
 use crate::address::{Address, UniqueAddress};
 use crate::entity::pdu::{Body, EntityAnswer, EntityPdu};
 use crate::entity::{Duty, Standing, View};
-use crate::membership::{Member, MemberStatus};
+use crate::membership::{Member, MemberStatus, Phase};
 use crate::node::ReplyTo;
 use crate::node::clock::now;
 use crate::node::cluster::Cluster;
@@ -231,6 +231,7 @@ impl Kinds {
     fn look(&self, core: &Core) -> Arc<View> {
         let (state, takes_part) = (self.cluster.state(), self.cluster.view().borrow().takes_part());
         let own = core.local();
+        let is_inside = matches!(self.cluster.phase(), Phase::Member | Phase::Exiting);
         let standing = |member: &Member| {
             let node = member.node().clone();
             let is_reachable = node == own || !state.unreachable().contains(&node);
@@ -238,8 +239,10 @@ impl Kinds {
             let version = member.profile().app_version().as_str().into();
             (node, Standing { age, is_reachable, duty: Duty::None, version })
         };
-        let is_there = |it: &&Member| it.status() != MemberStatus::Down;
-        let members: BTreeMap<UniqueAddress, Standing> = match takes_part {
+        // One that gives way runs none, and still reaches those of others.
+        let is_there =
+            |it: &&Member| it.status() != MemberStatus::Down && (takes_part || *it.node() != own);
+        let members: BTreeMap<UniqueAddress, Standing> = match is_inside {
             true => state.members().iter().filter(is_there).map(standing).collect(),
             false => BTreeMap::new(),
         };
@@ -247,7 +250,9 @@ impl Kinds {
         let gone = known.members.keys().filter(|node| !members.contains_key(node));
         gone.for_each(|node| lost.note(node));
         let removed_at = lost.last(core, &state, self.cluster.detection_time()).map(|(at, _)| *at);
-        let view = Arc::new(View { members, removed_at, ..View::default() });
+        let newcomers = state.members().iter().filter(|it| it.status() == MemberStatus::Joining);
+        let newcomers = newcomers.map(|it| it.node().clone()).collect();
+        let view = Arc::new(View { members, newcomers, removed_at, ..View::default() });
         *known = Arc::clone(&view);
         view
     }

@@ -1,6 +1,7 @@
 //! Entities on simulated nodes: where they run, how they move, and that no message is lost by it.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+mod apart;
 mod crashes;
 mod hand_offs;
 mod idle;

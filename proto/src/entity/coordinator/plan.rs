@@ -63,11 +63,19 @@ impl Coordinator {
         }
     }
 
+    /// Returns the loads without newcomers. If this node crashes, the next coordinator would open
+    /// again what one has that it has not heard of. Only who leaves cannot wait for that.
+    fn known_loads(&self, offer: Offer) -> Loads {
+        let mut loads = self.loads(offer);
+        loads.retain(|host, _| !self.view.newcomers.contains(host));
+        loads
+    }
+
     /// Opens what has no home; where one has been trying to hand a shard off, there.
     fn place(&mut self, now: Instant, offer: Offer) {
         let homes: BTreeSet<u16> =
             self.answers().flat_map(|(_, it)| it.shards.keys()).copied().collect();
-        let mut loads = self.loads(offer);
+        let mut loads = self.known_loads(offer);
         let mut taken: BTreeMap<UniqueAddress, Shards> = BTreeMap::new();
         let number = self.question.saturating_add(1);
         let is_left =
@@ -108,7 +116,7 @@ impl Coordinator {
             self.ask_by(at + AGAIN_AFTER);
             return;
         }
-        let mut loads = self.loads(offer);
+        let mut loads = self.known_loads(offer);
         if self.renumber(now, &loads, offer) {
             return;
         }

@@ -277,7 +277,7 @@ impl World {
             members.clear();
         }
         let overtaken = self.overtaken(it.side);
-        View { members, removed_at: it.removed_at, overtaken, former_highest: 0 }
+        View { members, removed_at: it.removed_at, overtaken, ..View::default() }
     }
 
     /// Returns what another cluster has taken, as those on one side say.

@@ -74,7 +74,7 @@ impl Membership {
     pub(super) fn meet_far_stranger(&mut self, now: Instant, node: &UniqueAddress) {
         let is_new = self.own_status().is_some_and(MemberStatus::is_entering);
         if is_new && !self.others_within_reach().any(has_vote) {
-            self.down_own();
+            self.down_own("it reaches no full member, and others have gone on without it");
         } else if !self.gossip.contains(node) && self.may_warn(now, node) {
             self.ask_stranger(node.address().clone());
         }

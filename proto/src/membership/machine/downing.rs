@@ -56,7 +56,8 @@ impl Membership {
             self.meet_estranged(now, by);
             self.settle(now);
         } else if self.is_member() && self.gossip.contains(by) {
-            self.down_own();
+            // The node logs who it was.
+            self.down(&[self.own.clone()]);
             self.settle(now);
         } else {
             self.handle_shut_out(now, by.address());
@@ -72,7 +73,7 @@ impl Membership {
             self.stop(now, StopCause::Removed);
         } else if is_stranger && self.would_yield_to(by) {
             // Nor can it speak for its cluster, which is to give itself up for theirs.
-            self.down_own();
+            self.down(&[self.own.clone()]);
         }
         self.settle(now);
     }
@@ -177,7 +178,10 @@ impl Membership {
     }
 
     /// Declares this node dead: it begins anew.
-    pub(super) fn down_own(&mut self) {
+    pub(super) fn down_own(&mut self, why: &str) {
+        if self.own_status().is_some_and(|it| it != MemberStatus::Down) {
+            self.decided = Some(format!("this node declares itself dead: {why}"));
+        }
         let own = self.own.clone();
         self.down(std::slice::from_ref(&own));
     }

@@ -255,7 +255,9 @@ impl Membership {
         let is_last = self.gossip.members().last().is_some_and(|it| *it.node() == self.own);
         let is_ready = self.card().is_some_and(|card| card.stance == Stance::Ready);
         if is_last && is_ready && now.saturating_duration_since(since) >= patience {
-            self.down_own();
+            self.down_own(
+                "two sides have removed each other, and only a new node can talk to both",
+            );
         }
     }
 

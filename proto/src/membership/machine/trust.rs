@@ -172,7 +172,7 @@ impl Membership {
             matches!(pdu, MembershipPdu::InitJoinAck { admission: Admission::WasRemoved, .. });
         let gives_way = is_removed && self.would_yield_to(pdu.sender().address());
         if gives_way {
-            self.down_own();
+            self.down_own("the cluster that its own is to join has removed it");
         }
         gives_way
     }

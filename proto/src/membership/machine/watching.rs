@@ -55,7 +55,7 @@ impl Membership {
     pub(super) fn down_replaced(&mut self, node: &UniqueAddress) {
         self.down_terminated(node);
         if self.may_be_removed {
-            self.down_own();
+            self.down_own("it has stood still, and a member that may have removed it meanwhile has begun anew");
         }
     }
 

@@ -238,3 +238,19 @@ fn singletons_of_a_newcomer_that_outlives_all_full_members_wait_for_others_like_
         (Some(MemberStatus::Up), Some(address(3)))
     );
 }
+
+#[test]
+fn who_has_slept_and_finds_the_other_replaced_says_why_it_goes() {
+    let mut world = World::formed(&[1, 2]);
+    let other = world.nodes[&2].own().clone();
+    world.paused.insert(1);
+    world.crash(2);
+    world.run(40);
+    world.resume(1);
+    world.run(1);
+    let said = world.with(1, |node, now| {
+        node.handle_replaced(now, &other);
+        node.poll_decided()
+    });
+    assert!(said.as_ref().is_some_and(|it| it.contains("has stood still")), "{said:?}");
+}

@@ -1,0 +1,72 @@
+//! Entities of members that are apart for long, or fear to be declared dead and are not.
+
+use std::time::Duration;
+
+use tellwire::node::NodeBuilder;
+use tellwire::settings::Preset;
+use tellwire::testkit::Network;
+use tokio::time::sleep;
+
+use super::{WAIT, add, add_to, counts, host, settle, start};
+
+/// Starts three nodes in the north, and two in the south, of which 3 is the older one.
+async fn north_and_south() -> Network {
+    let place = |number, node: NodeBuilder| {
+        node.preset(Preset::Lan).data_centre(if number < 3 { "north" } else { "south" })
+    };
+    let network = Network::builder(5).seeds([0, 1]).each(place).start().await.unwrap();
+    network.members().all_up(5).await;
+    network.restart(4).await.unwrap();
+    sleep(4 * WAIT).await;
+    network
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_one_that_is_left_of_a_data_centre_reaches_the_entities_of_others() {
+    let network = north_and_south().await;
+    let hosts = Vec::from_iter(network.nodes()[..3].iter().map(host));
+    settle(&hosts, &[21, 21, 22]).await;
+    let guest = network.node(4).unwrap();
+    assert_eq!(add_to(&guest, 50, 1).await, [1; 50]);
+    network.crash(3).await.unwrap();
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(add_to(&guest, 50, 1).await, [2; 50]);
+    network.restart(3).await.unwrap();
+    network.members().all_up(5).await;
+    assert_eq!(add_to(&guest, 50, 1).await, [3; 50]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn those_of_one_data_centre_wait_for_no_other() {
+    let network = north_and_south().await;
+    let nodes = network.nodes();
+    let hosts = nodes[3..].iter().map(|node| {
+        node.entities_with("k", 0_u64, add).shards(64).data_centre("south").start().unwrap()
+    });
+    let hosts = Vec::from_iter(hosts);
+    settle(&hosts, &[32, 32]).await;
+    network.split(&[&[0, 1, 2], &[3, 4]]).unwrap();
+    network.crash(4).await.unwrap();
+    settle(&hosts[..1], &[64]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_a_member_has_ended_for_fear_runs_again_if_it_stays_after_all() {
+    let (network, hosts) = start(7).await;
+    settle(&hosts, &[9, 9, 9, 9, 9, 9, 10]).await;
+    let before = Vec::from_iter(network.nodes().iter().map(tellwire::Node::unique_address));
+    network.split(&[&[0, 1, 2, 3, 4], &[5, 6]]).unwrap();
+    // That puts the decision off on both sides.
+    sleep(Duration::from_secs(7)).await;
+    network.isolate(4).unwrap();
+    network.isolate(5).unwrap();
+    while counts(&hosts)[6] > 0 {
+        sleep(Duration::from_millis(10)).await;
+    }
+    network.recover();
+    network.nodes().iter().enumerate().for_each(|(node, _)| drop(network.reconnect(node)));
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(network.node(6).unwrap().unique_address(), before[6], "it has stayed");
+    settle(&hosts, &[9, 9, 9, 9, 9, 9, 10]).await;
+    assert_eq!(add_to(&network.node(6).unwrap(), 50, 1).await, [1; 50]);
+}
