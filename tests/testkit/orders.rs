@@ -174,10 +174,18 @@ fn with_members_files_no_entity_runs_twice_whoever_is_killed_and_started() {
                 false => story.change_network(),
             }
             story.kill_and_start().await;
-            let twice = story.stays.lock().unwrap().twice.clone();
-            story.require(twice.is_none(), &twice);
         });
     }
+}
+
+#[test]
+fn whoever_is_mute_or_deaf_nothing_runs_twice() {
+    play(Setting { centres: 1, seeds: 6, has_files: true, rare: &[] }, async |story| {
+        story.add_entities().await;
+        story.cut_one_direction();
+        story.wait().await;
+        story.kill_and_start().await;
+    });
 }
 
 /// Plays the usual stories, and those with a `rare` turn unless a variable says which.
@@ -315,6 +323,8 @@ impl Story {
         self.pass(LONG / 2).await;
         self.mend().await;
         self.has_run_once_at_a_time();
+        let twice = self.stays.lock().unwrap().twice.clone();
+        self.require(twice.is_none(), &twice);
     }
 
     fn offer_singleton(&mut self, number: usize) {
@@ -383,6 +393,16 @@ impl Story {
         };
         done.unwrap();
         self.told.push(told);
+    }
+
+    /// Has a node hear all others and not be heard, or the other way round.
+    fn cut_one_direction(&mut self) {
+        let (node, is_mute) = (self.rng.usize(..self.size), self.rng.bool());
+        for other in (0..self.size).filter(|other| *other != node) {
+            let (from, to) = if is_mute { (node, other) } else { (other, node) };
+            self.network.cut_one_way(from, to).unwrap();
+        }
+        self.told.push(format!("{node} is {}", if is_mute { "mute" } else { "deaf" }));
     }
 
     fn cut_centre_off(&mut self) {

@@ -87,6 +87,25 @@ async fn of_a_partition_that_grows_only_the_side_that_stays_runs_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn who_hears_the_others_and_is_not_heard_stops_it_in_time() {
+    for seed in 0..8 {
+        let size = 3 + 2 * usize::from(seed % 2 == 0);
+        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+        let network = Network::builder(size).seed(seed).seeds([0, 1]).each(lan);
+        let network = network.start().await.unwrap();
+        network.members().all_up(size).await;
+        let books = Arc::<Books>::default();
+        let singletons = Vec::from_iter(network.nodes().iter().map(|node| offer(node, &books)));
+        let first = runs_on(&singletons, 0..size).await;
+        sleep(Duration::from_millis(5_000 + 130 * seed)).await;
+        let others = (0..size).filter(|node| *node != first);
+        others.clone().for_each(|other| network.cut_one_way(first, other).unwrap());
+        runs_on(&singletons, others).await;
+        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn it_waits_for_a_member_that_is_cut_off_and_declared_dead_by_hand() {
     for (seed, later, by) in [(1, 100, 0), (2, 100, 3), (3, 3_000, 1), (4, 6_500, 2)] {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);

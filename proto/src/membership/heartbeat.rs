@@ -244,7 +244,22 @@ impl Heartbeats {
         let now = self.own_time(now);
         if let Some(peer) = self.peers.get_mut(from) {
             peer.detector.traffic(now);
+            peer.unanswered = peer.sent - peer.answered;
         }
+    }
+
+    /// Returns for how long peers that are silent by now were still heard while they answered no
+    /// more. They may have missed this node that much sooner than it has missed them.
+    #[must_use]
+    pub(super) fn head_start(&self) -> Duration {
+        let mut rounds = 0;
+        for peer in self.peers.values() {
+            if peer.reported == Availability::Silent {
+                rounds = rounds.max(peer.unanswered);
+            }
+        }
+        // One heartbeat may always be under way.
+        self.settings.interval.saturating_mul(rounds.saturating_sub(1) as u32)
     }
 
     /// Takes the next heartbeat or answer to send; a newer one to the same peer replaces one that
@@ -411,6 +426,8 @@ struct MonitoredPeer {
     /// The latest heartbeat sent and the latest answered; what lies between may still be answered.
     sent: u64,
     answered: u64,
+    /// How many lay between when it was last heard.
+    unanswered: u64,
     /// Whether it has answered at all.
     has_answered: bool,
     /// When the first heartbeat was sent.
@@ -434,6 +451,7 @@ impl MonitoredPeer {
             reported: Availability::Available,
             sent: sequence,
             answered: sequence,
+            unanswered: 0,
             has_answered: false,
             first_sent: None,
         }
@@ -447,7 +465,7 @@ impl MonitoredPeer {
     fn take_answer(&mut self, sequence: u64) -> bool {
         let is_new = sequence > self.answered && sequence <= self.sent;
         if is_new {
-            self.answered = sequence;
+            (self.answered, self.unanswered) = (sequence, 0);
             self.has_answered = true;
         }
         is_new

@@ -418,7 +418,8 @@ impl Membership {
     /// Returns from when on others may have declared this node dead, if it is on a side that goes.
     #[must_use]
     pub fn gives_way_at(&self) -> Option<Instant> {
-        self.downing.gives_way_at().or(self.leaver_gives_way_at())
+        let at = self.downing.gives_way_at().or(self.leaver_gives_way_at())?;
+        at.checked_sub(self.heartbeats.head_start()).or(Some(at))
     }
 
     /// Returns the PDUs that were not believed, counted by their reasons.
