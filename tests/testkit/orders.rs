@@ -154,10 +154,10 @@ fn with_data_centres_whatever_is_ordered_nothing_is_wrong_in_the_end() {
 }
 
 #[test]
-fn whatever_is_ordered_all_entities_answer_in_the_end() {
+fn whatever_is_ordered_all_entities_groups_and_states_are_there_in_the_end() {
     for centres in [1, 3] {
         play(Setting { centres, seeds: 3, has_files: false, rare: &[] }, async |story| {
-            story.add_entities().await;
+            story.add_services().await;
             story.order_anything().await;
         });
     }
@@ -168,7 +168,7 @@ fn with_members_files_no_entity_runs_twice_whoever_is_killed_and_started() {
     // In 3, the coordinator is killed before the next one has heard of all newcomers.
     for centres in [1, 3] {
         play(Setting { centres, seeds: 6, has_files: true, rare: &[] }, async |story| {
-            story.add_entities().await;
+            story.add_services().await;
             match centres > 1 && story.rng.bool() {
                 true => story.cut_centre_off(),
                 false => story.change_network(),
@@ -181,7 +181,7 @@ fn with_members_files_no_entity_runs_twice_whoever_is_killed_and_started() {
 #[test]
 fn whoever_is_mute_or_deaf_nothing_runs_twice() {
     play(Setting { centres: 1, seeds: 6, has_files: true, rare: &[] }, async |story| {
-        story.add_entities().await;
+        story.add_services().await;
         story.cut_one_direction();
         story.wait().await;
         story.kill_and_start().await;
@@ -334,13 +334,20 @@ impl Story {
         self.singletons.insert(number, singleton.start().unwrap());
     }
 
-    async fn add_entities(&mut self) {
+    /// Has all nodes run entities, join a group, and write into a state.
+    async fn add_services(&mut self) {
         self.kinds = if self.centres > 1 { &["anywhere", "c0"] } else { &["anywhere"] };
-        (0..self.size).for_each(|node| self.offer_entities(node));
+        (0..self.size).for_each(|node| self.offer_services(node));
         sleep(Duration::from_secs(5)).await;
     }
 
-    fn offer_entities(&mut self, number: usize) {
+    fn offer_services(&mut self, number: usize) {
+        let node = self.network.node(number).unwrap();
+        if !self.kinds.is_empty() {
+            node.spawn("/user/each", async |_: u32, _: &mut Context| {}).unwrap();
+            node.group("each").join("/user/each").unwrap();
+            node.state::<u32>("started").set(&number.to_string(), &1).unwrap();
+        }
         for kind in self.kinds {
             let stays = Arc::clone(&self.stays);
             let echo = move |_: &mut u32, said: u32, cx: &mut Context| {
@@ -352,7 +359,7 @@ impl Story {
                 drop(cx.reply(&said));
                 std::future::ready(())
             };
-            let host = self.network.node(number).unwrap().entities_with(kind, 0, echo).shards(16);
+            let host = node.entities_with(kind, 0, echo).shards(16);
             let host = if *kind == "anywhere" { host } else { host.data_centre(*kind) };
             self.hosts.insert((number, kind), host.start().unwrap());
         }
@@ -481,7 +488,7 @@ impl Story {
         self.sent_off.remove(&node);
         self.network.restart(node).await.unwrap();
         self.offer_singleton(node);
-        self.offer_entities(node);
+        self.offer_services(node);
     }
 
     async fn wait(&mut self) {
@@ -541,6 +548,12 @@ impl Story {
             self.require(is_up && members.len() == staying.len(), &explanation);
             let answer = node.group("only").ask_any::<u32, u32>(&1, Duration::from_secs(5)).await;
             self.require(answer.is_ok(), &(answer, &explanation));
+            if !self.kinds.is_empty() {
+                let (each, started) = (node.group("each").members(), node.state::<u32>("started"));
+                self.require(each.len() == staying.len(), &(each, &explanation));
+                let is_known = |it: &usize| started.get(&it.to_string()).unwrap().is_some();
+                self.require(staying.keys().all(is_known), &("lacks a state", &explanation));
+            }
             let has_first_centre = staying.keys().any(|it| it % self.centres == 0);
             for kind in self.kinds.iter().take(1 + usize::from(has_first_centre)) {
                 for key in 0..24 {
