@@ -259,7 +259,7 @@ impl Heartbeats {
             }
         }
         // One heartbeat may always be under way.
-        self.settings.interval.saturating_mul(rounds.saturating_sub(1) as u32)
+        self.settings.interval.saturating_mul(rounds.saturating_sub(1).try_into().unwrap_or(0))
     }
 
     /// Takes the next heartbeat or answer to send; a newer one to the same peer replaces one that

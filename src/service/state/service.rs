@@ -178,7 +178,7 @@ impl States {
         // One that is busy answers late, and has part of it by then.
         let handing_over = async {
             // One that has stalled is not missed yet, and must leave time for the others.
-            let mut patience = ROUND.min(wait / (2 * HEIRS as u32));
+            let mut patience = ROUND.min(wait / PATIENCE_PART);
             loop {
                 let heirs = self.choose(&core, PushTo::Members(HEIRS));
                 if heirs.is_empty() {
@@ -425,6 +425,8 @@ pub(super) const SERVICE_PATH: &str = "/system/state";
 /// Members that are asked in turn to have all that a leaving node has, again and again until one
 /// says so.
 const HEIRS: usize = 3;
+/// The part of the time that each of them has for its first answer: half of it is left then.
+const PATIENCE_PART: u32 = 6;
 /// How long a member is waited for that may be removed meanwhile.
 const ROUND: Duration = Duration::from_secs(1);
 /// The time before members are asked again.

@@ -57,7 +57,7 @@ impl Membership {
             self.settle(now);
         } else if self.is_member() && self.gossip.contains(by) {
             // The node logs who it was.
-            self.down(&[self.own.clone()]);
+            self.down(std::slice::from_ref(&self.own.clone()));
             self.settle(now);
         } else {
             self.handle_shut_out(now, by.address());
@@ -73,7 +73,7 @@ impl Membership {
             self.stop(now, StopCause::Removed);
         } else if is_stranger && self.would_yield_to(by) {
             // Nor can it speak for its cluster, which is to give itself up for theirs.
-            self.down(&[self.own.clone()]);
+            self.down(std::slice::from_ref(&self.own.clone()));
         }
         self.settle(now);
     }
