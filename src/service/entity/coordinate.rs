@@ -50,8 +50,10 @@ pub(super) fn stand_by(
                 Some(time) => coordinator.taking_over_after(time),
                 None => coordinator,
             };
-            let coordinating = coordinate(core, (kinds, kind), (run.number, centre), coordinator);
+            let coordinating =
+                coordinate(core, (kinds, Arc::clone(&kind)), (run.number, centre), coordinator);
             ended.run_until_cancelled(coordinating).await;
+            kind.missing.lock().clear();
         });
         Ok(actor)
     };

@@ -7,11 +7,16 @@ use parking_lot::Mutex;
 
 use super::homes::OwnFile;
 use super::kind::Kind;
+use crate::entity::{Duty, View};
 use crate::event::OneLine;
 use crate::membership::explain::list;
+use crate::membership::{Member, MemberStatus};
 use crate::node::clock::now;
+use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::door;
+use crate::service::group::service::OF_SERVICES;
+use crate::service::singleton::{NOWHERE, why_nowhere};
 
 /// What has gone wrong last with the states of a kind, and when.
 #[derive(Debug, Default)]
@@ -61,26 +66,19 @@ impl Kind {
         }
     }
 
-    /// Says what is not as it should be, one line for each cause.
-    pub(super) fn remarks(&self) -> Vec<String> {
-        let lacks_store = self.lacks_store();
-        let (name, homes) = (&self.name, self.homes.read());
+    /// Says which nodes run none, or cannot use their states.
+    pub(super) fn of_hosts(&self) -> Vec<String> {
+        let (lacks_store, homes) = (self.lacks_store(), self.homes.read());
         let mut remarks = Vec::new();
         if homes.database.is_some() && lacks_store {
-            remarks.push(format!(
-                "entities `{name}`: this node runs none, since their states are in a database \
-                 that it does not keep them in"
-            ));
+            let why = "their states are in a database that it does not keep them in";
+            remarks.push(format!("this node runs none, since {why}"));
         } else if !homes.has_hosts() && self.is_wanted.load(Ordering::Relaxed) {
             let among = self.among.lock();
             let among = if among.is_empty() { String::new() } else { format!(" with {among}") };
-            remarks.push(format!(
-                "entities `{name}`: this node wants one, and no member{among} runs any"
-            ));
+            remarks.push(format!("this node wants one, and no member{among} runs any"));
         }
-        remarks.extend(
-            self.trouble.present().map(|why| format!("entities `{name}`: {}", OneLine(why))),
-        );
+        remarks.extend(self.trouble.present().map(|why| OneLine(why).to_string()));
         if let Some(offer) = homes.offer() {
             for (node, other) in homes.misfits(offer) {
                 let why = if offer.of == other.of {
@@ -91,49 +89,92 @@ impl Kind {
                         other.of, offer.of
                     )
                 };
-                remarks.push(format!("entities `{name}`: {node} runs none, since it {why}"));
+                remarks.push(format!("{node} runs none, since it {why}"));
             }
         }
         if let Some(OwnFile { node, .. }) = &homes.file {
             if homes.host(node).is_none() {
-                let why = format!("their states are in a file of {node}, which is away");
-                remarks.push(format!("entities `{name}`: {why}"));
+                remarks.push(format!("their states are in a file of {node}, which is away"));
             } else if lacks_store {
                 let why = format!("their states are in a file of {node}");
-                remarks.push(format!("entities `{name}`: this node runs none, since {why}"));
+                remarks.push(format!("this node runs none, since {why}"));
             }
         }
+        remarks
+    }
+
+    /// Says which shards get no messages.
+    pub(super) fn of_shards(&self, why_homeless: Option<String>) -> Vec<String> {
+        let is_host = self.running().is_some();
+        let (homes, mut remarks) = (self.homes.read(), Vec::new());
         let (homeless, all) = homes.homeless();
         let overtaken = homes.overtaken().len();
         if overtaken > 0 {
             remarks.push(format!(
-                "entities `{name}`: another cluster uses this store, and has {overtaken} of {all} \
-                 shards"
+                "another cluster uses this store, and has {overtaken} of {all} shards"
             ));
         }
         let (away, hosts) = homes.out_of_reach();
         if away > 0 {
             let hosts = list(&Vec::from_iter(hosts));
             remarks.push(format!(
-                "entities `{name}`: {away} of {all} shards are on nodes that this one cannot reach, \
+                "{away} of {all} shards are on nodes that this one cannot reach, \
                  and what is for them waits: {hosts}"
             ));
         }
-        let missing = self.missing.lock();
-        if homeless <= overtaken || !homes.has_hosts() {
-            // That says all, or nobody wants them.
-        } else if missing.is_empty() {
-            remarks.push(format!(
-                "entities `{name}`: {homeless} of {all} shards run nowhere at the moment"
-            ));
-        } else {
-            let missing = list(&Vec::from_iter(missing.iter()));
-            remarks.push(format!(
-                "entities `{name}`: {homeless} of {all} shards run nowhere until these have \
-                 answered, or are removed: {missing}"
-            ));
+        match why_homeless {
+            _ if !homes.has_homeless() || !homes.has_hosts() && !is_host => {}
+            // Nobody has had any yet, as is usual for a moment.
+            why if all == 0 => remarks.extend(why.map(|why| format!("shards run nowhere {why}"))),
+            why => {
+                let why = why.as_deref().unwrap_or("at the moment");
+                remarks.push(format!("{homeless} of {all} shards run nowhere {why}"));
+            }
         }
         remarks
+    }
+
+    /// Says what shards without a home wait for, if this node knows.
+    pub(super) fn why_homeless(
+        &self,
+        core: &Core,
+        cluster: &Cluster,
+        view: &View,
+    ) -> Option<String> {
+        let (own, state) = (core.local(), cluster.state());
+        let missing = self.missing.lock().clone();
+        if !missing.is_empty() {
+            return Some(format!("until these have answered, or are removed: {}", list(&missing)));
+        }
+        let is_host = |it: &&Member| match *it.node() == own {
+            // One that is joining may not have heard of the others.
+            true => self.running().is_some() && it.status() != MemberStatus::Joining,
+            false => {
+                self.homes.read().duty(it.node()) == Duty::Host
+                    && !state.unreachable().contains(it.node())
+            }
+        };
+        let hosts: Vec<_> = state.members().iter().filter(is_host).collect();
+        if !hosts.is_empty() && hosts.iter().all(|it| it.status().is_entering()) {
+            let hosts =
+                hosts.iter().map(|it| format!("{} is {}", it.node().address(), it.status()));
+            return Some(format!(
+                "until one of their hosts is Up ({})",
+                list(&Vec::from_iter(hosts))
+            ));
+        }
+        if !cluster.view().borrow().takes_part() {
+            // Others may know better, if it reaches any.
+            return Some("at the moment (this node may have to go, so it runs none)".to_owned());
+        }
+        if view.removed_at.is_some_and(|at| now() < at + cluster.detection_time()) {
+            return Some("for some seconds, as a former member may still run them".to_owned());
+        }
+        let why = why_nowhere(core, &format!("{OF_SERVICES}{}", self.name))?;
+        Some(format!(
+            "without their coordinator: {}",
+            why.replacen(&format!("{NOWHERE} ("), "it waits (", 1)
+        ))
     }
 }
 

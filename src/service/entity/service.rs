@@ -75,10 +75,7 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         }
     });
     let remarks = Arc::downgrade(&kinds);
-    cluster.remark(move || {
-        let kinds = remarks.upgrade().map(|kinds| kinds.all()).unwrap_or_default();
-        kinds.iter().flat_map(|kind| kind.remarks()).collect()
-    });
+    cluster.remark(move || remarks.upgrade().map(|kinds| kinds.remarks()).unwrap_or_default());
     door::handing_over(core, &kinds, |kinds: Arc<Kinds>, time| async move {
         kinds.leave(time).await;
     });
@@ -121,6 +118,19 @@ impl Kinds {
     pub(super) fn view(&self, kind: &Kind) -> View {
         let members = Arc::clone(&self.members.read());
         kind.view(&members)
+    }
+
+    /// Says what is not as it should be, one line for each cause and kind.
+    fn remarks(&self) -> Vec<String> {
+        let Some(core) = self.core.upgrade() else { return Vec::new() };
+        let members = Arc::clone(&self.members.read());
+        let mut lines = Vec::new();
+        for kind in self.all() {
+            let why = kind.why_homeless(&core, &self.cluster, &members);
+            let remarks = kind.of_hosts().into_iter().chain(kind.of_shards(why));
+            lines.extend(remarks.map(|remark| format!("entities `{}`: {remark}", kind.name)));
+        }
+        lines
     }
 
     /// Takes what another node says, or this one to itself.

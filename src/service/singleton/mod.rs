@@ -244,6 +244,12 @@ pub(crate) fn note_failure(core: &crate::node::core::Core, path: &ActorPath, why
     }
 }
 
+/// Says why a singleton runs nowhere, if this node stands by for it and knows.
+#[cfg(feature = "entities")]
+pub(crate) fn why_nowhere(core: &crate::node::core::Core, name: &str) -> Option<String> {
+    core.slots.get::<Singletons>()?.remark(name).filter(|it| ![NOWHERE, UNHEARD].contains(&&**it))
+}
+
 debug_by!(SingletonBuilder, |it| it.name);
 
 /// The service, as nodes start it.

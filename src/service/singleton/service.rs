@@ -232,6 +232,11 @@ impl Singletons {
         self.by_name.lock().get_mut(name)?.failure.take()
     }
 
+    #[cfg(feature = "entities")]
+    pub(super) fn remark(&self, name: &str) -> Option<String> {
+        self.by_name.lock().get(name)?.remark.clone()
+    }
+
     /// Says which singletons run nowhere, and why.
     fn remarks(&self) -> Vec<String> {
         let by_name = self.by_name.lock();

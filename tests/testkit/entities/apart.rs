@@ -70,3 +70,51 @@ async fn what_a_member_has_ended_for_fear_runs_again_if_it_stays_after_all() {
     settle(&hosts, &[9, 9, 9, 9, 9, 9, 10]).await;
     assert_eq!(add_to(&network.node(6).unwrap(), 50, 1).await, [1; 50]);
 }
+
+/// Returns what all nodes say of entities.
+async fn said(network: &Network) -> Vec<String> {
+    let mut lines = Vec::new();
+    for node in network.nodes() {
+        lines.extend(node.cluster().explain().await.unwrap().problems());
+    }
+    lines.retain(|line| line.starts_with("entities"));
+    lines
+}
+
+#[tokio::test(start_paused = true)]
+async fn that_their_only_host_is_not_up_is_said() {
+    let network = north_and_south().await;
+    network.crash(3).await.unwrap();
+    network.restart(4).await.unwrap();
+    let _host = host(&network.node(4).unwrap());
+    sleep(12 * WAIT).await;
+    let said = said(&network).await;
+    let has_reason = |it: &String| it.contains("hosts is Up (") && it.ends_with("is WeaklyUp)");
+    assert!(said.iter().any(has_reason), "{said:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn whom_they_wait_for_after_a_power_cut_is_said_until_they_run() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().to_owned();
+    let remember = move |number: usize, node: NodeBuilder| {
+        node.preset(Preset::Lan).members_file(path.join(number.to_string()))
+    };
+    let network = Network::builder(3).seeds([0]).each(remember).start().await.unwrap();
+    network.members().all_up(3).await;
+    sleep(WAIT).await;
+    for node in 0..3 {
+        network.crash(node).await.unwrap();
+    }
+    for node in 1..3 {
+        network.restart(node).await.unwrap();
+    }
+    let hosts = Vec::from_iter(network.nodes().iter().map(host));
+    network.members().all_up(2).await;
+    sleep(Duration::from_secs(1)).await;
+    let lines = said(&network).await;
+    assert!(lines.iter().any(|it| it.contains("waits for a former member")), "{lines:#?}");
+    settle(&hosts, &[32, 32]).await;
+    sleep(WAIT).await;
+    assert_eq!(said(&network).await, [""; 0]);
+}
