@@ -51,7 +51,7 @@ pub use self::client::{Admin, AdminError, FindError, find_system};
 #[cfg(feature = "entities")]
 pub use self::entities::entity_at;
 #[doc(hidden)]
-pub use self::problems::{cause_of, covers, merge_alike};
+pub use self::problems::{cause_of, merge_alike, say_once};
 pub use self::recording::{MessageKind, RecordedMessage, Recording, RecordingHead, Way};
 pub use self::report::{
     AsideReport, Counts, EntitiesReport, GroupReport, LinkReport, MemberReport, NodeReport, Recent,

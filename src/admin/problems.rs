@@ -9,7 +9,8 @@ mod named;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use self::cause::Cause;
+use self::cause::{Cause, UNASKED, is_said};
+use self::named::Named;
 use super::answer::{is_ready, why_not_ready};
 use super::journals;
 use super::recent::Records;
@@ -98,39 +99,63 @@ fn distinct(problems: Vec<String>) -> Vec<String> {
 
 /// Returns whether the lines of a text say the cause of another line, or a better one: who is not
 /// let in is not away.
-pub fn covers(known: &str, problem: &str) -> bool {
+fn covers(known: &str, problem: &str) -> bool {
     let known: Vec<_> = known.lines().map(Cause::of).collect();
     Cause::of(problem).is_among(&known)
 }
 
-/// Makes one line of what several nodes say of themselves in the same words, as when they were
-/// given the same files. It takes the lines of each node.
-pub fn merge_alike(mut all: &mut [&mut Vec<String>]) {
-    fn of_itself(line: &str) -> Option<(&str, &str)> {
-        line.split_once(": ").filter(|(node, _)| node.parse::<Address>().is_ok())
+/// Leaves out of the lines of one more node what others have said, and of theirs what it says
+/// better.
+pub fn say_once(said: &mut [&mut Vec<String>], new: &mut Vec<String>) {
+    leave_out(new, said.iter().flat_map(|lines| lines.iter()));
+    said.iter_mut().for_each(|lines| leave_out(lines, new.iter()));
+}
+
+/// Leaves out what is known: whole lines, and names of singletons or kinds that share one.
+fn leave_out<'a>(lines: &mut Vec<String>, known: impl Iterator<Item = &'a String>) {
+    let known: Vec<_> = known.map(|line| Cause::of(line)).collect();
+    lines.retain(|line| !Cause::of(line).is_among(&known));
+    for line in lines {
+        let Some(mut named) = Named::of(line).filter(|it| it.names.len() > 1) else { continue };
+        named.names =
+            named.names.iter().copied().filter(|name| !is_said(&named, name, &known)).collect();
+        *line = named.to_string();
     }
-    while let Some((first, others)) = all.split_first_mut() {
-        for problem in &mut **first {
-            let Some((node, words)) = of_itself(problem) else { continue };
-            let mut nodes = vec![node.to_owned()];
-            for other in &mut *others {
-                other.retain(|line| {
-                    let same = of_itself(line).filter(|(_, said)| *said == words);
-                    nodes.extend(same.map(|(node, _)| node.to_owned()));
-                    same.is_none()
-                });
+}
+
+/// Makes one line of what is said of several nodes in the same words, as when they were given the
+/// same files. It takes the lines of each node.
+pub fn merge_alike(all: &mut [&mut Vec<String>]) {
+    // The place of the first line with some words, and all nodes of which they are said.
+    let mut alike: Vec<((usize, usize), String, Vec<String>)> = Vec::new();
+    for (of, lines) in all.iter_mut().enumerate() {
+        for line in std::mem::take(*lines) {
+            if let Some((node, words)) = of_one_node(&line) {
+                if let Some((.., nodes)) = alike.iter_mut().find(|it| cause(&it.1) == cause(words))
+                {
+                    nodes.push(node.to_owned());
+                    continue;
+                }
+                alike.push(((of, lines.len()), words.to_owned(), vec![node.to_owned()]));
             }
-            if nodes.len() > MOST_LISTED {
-                let more = nodes.split_off(MOST_LISTED).len();
-                nodes.push(format!("and {more} more"));
-            }
-            if nodes.len() > 1 {
-                let words = words.replacen("this node", "each of these nodes", 1);
-                *problem = format!("{}: {words}", nodes.join(", "));
-            }
+            lines.push(line);
         }
-        all = others;
     }
+    for ((of, line), words, nodes) in alike.into_iter().filter(|(.., nodes)| nodes.len() > 1) {
+        let words = match words.trim_start().strip_prefix(UNASKED) {
+            Some(why) => format!(" are members, but this command cannot ask them: {why}"),
+            None => words.replacen("this node", "each of these nodes", 1),
+        };
+        all[of][line] = list(&nodes) + &words;
+    }
+}
+
+/// Returns the node and the rest of a line that it says of itself, or that says why it cannot be
+/// asked.
+fn of_one_node(line: &str) -> Option<(&str, &str)> {
+    let (first, rest) = line.split_once(' ')?;
+    let node = first.strip_suffix(':').or(Some(first).filter(|_| rest.starts_with(UNASKED)))?;
+    node.parse::<Address>().is_ok().then(|| line.split_at(node.len()))
 }
 
 /// Returns the part of a line that names the cause: of one that says that nodes are away, the first
@@ -401,12 +426,48 @@ mod tests {
     }
 
     #[test]
+    fn members_that_cannot_be_asked_for_one_reason_are_one_line() {
+        let unasked = |node, why| of([node], &format!(" {UNASKED}{why}, and now it is 0{node}:00"));
+        let mut lines = vec![unasked(1, "expired"), unasked(2, "weak"), unasked(3, "expired")];
+        merge_alike(&mut [&mut lines]);
+        let both = " are members, but this command cannot ask them: expired, and now it is 01:00";
+        assert_eq!(lines, [of([1, 3], both), unasked(2, "weak")]);
+    }
+
+    #[test]
     fn another_cluster_is_one_line_whoever_of_it_is_known() {
         let line = |node, id: &str| {
             of([node], &format!(" belongs to another cluster, {id}, members: 2: they"))
         };
         assert_eq!(distinct(vec![line(1, "a7"), line(2, "a7")]), [line(1, "a7")]);
         assert_eq!(distinct(vec![line(1, "a7"), line(2, "b8")]).len(), 2);
+    }
+
+    #[test]
+    fn a_lost_data_centre_is_one_line_whoever_misses_it_and_has_the_reason() {
+        let lost = |name, by, why| {
+            let stay = ": its members (1) stay until they answer or are downed by hand";
+            format!("data centre {name} cannot be reached by {} ({})", of([by], stay), of([5], why))
+        };
+        let refused = |host| format!("a handshake was refused: unfit (10.0.0.{host})");
+        let lines = [
+            lost("east", 1, ""),
+            lost("east", 2, ": unfit"),
+            lost("east", 3, ": no route"),
+            lost("west", 1, ""),
+            refused(5),
+            refused(6),
+        ];
+        assert_eq!(distinct(lines.to_vec()), [1, 3, 5].map(|line| &*lines[line]));
+    }
+
+    #[test]
+    fn a_kind_leaves_a_shared_line_once_a_member_knows_why_it_runs_nowhere() {
+        let mut first = vec!["entities `a`, `b`: shards run nowhere at the moment".to_owned()];
+        let mut next = vec!["entities `a`: 1 of 2 shards run nowhere until May".to_owned()];
+        say_once(&mut [&mut first], &mut next);
+        assert_eq!(first, ["entities `b`: shards run nowhere at the moment"]);
+        assert_eq!(next.len(), 1);
     }
 
     #[test]

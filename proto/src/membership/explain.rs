@@ -181,6 +181,8 @@ pub struct LostDataCentre {
     pub members: usize,
     /// Members of the own data centre that watch it and hear nobody there.
     pub observers: Vec<UniqueAddress>,
+    /// Where its members are.
+    pub addresses: Vec<Address>,
 }
 
 /// Who cannot reach a member.
@@ -477,7 +479,7 @@ impl fmt::Display for IslandOutlook {
 
 impl fmt::Display for LostDataCentre {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, members, observers } = self;
+        let Self { name, members, observers, .. } = self;
         write!(f, "data centre {name} cannot be reached by {}: ", list(observers))?;
         write!(f, "its members ({members}) stay until they answer or are downed by hand")
     }

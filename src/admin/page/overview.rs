@@ -15,7 +15,7 @@ use crate::address::Address;
 use crate::admin::answer::{self, report};
 use crate::admin::entities;
 use crate::admin::passing::{TAKES_NO_QUESTIONS, pass_on};
-use crate::admin::problems::{covers, merge_alike};
+use crate::admin::problems::{merge_alike, say_once};
 use crate::admin::question::{Question, Since, misread};
 use crate::admin::recent::Records;
 use crate::admin::report::{
@@ -139,11 +139,7 @@ impl Overview {
         self.seen.sort_by(|one, other| one.by.cmp(&other.by));
         let mut said = vec![&mut self.node.problems];
         for seen in &mut self.seen {
-            let known: Vec<_> = said.iter().flat_map(|it| it.iter().cloned()).collect();
-            let known = known.join("\n");
-            seen.problems.retain(|problem| !covers(&known, problem));
-            let new = seen.problems.join("\n");
-            said.iter_mut().for_each(|it| it.retain(|problem| !covers(&new, problem)));
+            say_once(&mut said, &mut seen.problems);
             said.push(&mut seen.problems);
         }
         merge_alike(&mut said);

@@ -15,6 +15,9 @@ pub(super) enum Cause<'a> {
     /// These nodes are away, whatever shows it: for a while after a crash, some members wait for
     /// one and others have declared it dead. With the whole line, which may say why.
     Away(Vec<&'a str>, &'a str),
+    /// The data centre of this name is lost, whoever says so. With its members, and why they are
+    /// not reached.
+    LostCentre(&'a str, &'a str),
     /// These nodes run, and are not let in.
     KeptOut(Vec<&'a str>),
     /// A node says itself why it is in no cluster.
@@ -40,6 +43,10 @@ impl<'a> Cause<'a> {
     pub(super) fn of(line: &'a str) -> Self {
         if let Some(named) = Named::of(line) {
             return Self::Named(named);
+        }
+        let centre = line.strip_prefix("data centre ");
+        if let Some((name, said)) = centre.and_then(|it| it.split_once(" cannot be reached by ")) {
+            return Self::LostCentre(name, said.split_once("by hand (").map_or("", |(_, it)| it));
         }
         let (nodes, said) = nodes_of(line);
         if !nodes.is_empty() && AWAY.iter().any(|away| said.starts_with(away)) {
@@ -86,6 +93,10 @@ impl<'a> Cause<'a> {
             Self::Away(nodes, line) => nodes
                 .iter()
                 .all(|node| known.iter().any(|it| it.names(node) && !it.lacks_reason_of(line))),
+            Self::LostCentre(name, details) => known.iter().any(|it| {
+                let worth = |details: &str| (is_about_proof(details), details.contains(": "));
+                matches!(it, Cause::LostCentre(other, its) if other == name && worth(its) >= worth(details))
+            }),
             Self::KeptOut(nodes) => nodes.iter().all(is_kept_out),
             Self::Unasked(node, why) => known.iter().any(|it| {
                 it == self
@@ -109,17 +120,7 @@ impl<'a> Cause<'a> {
                         .iter()
                         .any(|it| matches!(it, Cause::Refused(_, known) if known == fault))
             }
-            Self::Named(this) => this.names.iter().all(|name| {
-                // Any other line about a singleton that runs nowhere says why, or knows nothing.
-                let says_so = |it: &Named<'_>| match this.cause() {
-                    UNHEARD => true,
-                    NOWHERE => it.cause() != UNHEARD,
-                    HOMELESS => it.cause().starts_with("shards run nowhere"),
-                    cause => it.cause() == cause,
-                };
-                let names = |it: &Named<'_>| it.is_about(this, name) && says_so(it);
-                known.iter().any(|it| matches!(it, Cause::Named(it) if names(it)))
-            }),
+Self::Named(this) => this.names.iter().all(|name| is_said(this, name, known)),
             Self::Outside(..) | Self::Certificate(..) | Self::Island(_) | Self::Other(_) => {
                 known.contains(self)
             }
@@ -130,7 +131,7 @@ impl<'a> Cause<'a> {
     /// says nothing of others.
     pub(super) fn has_refusal(&self, line: &str, peer: &str, why: &str) -> bool {
         match self {
-            Self::Away(..) => self.explains(peer, cause(why)),
+            Self::Away(..) | Self::LostCentre(..) => self.explains(peer, cause(why)),
             _ => line.contains(cause(why)),
         }
     }
@@ -150,6 +151,7 @@ impl<'a> Cause<'a> {
             }
             Self::Outside(outside, _) => *outside == node,
             Self::Silent(_)
+            | Self::LostCentre(..)
             | Self::Unasked(..)
             | Self::Certificate(..)
             | Self::Island(_)
@@ -167,10 +169,29 @@ impl<'a> Cause<'a> {
             Self::Away(nodes, line) => {
                 line.contains(fault) && nodes.iter().any(|node| may_be(peer, node))
             }
+            Self::LostCentre(_, details) => details.split("; ").any(|some| {
+                let (nodes, why) = some.split_once(": ").unwrap_or_default();
+                why.contains(fault) && nodes_of(nodes).0.iter().any(|node| may_be(peer, node))
+            }),
             Self::Unasked(node, why) => why.contains(fault) && may_be(peer, node),
             _ => false,
         }
     }
+}
+
+/// Returns whether it is known what a line says of one of the singletons or kinds that it names.
+pub(super) fn is_said(line: &Named<'_>, name: &str, known: &[Cause<'_>]) -> bool {
+    // Any other line about one that runs nowhere says why, or knows nothing.
+    let says_so = |other: &str| match line.cause() {
+        UNHEARD => true,
+        NOWHERE => other != UNHEARD,
+        cause if cause.starts_with(HOMELESS) => {
+            other.starts_with(HOMELESS) && (cause.ends_with(VAGUE) || !other.ends_with(VAGUE))
+        }
+        cause => other == cause,
+    };
+    let names = |it: &Named<'_>| it.is_about(line, name) && says_so(it.cause());
+    known.iter().any(|it| matches!(it, Cause::Named(it) if names(it)))
 }
 
 /// Returns whether a peer may be this node: of one that was refused before it said who it is, only
@@ -224,11 +245,12 @@ const AWAY: [&str; 14] = [
     "were declared dead",
     "were members before",
 ];
-/// What a node says of entities that does not know whom their coordinator waits for.
-const HOMELESS: &str = "shards run nowhere at the moment";
+/// What a node says of entities without a home, and how it goes on if it does not know why.
+const HOMELESS: &str = "shards run nowhere";
+const VAGUE: &str = "at the moment";
 const KEPT_OUT: [&str; 2] = ["is not let in", "are not let in"];
 const OUTSIDE: &str = "is in no cluster yet";
-const UNASKED: &str = "is a member, but this command cannot ask it: ";
+pub(super) const UNASKED: &str = "is a member, but this command cannot ask it: ";
 /// How a line begins that is about a handshake.
 const REFUSED: &str = "a handshake was refused: ";
 /// What is said of a member of another cluster, in front of its id.

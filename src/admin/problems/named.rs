@@ -1,6 +1,8 @@
 //! Lines about singletons and kinds of entities. A node that is away keeps up all of them, so those
 //! of which the same is said share a line.
 
+use std::fmt;
+
 /// Such a line: ``singleton `a`, `b`: what is wrong``.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Named<'a> {
@@ -31,6 +33,12 @@ impl<'a> Named<'a> {
     }
 }
 
+impl fmt::Display for Named<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} `{}`: {}", self.noun, self.names.join("`, `"), self.said)
+    }
+}
+
 /// Makes one line of those that say the same, in the place of the first.
 pub(super) fn together(lines: &[String]) -> Vec<String> {
     let mut all: Vec<(&String, Option<Named<'_>>)> = Vec::new();
@@ -51,7 +59,7 @@ pub(super) fn together(lines: &[String]) -> Vec<String> {
                 names.truncate(MOST_NAMES);
                 names.push("…");
             }
-            format!("{noun} `{}`: {said}", names.join("`, `"))
+            Named { noun, names, said }.to_string()
         }
         _ => first.clone(),
     };

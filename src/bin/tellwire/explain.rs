@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tellwire::Address;
-use tellwire::admin::{Admin, AdminError, MemberReport, NodeReport, cause_of, covers, merge_alike};
+use tellwire::admin::{
+    Admin, AdminError, MemberReport, NodeReport, cause_of, merge_alike, say_once,
+};
 use tellwire::event::Reason;
 use tokio::time::timeout;
 
@@ -131,11 +133,7 @@ fn apart(first: &NodeReport, other: &NodeReport) -> Vec<String> {
 
 /// Returns what nobody has said yet. Who has said a part of it says that no more.
 fn unsaid(all: &mut [Said], mut new: Vec<String>) -> Vec<String> {
-    let known: Vec<_> = all.iter().flat_map(|said| said.problems.iter().cloned()).collect();
-    let known = known.join("\n");
-    new.retain(|problem| !covers(&known, problem));
-    let said = new.join("\n");
-    all.iter_mut().for_each(|it| it.problems.retain(|problem| !covers(&said, problem)));
+    say_once(&mut Vec::from_iter(all.iter_mut().map(|it| &mut it.problems)), &mut new);
     new
 }
 
@@ -182,10 +180,11 @@ async fn blame(
     // It may have been lost meanwhile, which is one cause and not two.
     let known = now.problems.iter().find(|problem| problem.starts_with(node)).cloned();
     let silent = || {
-        let is_refused = error.to_string().contains(ITS_CERTIFICATE);
-        member.map(|it| match it.is_reachable && is_refused {
-            true => format!("{node} is a member, but this command cannot ask it: {error}"),
-            false => format!("{node} does not answer: {error}"),
+        let said = error.to_string();
+        let refusal = said.find(ITS_CERTIFICATE).map(|start| &said[start..]);
+        member.map(|it| match refusal.filter(|_| it.is_reachable) {
+            Some(why) => format!("{node} is a member, but this command cannot ask it: {why}"),
+            None => format!("{node} does not answer: {error}"),
         })
     };
     Ok(known.or_else(silent).into_iter().collect())

@@ -57,8 +57,7 @@ impl Explanation {
             all.extend(lines.into_iter().take(MOST_LISTED));
         };
         add(self.complaints(met));
-        let centres = self.unreachable_data_centres.iter().map(LostDataCentre::to_string);
-        add(centres.map(Wrong::from).collect());
+        add(self.unreachable_data_centres.iter().map(|it| it.wrong(met)).collect());
         add(self.missing.iter().filter(is_away).map(Missing::wrong).collect());
         let is_said = |why: &JoinRefusal| is_unlike && matches!(why, JoinRefusal::Settings { .. });
         let kept = self.turned_away.iter().filter(|(_, why)| !is_said(why));
@@ -203,6 +202,24 @@ pub fn left_out(lines: usize) -> Option<String> {
 #[must_use]
 pub fn out_of_reach(host: &Address) -> String {
     format!("this node does not reach {host}, where it runs")
+}
+
+impl LostDataCentre {
+    /// Names its members too, each with why there is no link, as far as that is known.
+    #[inline]
+    fn wrong(&self, met: &dyn Fn(&Address) -> Met) -> Wrong {
+        let silent = self.addresses.iter().map(|address| SilentSeed {
+            address: address.clone(),
+            why: met(address).why.unwrap_or_default(),
+        });
+        let silent: Vec<_> = silent.collect();
+        let details =
+            reasons(&silent).into_iter().take(MOST_LISTED).map(|(why, nodes)| match why {
+                "" => list(&nodes),
+                _ => format!("{}: {why}", list(&nodes)),
+            });
+        Wrong::from(format!("{self} ({})", details.collect::<Vec<_>>().join("; ")))
+    }
 }
 
 impl Missing {

@@ -30,6 +30,17 @@ impl Membership {
         self.reported.lost_centres.contains_key(member.profile().data_centre())
     }
 
+    /// Returns whether no decision is taken between this side and a member that is cut off: it is
+    /// of another data centre, or only newcomers of its own are here.
+    pub(super) fn is_beyond_decision(&self, node: &UniqueAddress) -> bool {
+        let mut is_guest =
+            self.has_other_centres() && self.own_status().is_some_and(MemberStatus::is_entering);
+        for other in self.others_within_reach() {
+            is_guest &= other.node() == node || !self.is_near(other) || !has_vote(other);
+        }
+        is_guest || self.gossip.member(node).is_some_and(|it| !self.is_near(it))
+    }
+
     /// Returns whether a member of another data centre has this state, and is in touch with all of
     /// this one that have it: then each of them hears what the others know.
     pub(super) fn has_bridge(&self) -> bool {

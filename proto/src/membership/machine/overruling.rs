@@ -48,11 +48,9 @@ impl Membership {
         let known = self.unwarned.get(node).copied();
         let decided_at = known.unwrap_or_else(|| self.decided_at(now, node));
         let was_outvoted = self.is_outvoted(now);
-        let end = match self.gossip.member(node) {
-            Some(it) if it.profile().data_centre() != self.profile.data_centre() => {
-                "with its data centre until the two meet, and so do its singletons"
-            }
-            _ => "until its own side gives up",
+        let end = match self.is_beyond_decision(node) {
+            true => "with its data centre until the two meet, and so do its singletons",
+            false => "until its own side gives up",
         };
         self.unwarned.insert(node.clone(), decided_at);
         self.down(nodes);

@@ -13,7 +13,6 @@ use crate::membership::explain::{
 };
 use crate::membership::leader;
 use crate::membership::member::Member;
-use crate::membership::profile::Label;
 use crate::membership::state::{ClusterState, Convergence, StateParts};
 
 impl Membership {
@@ -82,15 +81,18 @@ impl Membership {
     }
 
     fn lost_data_centres(&self) -> Vec<LostDataCentre> {
-        let members = |name: &Label| {
-            self.gossip.members().filter(|member| member.profile().data_centre() == name).count()
-        };
-        let lost = self.reported.lost_centres.iter().map(|(name, observers)| LostDataCentre {
-            name: name.clone(),
-            members: members(name),
-            observers: observers.iter().cloned().collect(),
-        });
-        lost.collect()
+        let mut lost = Vec::new();
+        for (name, observers) in &self.reported.lost_centres {
+            let mut addresses = Vec::new();
+            for member in self.gossip.members() {
+                if member.profile().data_centre() == name {
+                    addresses.push(member.node().address().clone());
+                }
+            }
+            let (name, observers) = (name.clone(), observers.iter().cloned().collect());
+            lost.push(LostDataCentre { name, members: addresses.len(), observers, addresses });
+        }
+        lost
     }
 
     fn accusations(&self, blocking: &[&UniqueAddress]) -> Vec<Accusation> {

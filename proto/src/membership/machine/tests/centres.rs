@@ -218,6 +218,18 @@ fn who_declares_a_member_of_another_centre_dead_hears_that_it_never_gives_up() {
     assert!(said.contains("until the two meet") && !said.contains("gives up"), "{said}");
 }
 
+#[test]
+fn so_does_a_newcomer_whose_own_centre_is_cut_off() {
+    let mut world = formed(&[1, 2], &[11, 12]);
+    world.cut_off(&[1, 2, 13], &[11, 12]);
+    world.run(10);
+    start_on_moon(&mut world, 13, &[1, 2]);
+    world.run(20);
+    let said = world.with(13, |node, now| node.handle_down_with_warnings(now, &address(11)));
+    let said = said.unwrap().join("\n");
+    assert!(said.contains("until the two meet") && !said.contains("gives up"), "{said}");
+}
+
 /// Lets seconds pass in which nodes begin anew, and returns how many are members then.
 fn members_after(world: &mut World, seconds: u32) -> usize {
     for _ in 0..seconds {
