@@ -148,6 +148,10 @@ impl FromStr for Address {
         let (system, place) = authority
             .split_once('@')
             .ok_or_else(|| AddressError::SystemMissing(Excerpt::of(text)))?;
+        if system.contains(':') {
+            // A password, which the excerpt leaves out. It may go on behind this `@`.
+            return Err(AddressError::SystemInvalid(Excerpt::of(authority)));
+        }
         parse_endpoint(scheme, place)?.with_system(system)
     }
 }

@@ -13,6 +13,7 @@ use crate::node::cluster::members_file::{self, MembersFile};
 use crate::node::cluster::seeker::{Seeker, SeekerParts};
 use crate::node::core::Core;
 use crate::node::link::accept;
+use crate::node::observers::log_over;
 use crate::transport::{Listener, Privacy};
 
 /// What a node begins with when it opens.
@@ -32,7 +33,7 @@ impl Opening {
             core.tasks.spawn(Gossiper::new(Arc::clone(core), gossiper).run());
         }
         if let Some(file) = self.members_file {
-            core.tasks.spawn(members_file::run(Arc::clone(core), file, cluster.view()));
+            core.tasks.spawn(members_file::run(Arc::clone(core), file, cluster.clone()));
         }
         note_plain(core);
         let handshakes = accept::handshakes(core);
@@ -70,8 +71,12 @@ async fn watch_certificates(core: Arc<Core>) {
     // Whoever subscribes to the events after the start is to hear of it too.
     tokio::time::sleep(Duration::from_secs(1)).await;
     loop {
+        let was_wrong = !told.0.is_empty();
         for why in told.news(core.concerns(), now()) {
             core.observers.alarm(NodeEvent::Certificate { why });
+        }
+        if was_wrong && told.0.is_empty() {
+            log_over("nothing is wrong with the certificates of this node any more");
         }
         tokio::time::sleep(BETWEEN_LOOKS).await;
     }

@@ -749,6 +749,7 @@ async fn a_member_that_is_alone_finds_out_that_another_node_has_come_to_its_addr
 
 #[tokio::test]
 async fn a_member_whose_address_leads_nowhere_is_named_until_it_answers_there() {
+    let (log, _guard) = Log::start();
     let seed = with_seed("").start().await.unwrap();
     let door = FaultProxy::bind().await.unwrap();
     let member = with_seed(seed.address()).advertise(format!("tcp://{}", door.address()));
@@ -757,6 +758,8 @@ async fn a_member_whose_address_leads_nowhere_is_named_until_it_answers_there() 
     says(&seed, &format!("{} runs, and does not answer at that address", member.address())).await;
     lead(&door, &member);
     says_that(&seed, <[_]>::is_empty).await;
+    until("the log to say so", || log.lines().iter().any(|it| it.contains("at that address now")))
+        .await;
 }
 
 #[tokio::test]

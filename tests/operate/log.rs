@@ -2,7 +2,8 @@
 
 use tellwire::Node;
 use tellwire::admin::Admin;
-use tellwire::node::Peers;
+use tellwire::node::{Context, Peers};
+use tellwire::service::journal::Store;
 use tellwire::testkit::Network;
 use tellwire::transport::{Identity, Tls};
 
@@ -151,4 +152,87 @@ async fn who_passes_an_order_on_says_that_it_was_refused() {
     admin.of(&deaf.address()).leave().await.unwrap_err();
     let lines = ["order has come", "order was refused"].map(|words| count(&log, words));
     assert_eq!(lines, [1, 1], "{:#?}", log.lines());
+}
+
+#[tokio::test(start_paused = true)]
+async fn trouble_with_the_files_of_a_certificate_is_over_when_the_former_ones_are_back() {
+    let (log, _guard) = Log::start();
+    let (folder, authority) = (tempfile::tempdir().unwrap(), Authority::new("the shop"));
+    let at = |name| folder.path().join(name);
+    renew(folder.path(), &authority, 90);
+    std::fs::write(at("ca.pem"), authority.pem()).unwrap();
+    let identity = Identity::from_pem_files(at("cert.pem"), at("key.pem"), at("ca.pem")).unwrap();
+    let node = Node::builder("Shop").listen("tls://127.0.0.1:0");
+    let _node = node.transport(Tls::new(identity.clone())).start().await.unwrap();
+    let key = std::fs::read_to_string(at("key.pem")).unwrap();
+    for (over, text) in ["no key", &key].into_iter().enumerate() {
+        std::fs::write(at("key.pem"), text).unwrap();
+        assert_eq!(identity.reload().is_ok(), over == 1);
+        tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+        assert_eq!(count(&log, "any more"), over, "{:#?}", log.lines());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn files_of_seeds_and_members_that_fail_are_explained_and_logged_until_that_is_over() {
+    let (log, _guard) = Log::start();
+    let folder = tempfile::tempdir().unwrap();
+    let (here, away) = (folder.path().join("here"), folder.path().join("away"));
+    let (seeds, members) = (here.join("seeds"), here.join("members"));
+    std::fs::create_dir(&here).unwrap();
+    std::fs::write(&seeds, "").unwrap();
+    let network = Network::builder(2).seeds([0]).each(move |number, node| match number {
+        0 => node.seeds_file(&seeds).members_file(&members),
+        _ => node,
+    });
+    let network = network.start().await.unwrap();
+    network.members().all_up(2).await;
+    let wrong = async || {
+        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+        network.node(0).unwrap().cluster().explain().await.unwrap().problems().join("\n")
+    };
+    assert_eq!(wrong().await, "");
+    std::fs::rename(&here, &away).unwrap();
+    std::fs::write(&here, "no folder").unwrap();
+    network.node(1).unwrap().cluster().leave().await.unwrap();
+    let said = wrong().await;
+    assert!(said.contains("cannot remember") && said.contains("the seeds stay"), "{said}");
+    std::fs::remove_file(&here).unwrap();
+    std::fs::rename(&away, &here).unwrap();
+    assert_eq!(wrong().await, "");
+    let lines = ["cannot remember", "its cluster again", "the seeds stay", "can be read again"];
+    assert_eq!(lines.map(|words| count(&log, words)), [1; 4]);
+}
+
+#[tokio::test]
+async fn a_password_in_an_address_is_not_repeated() {
+    for text in [
+        "tcp://me:sesame@web:1",
+        "me:sesame@web:1",
+        "tcp://me:sesame@web",
+        "x://me:a@sesame@web/db",
+    ] {
+        let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
+        for node in [node().seeds([text]), node().listen(text), node().advertise(text)] {
+            let error = node.start().await.unwrap_err();
+            assert!(!format!("{error} {error:?}").contains("sesame"), "{text}: {error:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_gets_on_again_says_so() {
+    let (log, _guard) = Log::start();
+    let network = Network::builder(1).start().await.unwrap();
+    let node = network.node(0).unwrap();
+    let orders = node.journal::<u64>("orders", &Store::in_memory()).unwrap();
+    orders.append_all(&[1, 2, 3]).await.unwrap();
+    let follower = orders.follow(&node.resolve("/user/till").unwrap()).start().unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    let lines = || ["does not get on", "is over"].map(|words| count(&log, words));
+    assert_eq!(lines(), [1, 0]);
+    let _till =
+        node.spawn_with("/user/till", (), async |(): &mut (), _: u64, _: &mut Context| {}).unwrap();
+    assert!(follower.when_confirmed(3).await);
+    assert_eq!(lines(), [1, 1]);
 }

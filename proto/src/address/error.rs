@@ -70,10 +70,10 @@ pub struct Excerpt {
 }
 
 impl Excerpt {
-    /// Keeps as many whole characters of `text` as fit.
+    /// Keeps as many whole characters of `text` as fit, and no password.
     #[doc(hidden)]
     pub fn of(text: &str) -> Self {
-        let fits = text.len().min(EXCERPT);
+        let fits = password_at(text).unwrap_or(text.len()).min(EXCERPT);
         let kept = (0..=fits).rev().find(|&end| text.is_char_boundary(end)).unwrap_or(0);
         let mut bytes = [0; EXCERPT];
         bytes.iter_mut().zip(text.bytes().take(kept)).for_each(|(slot, byte)| *slot = byte);
@@ -98,6 +98,14 @@ impl fmt::Debug for Excerpt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
+}
+
+/// Returns where the password begins if a text has `user:password@`, as URLs may.
+fn password_at(text: &str) -> Option<usize> {
+    let (front, _) = text.rsplit_once('@')?;
+    let user = front.split_once("://").map_or(front, |(_, user)| user);
+    let (_, password) = user.split_once(':')?;
+    Some(front.len() - password.len())
 }
 
 /// Bytes of a refused text that an error keeps.

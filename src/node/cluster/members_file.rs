@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::address::Address;
@@ -26,11 +26,13 @@ use crate::membership::ClusterId;
 use crate::membership::event::StopCause;
 use crate::membership::machine::{MAX_SEEDS, Phase};
 use crate::membership::member::{Member, MemberStatus};
+use crate::node::cluster::Cluster;
 use crate::node::cluster::ClusterView;
 use crate::node::cluster::seeds::{SeedError, SeedRules};
 use crate::node::cluster::seeds_file::SeedsFile;
 use crate::node::core::Core;
 use crate::node::errands::Errands;
+use crate::node::observers::log_over;
 
 /// What a node remembers of its last cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -186,14 +188,15 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Keeps the file up to date until the node ends.
-pub(crate) async fn run(
-    core: Arc<Core>,
-    file: MembersFile,
-    mut view: watch::Receiver<ClusterView>,
-) {
-    let (mut written, mut has_failed, mut was_going) = (file.read().ok().flatten(), false, false);
+pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
+    let (mut view, fault) = (cluster.view(), Arc::new(Mutex::new(Vec::new())));
+    let said = Arc::clone(&fault);
+    cluster.remark(move || said.lock().clone());
+    drop(cluster);
+    let (mut written, mut was_going) = (file.read().ok().flatten(), false);
     loop {
         // What could not be written is tried again, also if nobody comes or goes.
+        let has_failed = !fault.lock().is_empty();
         let pause = if has_failed { AGAIN_AFTER } else { Duration::MAX };
         if let Ok(Err(_)) = timeout(pause, view.changed()).await {
             return;
@@ -207,7 +210,7 @@ pub(crate) async fn run(
             remember(&view).filter(|_| !is_late)
         };
         if !present.as_ref().is_some_and(|it| it.replaces(written.as_ref())) {
-            has_failed = false;
+            fault.lock().clear();
             continue;
         }
         let (to, now) = (file.clone(), present.clone());
@@ -217,13 +220,20 @@ pub(crate) async fn run(
         // There is one.
         let Some(done) = writing.join_next().await else { return };
         match done.unwrap_or_else(|error| Err(io::Error::other(error))) {
-            Ok(()) => (written, has_failed) = (present, false),
-            Err(error) => {
-                if !has_failed {
-                    let path = shown(&file.path);
-                    tracing::warn!(path, %error, "this node cannot remember its cluster yet");
+            Ok(()) => {
+                written = present;
+                fault.lock().clear();
+                if has_failed {
+                    log_over("this node remembers its cluster again");
                 }
-                has_failed = true;
+            }
+            Err(error) => {
+                let path = shown(&file.path);
+                let why = format!("this node cannot remember its cluster yet: {path}: {error}");
+                if !has_failed {
+                    tracing::warn!("{why}");
+                }
+                *fault.lock() = vec![format!("{}: {why}", core.address())];
             }
         }
     }

@@ -16,6 +16,7 @@ use crate::membership::machine::Membership;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::errands::Errands;
+use crate::node::observers::log_over;
 use crate::transport::Privacy;
 
 /// The members that have yet to answer at their addresses.
@@ -57,7 +58,13 @@ impl OneWay {
         let stays = |node: &UniqueAddress| {
             machine.gossip().member(node).is_some_and(|it| !it.status().is_ending())
         };
-        self.doubted.retain(|node, _| stays(node) && !core.was_dialled(node));
+        self.doubted.retain(|node, (failures, _)| {
+            let has_answered = core.was_dialled(node);
+            if has_answered && *failures >= FAILURES {
+                log_over(&format!("the member {} answers at that address now", node.address()));
+            }
+            stays(node) && !has_answered
+        });
         self.next = (!self.doubted.is_empty()).then(|| now() + DIAL_EVERY);
         // Who has failed least often goes first, so that all get their turn.
         let (mut nodes, most) = (Vec::new(), MOST_DIALS.saturating_sub(self.dial.len()));

@@ -30,6 +30,7 @@ use crate::node::cluster::spellings::{FoundSeeds, Spellings};
 use crate::node::cluster::{ClusterCommand, ClusterView};
 use crate::node::core::Core;
 use crate::node::errands::Errands;
+use crate::node::observers::log_over;
 use crate::node::observers::{EventStream, Observed};
 
 /// Keeps track of who the seeds of one node are.
@@ -207,7 +208,9 @@ impl Seeker {
         let (known, fault) = place(&mut self.parts);
         match read {
             Ok(seeds) => {
-                fault.send_replace(None);
+                if fault.send_replace(None).is_some() {
+                    log_over("the seeds can be read again");
+                }
                 let is_first = self.spellings.written().is_empty() && !seeds.is_empty();
                 *known = seeds;
                 self.rewrite();

@@ -35,6 +35,7 @@ use crate::node::mailbox::Envelope;
 use crate::node::mailbox::directory::Sender;
 use crate::node::mailbox::route::MAX_ENCODED;
 use crate::node::observers::Counters;
+use crate::node::observers::log_own_fault;
 use crate::node::peer::negotiation::Listing;
 #[cfg(feature = "admin")]
 use crate::node::peer::tap::Heard;
@@ -173,7 +174,7 @@ impl Dispatcher {
         self.is_active = self.from.enter(&gate);
         while let Some((raw, rest)) = crate::wire::split_frame(bytes) {
             if let Err(fault) = self.frame(raw) {
-                tracing::error!(%fault, "a frame of this node's own");
+                log_own_fault(&fault);
             }
             bytes = rest;
         }

@@ -21,6 +21,7 @@ use crate::node::core::Core;
 use crate::node::error::ResolveError;
 use crate::node::link::dial::places;
 use crate::node::link::{HANDSHAKE_LIMIT, proof};
+use crate::node::observers::log_own_fault;
 use crate::node::observers::{Counters, LogLimit, OF_CLIENT, OF_POSER};
 use crate::node::peer::input::{
     AcceptedLink, Input, LinkReader, LinkWriter, NewLink, Shown, check_names, listed,
@@ -391,7 +392,7 @@ fn report(core: &Core, hello: Option<&Hello>, refusal: &Refusal, why: String) {
 pub(super) async fn tell_refusal(core: &Core, writer: &mut LinkWriter, refusal: Refusal) {
     let mut out = Vec::new();
     if let Err(fault) = frame::encode_control(&ControlPdu::Refuse(refusal), &mut out) {
-        tracing::error!(%fault, "a refusal of this node's own");
+        log_own_fault(&fault);
     }
     let told = async {
         writer.write_all(&out).await?;

@@ -15,6 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::LinkContext;
 use crate::frame::{self, FrameFault};
+use crate::node::observers::log_own_fault;
 use crate::node::peer::input::{LinkReader, LinkWriter};
 use crate::wire::{FrameDecoder, FrameError};
 
@@ -167,7 +168,7 @@ pub(super) async fn write(
 ) -> std::io::Result<()> {
     let mut control = Vec::new();
     if let Err(fault) = frame::encode_bulk(frames.len(), &mut control) {
-        tracing::error!(%fault, "a control frame of this node's own");
+        log_own_fault(&fault);
     }
     let mut writing = pin!(async {
         bulk.write_all(frames).await?;

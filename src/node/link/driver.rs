@@ -19,6 +19,7 @@ use crate::node::core::Core;
 use crate::node::link::dial::dial;
 use crate::node::link::reporter::Reporter;
 use crate::node::link::{HANDSHAKE_LIMIT, LinkHandle, Written};
+use crate::node::observers::log_own_fault;
 use crate::node::outbox::IsFirst;
 use crate::node::peer::Peer;
 use crate::node::peer::input::{AcceptedLink, DialError, Input, NewLink, Shown};
@@ -409,7 +410,7 @@ impl Driver {
         let Some(handle) = self.links.get(&link) else { return };
         handle.push(|out| {
             if let Err(fault) = encode(out) {
-                tracing::error!(%fault, "a control frame of this node's own");
+                log_own_fault(&fault);
             }
         });
     }

@@ -23,6 +23,7 @@ mod silence;
 mod trial;
 mod writer;
 
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -199,6 +200,15 @@ impl LinkHandle {
     pub(crate) fn close(self) -> Written {
         self.closing.cancel();
         self.written
+    }
+}
+
+/// Says why reading or writing has failed. The words about a refused certificate say all, and are
+/// the same for both.
+fn failure(doing: &str, error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => error.to_string(),
+        _ => format!("{doing} failed: {error}"),
     }
 }
 

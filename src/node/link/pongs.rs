@@ -5,6 +5,7 @@
 use super::LinkContext;
 use crate::association::control::ControlPdu;
 use crate::frame;
+use crate::node::observers::log_own_fault;
 
 /// The Pongs for the Pings of one read.
 pub(super) struct Pongs<'a> {
@@ -29,7 +30,7 @@ impl<'a> Pongs<'a> {
         if control.len() < MAX_CONTROL_BYTES {
             self.are_waiting = true;
             if let Err(fault) = frame::encode_control(&pdu, &mut control) {
-                tracing::error!(%fault, "a control frame of this node's own");
+                log_own_fault(&fault);
             }
         }
     }

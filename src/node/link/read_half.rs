@@ -211,11 +211,9 @@ impl ReadHalf {
                 peer.bytes_in.fetch_add(bytes as u64, Ordering::Relaxed);
                 Ok(bytes)
             }
-            // A refused certificate, in words that say all.
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(error.to_string()),
             Err(error) => {
                 self.was_mute = self.bytes == 0 && error.kind() == ErrorKind::ConnectionReset;
-                Err(format!("reading failed: {error}"))
+                Err(super::failure("reading", &error))
             }
         }
     }

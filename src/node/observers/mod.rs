@@ -28,6 +28,16 @@ use crate::event::{CALLED_FROM, DeadLetter, NodeEvent, Reason, cause};
 use crate::node::clock::now;
 use crate::settings::ObserveSettings;
 
+/// Logs the end of a trouble whose beginning was a warning.
+pub(crate) fn log_over(what: &str) {
+    tracing::info!("{what}");
+}
+
+/// Logs that this node has made a frame that is none, which is a bug.
+pub(crate) fn log_own_fault(fault: &dyn std::fmt::Display) {
+    tracing::error!(%fault, "a frame of this node's own");
+}
+
 /// Counts and publishes dead letters and events.
 #[derive(Debug)]
 pub(crate) struct Observers {

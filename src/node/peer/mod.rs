@@ -30,6 +30,7 @@ use crate::event::Reason;
 use crate::frame::{self, ClusterFrame};
 use crate::node::ask::Asks;
 use crate::node::clock::now;
+use crate::node::observers::log_own_fault;
 use crate::node::outbox::acks::Position;
 use crate::node::outbox::{IsFirst, OfferError, Outbox, OutgoingReply, ReplyName, WireName};
 use crate::node::peer::input::Input;
@@ -375,7 +376,7 @@ impl Peer {
                     let heeds = self.negotiation.lists::<u64>() == Some(true);
                     self.has_heard_last.store(heeds, Ordering::Release);
                 }
-                Err(fault) => tracing::error!(%fault, "the last receipt"),
+                Err(fault) => log_own_fault(&fault),
             }
         }
         drop(gate);
@@ -514,7 +515,7 @@ debug_by!(Peer, |it| address: it.address);
 
 fn append(pdu: &ControlPdu, out: &mut Vec<u8>) {
     if let Err(fault) = frame::encode_control(pdu, out) {
-        tracing::error!(%fault, "a control frame of this node's own");
+        log_own_fault(&fault);
     }
 }
 

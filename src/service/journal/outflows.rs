@@ -310,12 +310,20 @@ impl Outflow {
 
     /// Forgets what was in the way, if that was one of these records.
     pub(super) fn clear(&self, is_past: impl FnOnce(u64) -> bool) {
-        self.obstacle.lock().take_if(|obstacle| is_past(obstacle.number));
+        self.end_obstacle(|obstacle| is_past(obstacle.number));
     }
 
     /// Forgets what was in the way, if that was said with these last words.
     pub(super) fn clear_why(&self, why: &str) {
-        self.obstacle.lock().take_if(|obstacle| obstacle.why.ends_with(why));
+        self.end_obstacle(|obstacle| obstacle.why.ends_with(why));
+    }
+
+    fn end_obstacle(&self, is_over: impl FnOnce(&mut Obstacle) -> bool) {
+        let over = self.obstacle.lock().take_if(is_over);
+        if over.is_some_and(|it| it.logged.is_some()) {
+            let (journal, follower) = (&*self.journal, &*self.to);
+            tracing::info!(journal, follower, "what has held these records up is over");
+        }
     }
 }
 
