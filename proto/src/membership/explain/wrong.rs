@@ -194,7 +194,7 @@ fn reasons(silent: &[SilentSeed]) -> Vec<(&str, Vec<&Address>)> {
 #[doc(hidden)]
 #[must_use]
 pub fn left_out(lines: usize) -> Option<String> {
-    (lines > 0).then(|| format!("more lines like these are left out ({lines})"))
+    (lines > 0).then(|| format!("more lines like these are left out ({lines} at least)"))
 }
 
 /// Says of an actor that it runs on a member which this node does not reach.

@@ -5,7 +5,7 @@ use super::{
     BTreeSet, ClusterEvent, MemberStatus, Phase, Profile, StopCause, World, address, label,
     settings,
 };
-use crate::membership::explain::out_of_reach;
+use crate::membership::explain::{Met, out_of_reach};
 
 /// Forms a cluster of nodes here and on the moon.
 fn formed(here: &[u16], moon: &[u16]) -> World {
@@ -57,6 +57,10 @@ fn a_lost_data_centre_is_told_explained_and_not_downed() {
     assert_eq!(explanation.downing, None);
     let text = explanation.to_string();
     assert!(text.contains("converged") && text.contains("data centre moon cannot"), "{text}");
+    let met =
+        |at: &_| Met { why: (*at == address(11)).then(|| "no route".to_owned()), since: None };
+    let line = explanation.causes(&met)[0].to_string();
+    assert!(line.ends_with(&format!("({}: no route; {})", address(11), address(12))), "{line}");
     world.run(3_600);
     assert_eq!(world.members(1).len(), 5);
     world.heal();
@@ -401,6 +405,6 @@ fn an_explanation_says_how_many_lines_it_leaves_out() {
     let mut explanation = world.nodes[&1].explain(world.now);
     explanation.remarks.extend((0..300).map(|n| format!("singleton `{n}`: it waits")));
     for said in [explanation.to_string(), explanation.problems().join("\n")] {
-        assert!(said.contains("`255`") && said.contains("are left out (44)"), "{said}");
+        assert!(said.contains("`255`") && said.contains("are left out (44 at least)"), "{said}");
     }
 }
