@@ -361,16 +361,48 @@ async fn a_member_that_cannot_be_asked_because_of_its_certificate_is_something_w
     let second = start(&other, vec![first.address().to_string()]).await;
     within("a member", second.cluster().when_up()).await.unwrap();
     let (issued, folder) = (known.issue(&["operator"]), tempfile::tempdir().unwrap());
-    let [ca, cert, key] = [("ca", known.pem()), ("cert", issued.certificate), ("key", issued.key)]
-        .map(|(name, pem)| {
-            std::fs::write(folder.path().join(name), pem).unwrap();
-            folder.path().join(name).to_str().unwrap().to_owned()
-        });
+    let [ca, cert, key] = written(folder.path(), [known.pem(), issued.certificate, issued.key]);
     let at = first.address().to_string();
     let said = tellwire(&["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"]).await;
     let lines = text(&said.stdout);
     assert!(said.status.code() == Some(1) && lines.contains("signed by no authority"), "{lines}");
     assert!(lines.contains("this command cannot ask") && !lines.contains("missing"), "{lines}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_that_refuse_the_certificate_of_the_command_share_a_line_that_says_so() {
+    let (shop, operators) = (Authority::new("the shop"), Authority::new("the operators"));
+    let mut nodes = Vec::<Node>::new();
+    for known in [shop.pem() + &operators.pem(), shop.pem(), shop.pem()] {
+        let issued = shop.issue(&["127.0.0.1"]);
+        let tls = Tls::new(Identity::from_pem(issued.certificate, issued.key, known).unwrap());
+        let node = Node::builder("Shop").listen("tls://127.0.0.1:0").preset(Preset::Local);
+        let node = node.transport(tls).admin(Peers::named(["operator"]));
+        nodes.push(node.seeds(nodes.first().map(Node::address)).start().await.unwrap());
+    }
+    let up = || {
+        nodes[0].cluster().state().members().iter().filter(|it| it.up_number().is_some()).count()
+    };
+    crate::common::until("all to be up", || up() == 3).await;
+    let (issued, folder) = (operators.issue(&["operator"]), tempfile::tempdir().unwrap());
+    let [ca, cert, key] = written(folder.path(), [shop.pem(), issued.certificate, issued.key]);
+    let [at, second, third] = [0, 1, 2].map(|node| nodes[node].address().to_string());
+    let explain = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
+    for (code, named) in [(0, &[][..]), (1, &[&*second, &third])] {
+        let said = tellwire(&[&explain[..], named].concat()).await;
+        let lines = text(&said.stdout);
+        let line = lines.lines().find(|it| it.contains("signed the certificate of this command"));
+        assert!(line.is_some_and(|it| it.contains(&second) && it.contains(&third)), "{lines}");
+        assert!(said.status.code() == Some(code) && !lines.contains("missing"), "{lines}");
+    }
+}
+
+/// Writes an authority, a certificate and its key, and returns their paths.
+fn written(folder: &std::path::Path, [ca, cert, key]: [String; 3]) -> [String; 3] {
+    [("ca", ca), ("cert", cert), ("key", key)].map(|(name, pem)| {
+        std::fs::write(folder.join(name), pem).unwrap();
+        folder.join(name).to_str().unwrap().to_owned()
+    })
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -393,8 +425,11 @@ async fn members_that_take_questions_of_the_operator_alone_are_all_asked() {
     std::fs::write(file("own.key"), issued.key).unwrap();
     let (at, ca, cert, key) =
         (first.address().to_string(), file("ca.pem"), file("own.pem"), file("own.key"));
-    let said = tellwire(&["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"]).await;
-    assert!(text(&said.stdout).contains("expires soon"), "{}", text(&said.stdout));
+    let explain = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
+    for named in [&[][..], &[&*second.address().to_string()]] {
+        let said = tellwire(&[&explain[..], named].concat()).await;
+        assert!(text(&said.stdout).contains("expires soon"), "{}", text(&said.stdout));
+    }
 
     let (issued, mut letters) = (authority.issue(&["laptop"]), first.dead_letters());
     std::fs::write(file("own.pem"), issued.certificate).unwrap();

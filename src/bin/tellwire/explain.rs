@@ -1,5 +1,7 @@
 //! What is wrong, as several nodes see it: each cause once, said by the one that knows it best.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::ops::Not;
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use tellwire::admin::{
 use tellwire::event::Reason;
 use tokio::time::timeout;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, find};
 use crate::output::{json, line, lines};
 use crate::trouble::Trouble;
 
@@ -25,6 +27,17 @@ struct Said {
     /// Whether it says nothing, since its program does not let whoever asks do so.
     #[serde(skip_serializing_if = "Not::not")]
     takes_no_questions: bool,
+    /// Why this command has not got to such a one itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    not_reached: Option<String>,
+}
+
+/// Why a node has not said what is wrong.
+enum Silence {
+    /// It takes no questions that are passed on. With the reason if this command does not reach it;
+    /// else it takes none of that either.
+    Closed(Option<String>),
+    Failed(AdminError),
 }
 
 /// Asks the node at hand, and the others or those that are named, what is wrong.
@@ -43,28 +56,36 @@ pub(crate) async fn explain(
     others.truncate(others.len() - unasked);
     for node in others {
         let mut admin = connection.to(&node, &first.members).await?;
-        let problems = match nodes.is_empty() {
-            true => problems(connection, &node, &mut admin).await,
+        let member = find(&node, &first.members).map(|it| it.to_string());
+        let (is_member, node) = (member.is_some(), member.unwrap_or(node));
+        let question = async |admin: &Admin| match nodes.is_empty() {
+            true => admin.problems().await,
             false => admin.node().await.map(|it| [apart(&first, &it), it.problems].concat()),
         };
-        match problems {
+        let said = match is_member {
+            true => problems(connection, &node, &mut admin, question).await,
+            false => question(&admin).await.map_err(Silence::Failed),
+        };
+        let why = match said {
             Ok(problems) => {
                 let problems = unsaid(&mut all, problems);
                 all.push(Said::new(&admin, node, problems, full).await);
+                continue;
             }
-            Err(error) if nodes.is_empty() && is_not_allowed(&error) => {
-                all.push(Said { node, takes_no_questions: true, ..Said::default() });
+            Err(Silence::Closed(not_reached)) if nodes.is_empty() => {
+                all.push(Said { node, takes_no_questions: true, not_reached, ..Said::default() });
+                continue;
             }
-            Err(error) => {
-                let why = match nodes.is_empty() {
-                    true => blame(connection, &node, &error).await?,
-                    false => vec![format!("{node} does not answer: {error}")],
-                };
-                // So says the node that has asked it.
-                let problems = unsaid(&mut all, why);
-                all[0].problems.extend(problems);
+            Err(Silence::Closed(why)) => Some(unasked_for(&node, why.as_deref().unwrap_or(CLOSED))),
+            Err(Silence::Failed(error)) if nodes.is_empty() => {
+                blame(connection, &node, &error).await?
             }
-        }
+            Err(Silence::Failed(error)) if is_not_allowed(&error) => Some(error.to_string()),
+            Err(Silence::Failed(error)) => Some(silent(&node, is_member, &error)),
+        };
+        // So says the node that has asked it.
+        let problems = unsaid(&mut all, Vec::from_iter(why));
+        all[0].problems.extend(problems);
     }
     // A member that does not answer takes seconds, after which the first one may know more.
     let latest = connection.admin.node().await?;
@@ -94,14 +115,15 @@ async fn problems(
     connection: &Connection,
     node: &str,
     admin: &mut Admin,
-) -> Result<Vec<String>, AdminError> {
-    let refused = match admin.problems().await {
-        Err(error) if is_not_allowed(&error) => error,
-        said => return said,
-    };
+    question: impl AsyncFn(&Admin) -> Result<Vec<String>, AdminError>,
+) -> Result<Vec<String>, Silence> {
+    match question(admin).await {
+        Err(error) if is_not_allowed(&error) => {}
+        said => return said.map_err(Silence::Failed),
+    }
     let directly = async {
         let direct = connection.to(node, &[]).await.ok()?;
-        Some((direct.problems().await, direct))
+        Some((question(&direct).await, direct))
     };
     match timeout(DIRECTLY, directly).await {
         Ok(Some((Ok(said), direct))) => {
@@ -109,9 +131,38 @@ async fn problems(
             Ok(said)
         }
         // That is wrong with the member, whereas there need be no way to it from here.
-        Ok(Some((Err(error), _))) if error.to_string().contains(ITS_CERTIFICATE) => Err(error),
-        _ => Err(refused),
+        Ok(Some((Err(error), _))) if error.to_string().contains(ITS_CERTIFICATE) => {
+            Err(Silence::Failed(error))
+        }
+        Ok(Some((Err(error), _))) if !is_not_allowed(&error) => {
+            Err(Silence::Closed(Some(reason(&error))))
+        }
+        Ok(_) => Err(Silence::Closed(None)),
+        Err(_) => Err(Silence::Closed(Some(format!("no answer in {DIRECTLY:?}")))),
     }
+}
+
+/// Returns why a node was not reached, in words that are the same for all nodes.
+fn reason(error: &AdminError) -> String {
+    let said = error.to_string();
+    let is_preface = |it: &&str| {
+        it.contains("://") || it.ends_with("was not reached") || it.parse::<SocketAddr>().is_ok()
+    };
+    let why = Vec::from_iter(said.split(": ").skip_while(is_preface)).join(": ");
+    if why.is_empty() { said } else { why.replace("this node", "this command") }
+}
+
+/// Says that a node does not answer, unless it is a member whose certificate is refused here.
+fn silent(node: &str, is_there: bool, error: &AdminError) -> String {
+    let said = error.to_string();
+    match said.find(ITS_CERTIFICATE).filter(|_| is_there) {
+        Some(start) => unasked_for(node, &said[start..]),
+        None => format!("{node} does not answer: {said}"),
+    }
+}
+
+fn unasked_for(node: &str, why: &str) -> String {
+    format!("{node} is a member, but {CANNOT_ASK} it: {why}")
 }
 
 /// Returns the other members that can be asked.
@@ -166,28 +217,20 @@ async fn blame(
     connection: &Connection,
     node: &str,
     error: &AdminError,
-) -> Result<Vec<String>, Trouble> {
+) -> Result<Option<String>, Trouble> {
     // It says so while its actors finish their work. Of what another node was told there are only
     // the words.
     if error.to_string().ends_with(&Reason::NodeStopped.to_string()) {
-        return Ok(Vec::new());
+        return Ok(None);
     }
     let now = connection.admin.node().await?;
     let member = now.members.iter().find(|it| it.address() == node);
     if member.is_some_and(is_leaving) {
-        return Ok(Vec::new());
+        return Ok(None);
     }
     // It may have been lost meanwhile, which is one cause and not two.
     let known = now.problems.iter().find(|problem| problem.starts_with(node)).cloned();
-    let silent = || {
-        let said = error.to_string();
-        let refusal = said.find(ITS_CERTIFICATE).map(|start| &said[start..]);
-        member.map(|it| match refusal.filter(|_| it.is_reachable) {
-            Some(why) => format!("{node} is a member, but this command cannot ask it: {why}"),
-            None => format!("{node} does not answer: {error}"),
-        })
-    };
-    Ok(known.or_else(silent).into_iter().collect())
+    Ok(known.or_else(|| member.map(|it| silent(node, it.is_reachable, error))))
 }
 
 /// Returns whether the others take a node for a member, as far as it can tell.
@@ -219,19 +262,22 @@ fn show(first: &NodeReport, all: &[Said], expect: Option<usize>) -> Result<(), T
             line(&format!("{up} of {count} members are up{others}, as {own} sees it"))?;
         }
     }
-    let closed: Vec<_> =
-        all.iter().filter(|said| said.takes_no_questions).map(|it| &*it.node).collect();
+    let mut closed = BTreeMap::<_, Vec<&str>>::new();
+    for said in all.iter().filter(|said| said.takes_no_questions) {
+        closed.entry(&said.not_reached).or_default().push(&said.node);
+    }
     if all.iter().all(|said| said.problems.is_empty()) {
         let with = if closed.is_empty() { "" } else { " with those that answer" };
         line(&format!("nothing is wrong{with}"))?;
     }
     all.iter().try_for_each(Said::show)?;
-    if !closed.is_empty() {
+    for (why, closed) in closed {
+        let why = why.as_ref().map_or_else(String::new, |why| format!(" ({why})"));
         line("")?;
         let (take, have) = if closed.len() == 1 { ("takes", "has") } else { ("take", "have") };
         line(&format!(
             "{} {take} no questions that are passed on, and {have} answered none from here: what \
-             is wrong there is not known",
+             is wrong there is not known{why}",
             closed.join(", ")
         ))?;
     }
@@ -247,7 +293,7 @@ fn show(first: &NodeReport, all: &[Said], expect: Option<usize>) -> Result<(), T
 impl Said {
     async fn new(admin: &Admin, node: String, problems: Vec<String>, full: bool) -> Self {
         let explanation = if full { admin.explain().await.ok() } else { None };
-        Self { node, problems, explanation, takes_no_questions: false }
+        Self { node, problems, explanation, ..Self::default() }
     }
 
     fn show(&self) -> Result<(), Trouble> {
@@ -255,7 +301,11 @@ impl Said {
             line("")?;
             line(&format!("{} says:", self.node))?;
         }
-        self.problems.iter().try_for_each(|problem| line(&format!("- {problem}")))?;
+        for problem in &self.problems {
+            // Only now, as the words of a refusal are compared with those of nodes.
+            let who = if problem.contains(CANNOT_ASK) { "this command" } else { "this node" };
+            line(&format!("- {}", problem.replace("this node", who)))?;
+        }
         match &self.explanation {
             Some(explanation) => lines(&format!("\n{explanation}")),
             None => Ok(()),
@@ -263,6 +313,8 @@ impl Said {
     }
 }
 
+const CANNOT_ASK: &str = "this command cannot ask";
+const CLOSED: &str = "`.admin(…)` in the program lets neither members nor this command ask";
 /// What an error says if a link fails over the certificate of the member.
 const ITS_CERTIFICATE: &str = "the certificate of the peer";
 /// Members that are asked for what they know.
