@@ -12,6 +12,7 @@ use super::recording::{RecordedMessage, Recording};
 use super::report::{Counts, GroupReport, LinkReport, MemberReport, NodeReport, Recent, label};
 use super::taps::Recorder;
 use super::{entities, joining, journals};
+use crate::address::Excerpt;
 use crate::address::{Address, UniqueAddress};
 use crate::association::AssociationState;
 use crate::event::{OneLine, Reason};
@@ -90,7 +91,7 @@ async fn carry_out(node: &WeakNode, question: Question, by: &str) -> Result<Stri
             }))
         }
         Question::Down { node, warn } => {
-            let address = node.parse().map_err(|error| format!("`{node}`: {error}"))?;
+            let address = node.parse().map_err(|error| format!("`{}`: {error}", shown(&node)))?;
             let warnings = cluster()?.down_with_warnings(&address).await;
             json_or_why(warnings.map(|warnings| warn.then_some(warnings)))
         }
@@ -109,7 +110,7 @@ async fn recording(recorder: &Recorder, payloads: bool, since: Since) -> Recordi
 
 /// Returns the recorder of what goes to and comes from another node; who has begun it is logged.
 fn record(node: &Node, with: &str, payloads: bool, by: &str) -> Result<Arc<Recorder>, String> {
-    let with: Address = with.parse().map_err(|error| format!("`{with}`: {error}"))?;
+    let with: Address = with.parse().map_err(|error| format!("`{}`: {error}", shown(with)))?;
     let (recorder, is_new) = Records::of(node).recorders.of(node, &with, payloads, by)?;
     if is_new {
         let what =
@@ -122,9 +123,13 @@ fn record(node: &Node, with: &str, payloads: bool, by: &str) -> Result<Arc<Recor
 /// Logs who has given an order to a node, if the question is one. Returns whether it was logged.
 pub(super) fn log_order(node: &Node, by: &str, at: &str, question: &Question) -> bool {
     match question {
-        Question::Join { seeds } => log(node, by, &format!("{at} joins {}", seeds.join(", "))),
+        Question::Join { seeds } => {
+            log(node, by, &format!("{at} joins {}", shown(&seeds.join(", "))))
+        }
         Question::Leave => log(node, by, &format!("{at} leaves its cluster")),
-        Question::Down { node: dead, .. } => log(node, by, &format!("{at} declares {dead} dead")),
+        Question::Down { node: dead, .. } => {
+            log(node, by, &format!("{at} declares {} dead", shown(dead)))
+        }
         Question::TryAgain { journal, .. } => {
             log(node, by, &format!("{at} tries records of {journal} again"))
         }
@@ -133,6 +138,12 @@ pub(super) fn log_order(node: &Node, by: &str, at: &str, question: &Question) ->
         }
         _ => false,
     }
+}
+
+/// Returns addresses as somebody has written them, but without what may be secret.
+fn shown(addresses: &str) -> String {
+    let all = addresses.split([',', ';', ' ']).filter(|it| !it.is_empty());
+    Vec::from_iter(all.map(Excerpt::before_secrets)).join(", ")
 }
 
 /// Says in the log who has told the node to do something, whatever else is logged.

@@ -206,13 +206,19 @@ async fn files_of_seeds_and_members_that_fail_are_explained_and_logged_until_tha
 
 #[tokio::test]
 async fn a_password_in_an_address_is_not_repeated() {
+    let (log, _guard) = Log::start();
+    let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
+    let told = node().admin(Peers::Trusted).start().await.unwrap();
+    let admin = Admin::new(&told, &told.address()).unwrap();
     for text in [
         "tcp://me:sesame@web:1",
         "me:sesame@web:1",
+        "tcp://web:1?secret=sesame",
         "tcp://me:sesame@web",
         "x://me:a@sesame@web/db",
     ] {
-        let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
+        admin.join([text]).await.unwrap_err();
+        assert_eq!(count(&log, "sesame"), 0, "{:#?}", log.lines());
         for node in [node().seeds([text]), node().listen(text), node().advertise(text)] {
             let error = node.start().await.unwrap_err();
             assert!(!format!("{error} {error:?}").contains("sesame"), "{text}: {error:?}");

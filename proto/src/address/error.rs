@@ -73,11 +73,19 @@ impl Excerpt {
     /// Keeps as many whole characters of `text` as fit, and no password.
     #[doc(hidden)]
     pub fn of(text: &str) -> Self {
-        let fits = password_at(text).unwrap_or(text.len()).min(EXCERPT);
+        let fits = Self::before_secrets(text).len().min(EXCERPT);
         let kept = (0..=fits).rev().find(|&end| text.is_char_boundary(end)).unwrap_or(0);
         let mut bytes = [0; EXCERPT];
         bytes.iter_mut().zip(text.bytes().take(kept)).for_each(|(slot, byte)| *slot = byte);
         Self { bytes, kept, total: text.len() }
+    }
+
+    /// Returns a text up to where a URL may have a secret: in its password, or in its query.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn before_secrets(text: &str) -> &str {
+        let text = password_at(text).map_or(text, |at| &text[..at]);
+        text.split_once('?').map_or(text, |(front, _)| &text[..=front.len()])
     }
 
     /// Returns the kept characters, unescaped.
