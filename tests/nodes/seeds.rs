@@ -184,7 +184,7 @@ async fn a_file_of_seeds_is_read_again_while_the_node_looks() {
 async fn a_file_may_be_empty_at_first_but_not_missing_or_wrong() {
     let (file, ada) = (Scratch::new("filled", "# none yet"), tcp().start().await.unwrap());
     let bob = tcp().seeds_file(&file.0).start().await.unwrap();
-    assert_eq!(bob.cluster().phase(), Phase::Idle);
+    assert_eq!(bob.cluster().phase(), Phase::Joining);
     file.write(ada.address().as_str());
     members(&[&ada, &bob]).await;
 

@@ -950,7 +950,8 @@ async fn a_seed_that_appears_in_the_file_and_is_of_no_use_is_named_until_it_is_g
     let names_it = |said: &[String]| matches!(said, [line] if line.contains("tls://Shop@127.0.0.1:1") && line.contains("no transport"));
     within("the reason", says(names_it)).await;
     std::fs::write(file.path(), "").unwrap();
-    within("nothing to be wrong", says(|said| said.is_empty())).await;
+    let waits = |said: &[String]| matches!(said, [line] if line.contains("has no seeds") && !line.contains("transport"));
+    within("it to wait for seeds again", says(waits)).await;
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! The log says why, and says it once.
 
+use std::time::Duration;
+
 use tellwire::Node;
 use tellwire::admin::Admin;
 use tellwire::node::{Context, Peers};
@@ -21,7 +23,7 @@ async fn who_declares_members_dead_says_why_and_who_hears_it_from_whom() {
     let network = Network::builder(5).seeds([0]).start().await.unwrap();
     network.members().all_up(5).await;
     network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
-    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+    tokio::time::sleep(Duration::from_secs(30)).await;
     for said in ["2 of 5 members", "3 of 5 members", "has heard of its end"] {
         assert_eq!(count(&log, said), 1, "{said}");
     }
@@ -97,7 +99,7 @@ async fn equal_dead_letters_are_one_line_and_the_next_one_counts_them() {
         for path in ["/user/till", "/user/post"] {
             node.resolve(path).unwrap().tell(&1_u32).unwrap();
         }
-        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
     let lines = ["/user/till", "/user/post", "held_back=18"].map(|words| count(&log, words));
     assert_eq!(lines, [2, 2, 1], "{:#?}", log.lines());
@@ -168,7 +170,7 @@ async fn trouble_with_the_files_of_a_certificate_is_over_when_the_former_ones_ar
     for (over, text) in ["no key", &key].into_iter().enumerate() {
         std::fs::write(at("key.pem"), text).unwrap();
         assert_eq!(identity.reload().is_ok(), over == 1);
-        tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+        tokio::time::sleep(Duration::from_secs(30)).await;
         assert_eq!(count(&log, "any more"), over, "{:#?}", log.lines());
     }
 }
@@ -188,7 +190,7 @@ async fn files_of_seeds_and_members_that_fail_are_explained_and_logged_until_tha
     let network = network.start().await.unwrap();
     network.members().all_up(2).await;
     let wrong = async || {
-        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+        tokio::time::sleep(Duration::from_secs(60)).await;
         network.node(0).unwrap().cluster().explain().await.unwrap().problems().join("\n")
     };
     assert_eq!(wrong().await, "");
@@ -202,6 +204,61 @@ async fn files_of_seeds_and_members_that_fail_are_explained_and_logged_until_tha
     assert_eq!(wrong().await, "");
     let lines = ["cannot remember", "its cluster again", "the seeds stay", "can be read again"];
     assert_eq!(lines.map(|words| count(&log, words)), [1; 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_waits_for_its_seeds_forms_no_cluster_and_says_so() {
+    let (log, _guard) = Log::start();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().to_owned();
+    let network = Network::builder(2).each(move |_, node| node.seeds_file(&path).admin(Peers::Any));
+    let network = network.start().await.unwrap();
+    let [first, second] = [0, 1].map(|node| network.node(node).unwrap());
+    second.cluster().join([first.address()]).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    let report = Admin::new(&first, &first.address()).unwrap().node().await.unwrap();
+    assert!(report.members.is_empty() && !report.is_ready, "{report:?}");
+    assert!(matches!(&report.problems[..], [it] if it.contains("seeds file")), "{report:?}");
+    assert_eq!(count(&log, "seeds file"), 1);
+    std::fs::write(file.path(), format!("{} {}", first.address(), second.address())).unwrap();
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert!(first.cluster().self_member().is_some(), "it need not wait for silence");
+    network.members().all_up(2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_file_in_the_place_of_the_members_is_left_alone_and_named_until_it_is_gone() {
+    let folder = tempfile::tempdir().unwrap();
+    let [file, path] = [(); 2].map(|()| folder.path().join("members"));
+    std::fs::write(&file, "milk").unwrap();
+    let network = Network::builder(1).seeds([0]).each(move |_, node| node.members_file(&path));
+    let network = network.start().await.unwrap();
+    for (lines, text) in [(1, "milk"), (0, "# tellwire members")] {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        let said = network.node(0).unwrap().cluster().explain().await.unwrap().problems();
+        assert_eq!(said.len(), lines, "{said:?}");
+        assert!(std::fs::read_to_string(&file).unwrap().starts_with(text));
+        std::fs::remove_file(&file).unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn why_a_member_is_not_back_after_a_power_cut_is_said() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().to_owned();
+    let network = Network::builder(3).seeds([0]).each(move |number, node| {
+        node.members_file(path.join(number.to_string())).admin(Peers::Any)
+    });
+    let network = network.start().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    for node in 0..3 {
+        network.crash(node).await.unwrap();
+    }
+    network.restart(0).await.unwrap();
+    let node = network.restart(1).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let said = Admin::new(&node, &node.address()).unwrap().problems().await.unwrap();
+    assert!(matches!(&said[..], [it] if it.contains(" min) (")), "{said:?}");
 }
 
 #[tokio::test]
@@ -234,7 +291,7 @@ async fn a_follower_that_gets_on_again_says_so() {
     let orders = node.journal::<u64>("orders", &Store::in_memory()).unwrap();
     orders.append_all(&[1, 2, 3]).await.unwrap();
     let follower = orders.follow(&node.resolve("/user/till").unwrap()).start().unwrap();
-    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
     let lines = || ["does not get on", "is over"].map(|words| count(&log, words));
     assert_eq!(lines(), [1, 0]);
     let _till =

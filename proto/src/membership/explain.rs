@@ -181,7 +181,7 @@ pub struct LostDataCentre {
     pub members: usize,
     /// Members of the own data centre that watch it and hear nobody there.
     pub observers: Vec<UniqueAddress>,
-    /// Where its members are.
+    /// Where those of them are that were not declared dead.
     pub addresses: Vec<Address>,
 }
 
@@ -378,6 +378,9 @@ impl Explanation {
 impl fmt::Display for JoinProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Asking { seeds, forms_in: None, .. } if seeds.is_empty() => f.write_str(
+                "has no seeds to ask, and waits until its seeds file or `seeds_from` names some",
+            ),
             Self::Asking { seeds, refused, attempt, forms_in } => {
                 write!(f, "asks the seeds {} (attempt {attempt}); ", list(seeds))?;
                 if *refused > 0 {
@@ -479,7 +482,7 @@ impl fmt::Display for IslandOutlook {
 
 impl fmt::Display for LostDataCentre {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, members, observers, .. } = self;
+        let (Self { name, observers, .. }, members) = (self, self.addresses.len());
         write!(f, "data centre {name} cannot be reached by {}: ", list(observers))?;
         write!(f, "its members ({members}) stay until they answer or are downed by hand")
     }

@@ -301,6 +301,10 @@ impl Joiner {
         if seeds == self.seeds {
             return;
         }
+        if self.seeds.is_empty() && self.list.begun.is_empty() {
+            // The first that it hears of, as they are written.
+            (self.is_listed, self.list.begun) = (seeds.contains(&self.own), seeds.clone());
+        }
         let before = std::mem::replace(&mut self.seeds, seeds);
         if let Stage::Asking { since, free, .. } = &mut self.stage {
             *since = now;

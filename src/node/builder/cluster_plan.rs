@@ -81,8 +81,9 @@ impl ClusterPlan {
         let source =
             self.seeds_from.clone().map(|seeds| SeedsSource { seeds, rules: rules.clone() });
         let (seeds, join, profile) = (known.seeds()?, self.settings.join.clone(), self.profile()?);
+        let may_get_seeds = source.is_some() || known.file.is_some();
         // A node that was told of no seeds is one itself, for whoever names it.
-        let is_seed = seeds.is_empty() && !self.is_standalone && source.is_none();
+        let is_seed = seeds.is_empty() && !self.is_standalone && !may_get_seeds;
         let founding = if is_seed { Founding::WhenAsked } else { Founding::Never };
         let strategy = self.strategy.unwrap_or_else(|| Box::new(KeepMajority::new()));
         let mut machine = Membership::new(Setup {
@@ -114,6 +115,7 @@ impl ClusterPlan {
                 machine.handle_moved(now(), seeds, members)?;
             }
             _ if !seeds.is_empty() => machine.handle_join(now(), seeds)?,
+            _ if may_get_seeds => machine.handle_await_seeds(now()),
             _ => {}
         }
         let (cluster, ends) = Cluster::new(&machine, profile, rules, settings);
@@ -138,7 +140,7 @@ impl ClusterPlan {
         }
         let members_file =
             self.members_file.clone().map(|path| MembersFile { path, rules: rules.clone() });
-        let (remembered, members_file) = members_file.map(MembersFile::open).unwrap_or_default();
+        let remembered = members_file.as_ref().and_then(MembersFile::open);
         Ok(KnownNodes { given, file, filed, remembered, members_file })
     }
 

@@ -79,12 +79,12 @@ pub(crate) struct MembersFile {
 impl MembersFile {
     /// Reads the file. One that is no file of members is reported and left alone: it may be
     /// somebody's own, and a node can start without.
-    pub(crate) fn open(self) -> (Option<Remembered>, Option<Self>) {
+    pub(crate) fn open(&self) -> Option<Remembered> {
         match self.read() {
-            Ok(remembered) => (remembered, Some(self)),
+            Ok(remembered) => remembered,
             Err(error) => {
                 tracing::warn!(%error, "this node starts as if it had never been a member, and leaves the file alone");
-                (None, None)
+                None
             }
         }
     }
@@ -193,7 +193,8 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
     let said = Arc::clone(&fault);
     cluster.remark(move || said.lock().clone());
     drop(cluster);
-    let (mut written, mut was_going) = (file.read().ok().flatten(), false);
+    let read = file.read();
+    let (mut is_foreign, mut written, mut was_going) = (read.is_err(), read.ok().flatten(), false);
     loop {
         // What could not be written is tried again, also if nobody comes or goes.
         let has_failed = !fault.lock().is_empty();
@@ -214,14 +215,19 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
             continue;
         }
         let (to, now) = (file.clone(), present.clone());
-        let write = move || now.map_or(Ok(()), |now| to.write(&now));
+        let write = move || {
+            if let Some(Err(SeedError::File { why, .. })) = is_foreign.then(|| to.read()) {
+                return Err(io::Error::other(format!("{why}; it is left alone")));
+            }
+            now.map_or(Ok(()), |now| to.write(&now))
+        };
         let mut writing = Errands::default();
         writing.spawn_blocking_on(write, &core.tasks.runtime);
         // There is one.
         let Some(done) = writing.join_next().await else { return };
         match done.unwrap_or_else(|error| Err(io::Error::other(error))) {
             Ok(()) => {
-                written = present;
+                (written, is_foreign) = (present, false);
                 fault.lock().clear();
                 if has_failed {
                     log_over("this node remembers its cluster again");
@@ -456,15 +462,15 @@ mod tests {
     }
 
     #[test]
-    fn another_file_is_left_alone() {
+    fn another_file_is_refused() {
         let file = file("other");
         std::fs::write(&file.path, "tcp://a:1\n").unwrap();
         let refused = file.read().unwrap_err().to_string();
         assert!(refused.contains("its first line"), "{refused}");
-        assert!(matches!(file.clone().open(), (None, None)), "nor is it written");
+        assert_eq!(file.open(), None);
         std::fs::write(&file.path, "\n").unwrap();
-        let opened = file.clone().open();
+        let read = file.read();
         std::fs::remove_file(&file.path).unwrap();
-        assert!(matches!(opened, (None, Some(_))), "an empty one may be written");
+        assert_eq!(read, Ok(None), "an empty one may be written");
     }
 }

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
 use crate::address::Address;
 use crate::event::NodeEvent;
@@ -119,11 +119,11 @@ impl Seeker {
                     Ok(Errand::Places(name, places)) => self.place(name, places),
                     Ok(Errand::File(read)) => {
                         self.is_reading = false;
-                        self.read(read, |parts| (&mut parts.filed, &parts.file_fault)).await;
+                        self.read(read, |parts| (&mut parts.filed, &parts.file_fault));
                     }
                     Ok(Errand::Found(found)) => {
                         self.is_asking = false;
-                        self.read(found, |parts| (&mut parts.found, &parts.source_fault)).await;
+                        self.read(found, |parts| (&mut parts.found, &parts.source_fault));
                     }
                     Err(error) => tracing::error!(%error, "looking for seeds"),
                 },
@@ -199,8 +199,8 @@ impl Seeker {
         self.spellings.place(name, places);
     }
 
-    /// Takes what the file says, or what else knows seeds. A node that had none yet begins to join.
-    async fn read(
+    /// Takes what the file says, or what else knows seeds.
+    fn read(
         &mut self,
         read: Result<Vec<Address>, SeedError>,
         place: impl FnOnce(&mut SeekerParts) -> (&mut Vec<Address>, &watch::Sender<Option<String>>),
@@ -211,12 +211,8 @@ impl Seeker {
                 if fault.send_replace(None).is_some() {
                     log_over("the seeds can be read again");
                 }
-                let is_first = self.spellings.written().is_empty() && !seeds.is_empty();
                 *known = seeds;
                 self.rewrite();
-                if is_first {
-                    self.join().await;
-                }
             }
             Err(error) => {
                 // Each fault is logged once.
@@ -239,18 +235,6 @@ impl Seeker {
             }
         }
         self.spellings.write(list.all());
-    }
-
-    async fn join(&mut self) {
-        if self.parts.view.borrow().phase != Phase::Idle {
-            return;
-        }
-        let (done, outcome) = oneshot::channel();
-        let seeds = self.spellings.written().to_vec();
-        let asked = self.parts.commands.send(ClusterCommand::Join { seeds, done }).await;
-        if let (Ok(()), Ok(Err(error))) = (asked, outcome.await) {
-            tracing::warn!(%error, "not joining through the seeds that were read");
-        }
     }
 
     /// Tells the membership what is new about the seeds.

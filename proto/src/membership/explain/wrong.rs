@@ -58,7 +58,7 @@ impl Explanation {
         };
         add(self.complaints(met));
         add(self.unreachable_data_centres.iter().map(|it| it.wrong(met)).collect());
-        add(self.missing.iter().filter(is_away).map(Missing::wrong).collect());
+        add(self.missing.iter().filter(is_away).map(|it| it.wrong(met(&it.node).why)).collect());
         let is_said = |why: &JoinRefusal| is_unlike && matches!(why, JoinRefusal::Settings { .. });
         let kept = self.turned_away.iter().filter(|(_, why)| !is_said(why));
         add(kept.map(|(who, why)| self.kept_out(who, why)).collect());
@@ -223,8 +223,9 @@ impl LostDataCentre {
 }
 
 impl Missing {
-    fn wrong(&self) -> Wrong {
-        Wrong::of_each(&self.node, &self.node, self.said(), Met::default())
+    #[inline]
+    fn wrong(&self, why: Option<String>) -> Wrong {
+        Wrong::of_each(&self.node, &self.node, self.said(), Met { why, since: None })
     }
 
     /// Says of one node, and of several, that they are missing.

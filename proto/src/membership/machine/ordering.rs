@@ -50,6 +50,16 @@ impl Membership {
         Ok(())
     }
 
+    /// Begins to join as a node whose seeds [come later](Self::handle_seeds). Until then it forms
+    /// no cluster, unless it is told to.
+    pub fn handle_await_seeds(&mut self, now: Instant) {
+        if self.phase == Phase::Idle {
+            self.phase = Phase::Joining;
+            self.joiner.handle_begin(now, Vec::new());
+            self.settle(now);
+        }
+    }
+
     /// Begins to join through these seeds as a node that has another port than when it was in a
     /// cluster last, with these members. They are asked too: where nodes move one after the other,
     /// the cluster goes on there.
@@ -108,7 +118,7 @@ impl Membership {
     }
 
     /// Returns whether a cluster has refused this node since it began to join.
-    fn is_refused(&self) -> bool {
+    pub(super) fn is_refused(&self) -> bool {
         self.refused.contains_key(&self.own)
     }
 }

@@ -12,7 +12,7 @@ use crate::membership::explain::{
     Waiting,
 };
 use crate::membership::leader;
-use crate::membership::member::Member;
+use crate::membership::member::{Member, MemberStatus};
 use crate::membership::state::{ClusterState, Convergence, StateParts};
 
 impl Membership {
@@ -31,7 +31,7 @@ impl Membership {
         self.joiner.add_uncounted(now, &mut remarks);
         let joining = self.joiner.progress(now);
         let reaches_none = matches!(&joining, Some(JoinProgress::Returning { out_of_reach, .. }) if out_of_reach.is_empty());
-        if reaches_none && !self.former_centres.is_empty() {
+        if reaches_none && !self.is_refused() && !self.former_centres.is_empty() {
             remarks.push("enough of each data centre are needed, as each goes on alone".to_owned());
         }
         Explanation {
@@ -83,14 +83,17 @@ impl Membership {
     fn lost_data_centres(&self) -> Vec<LostDataCentre> {
         let mut lost = Vec::new();
         for (name, observers) in &self.reported.lost_centres {
-            let mut addresses = Vec::new();
+            let (mut members, mut addresses) = (0, Vec::new());
             for member in self.gossip.members() {
                 if member.profile().data_centre() == name {
-                    addresses.push(member.node().address().clone());
+                    members += 1;
+                    if member.status() != MemberStatus::Down {
+                        addresses.push(member.node().address().clone());
+                    }
                 }
             }
             let (name, observers) = (name.clone(), observers.iter().cloned().collect());
-            lost.push(LostDataCentre { name, members: addresses.len(), observers, addresses });
+            lost.push(LostDataCentre { name, members, observers, addresses });
         }
         lost
     }

@@ -223,7 +223,17 @@ fn who_declares_a_member_of_another_centre_dead_hears_that_it_never_gives_up() {
 }
 
 #[test]
-fn so_does_a_newcomer_whose_own_centre_is_cut_off() {
+fn who_was_declared_dead_is_not_said_to_stay_with_its_lost_centre() {
+    let mut world = formed(&[1, 2], &[11, 12]);
+    world.cut_off(&[1, 2], &[11, 12]);
+    world.run(10);
+    world.with(1, |node, now| node.handle_down(now, &address(12)).unwrap());
+    let said = world.nodes[&1].explain(world.now).problems().concat();
+    assert!(said.contains("its members (1) stay"), "{said}");
+}
+
+#[test]
+fn a_newcomer_whose_own_centre_is_cut_off_hears_that_it_never_gives_up() {
     let mut world = formed(&[1, 2], &[11, 12]);
     world.cut_off(&[1, 2, 13], &[11, 12]);
     world.run(10);
