@@ -118,6 +118,12 @@ impl Admin {
         Self { at: self.at.clone(), of: Some(node.clone()) }
     }
 
+    /// Returns the address of the node that is asked.
+    #[must_use]
+    pub fn address(&self) -> String {
+        self.of.as_ref().map_or_else(|| node_of(&self.at), Address::to_string)
+    }
+
     /// Returns who the node is, and how its cluster is.
     ///
     /// # Errors

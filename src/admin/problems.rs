@@ -142,8 +142,8 @@ pub fn merge_alike(all: &mut [&mut Vec<String>]) {
         }
     }
     for ((of, line), words, nodes) in alike.into_iter().filter(|(.., nodes)| nodes.len() > 1) {
-        let words = match words.trim_start().strip_prefix(UNASKED) {
-            Some(why) => format!(" are members, but this command cannot ask them: {why}"),
+        let words = match SILENCES.iter().find(|[one, _]| words.trim_start().starts_with(one)) {
+            Some([one, several]) => words.replacen(one, several, 1),
             None => words.replacen("this node", "each of these nodes", 1),
         };
         all[of][line] = list(&nodes) + &words;
@@ -154,7 +154,8 @@ pub fn merge_alike(all: &mut [&mut Vec<String>]) {
 /// asked.
 fn of_one_node(line: &str) -> Option<(&str, &str)> {
     let (first, rest) = line.split_once(' ')?;
-    let node = first.strip_suffix(':').or(Some(first).filter(|_| rest.starts_with(UNASKED)))?;
+    let is_silence = SILENCES.iter().any(|[one, _]| rest.starts_with(one));
+    let node = first.strip_suffix(':').or(Some(first).filter(|_| is_silence))?;
     node.parse::<Address>().is_ok().then(|| line.split_at(node.len()))
 }
 
@@ -297,6 +298,11 @@ fn without_uids(text: &str) -> String {
     short
 }
 
+/// What the command line says of one node that it has asked in vain, and of several.
+const SILENCES: [[&str; 2]; 2] = [
+    [UNASKED, "are members, but this command cannot ask them: "],
+    ["does not answer: ", "do not answer: "],
+];
 /// Digits of an incarnation.
 const UID: usize = 16;
 /// Lines of one kind, and names in a line.

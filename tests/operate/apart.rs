@@ -380,10 +380,7 @@ async fn members_that_refuse_the_certificate_of_the_command_share_a_line_that_sa
         let node = node.transport(tls).admin(Peers::named(["operator"]));
         nodes.push(node.seeds(nodes.first().map(Node::address)).start().await.unwrap());
     }
-    let up = || {
-        nodes[0].cluster().state().members().iter().filter(|it| it.up_number().is_some()).count()
-    };
-    crate::common::until("all to be up", || up() == 3).await;
+    all_up(&nodes).await;
     let (issued, folder) = (operators.issue(&["operator"]), tempfile::tempdir().unwrap());
     let [ca, cert, key] = written(folder.path(), [shop.pem(), issued.certificate, issued.key]);
     let [at, second, third] = [0, 1, 2].map(|node| nodes[node].address().to_string());
@@ -395,6 +392,50 @@ async fn members_that_refuse_the_certificate_of_the_command_share_a_line_that_sa
         assert!(line.is_some_and(|it| it.contains(&second) && it.contains(&third)), "{lines}");
         assert!(said.status.code() == Some(code) && !lines.contains("missing"), "{lines}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn names_that_the_command_does_not_allow_are_one_line_on_each_side() {
+    let (shop, mut nodes) = (Authority::new("the shop"), Vec::<Node>::new());
+    for name in ["127.0.0.1", "web", "web"] {
+        let tls = Tls::new(shop.identity(&[name]).allow(["web"]));
+        let node = Node::builder("Shop").listen("tls://127.0.0.1:0").preset(Preset::Local);
+        let node = node.transport(tls).admin(Peers::named(["operator"]));
+        nodes.push(node.seeds(nodes.first().map(Node::address)).start().await.unwrap());
+    }
+    all_up(&nodes).await;
+    let (issued, folder) = (shop.issue(&["operator"]), tempfile::tempdir().unwrap());
+    let [ca, cert, key] = written(folder.path(), [shop.pem(), issued.certificate, issued.key]);
+    let at = nodes[0].address().to_string();
+    let explain = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
+    for allow in [&[][..], &["--allow", "web"]] {
+        let said = tellwire(&[&explain[..], allow].concat()).await;
+        let lines = text(&said.stdout);
+        assert!(
+            said.status.code() == Some(1) && lines.matches("names web").count() == 1,
+            "{lines}"
+        );
+        crate::common::until("both to hear why", || {
+            nodes[1..].iter().all(|it| it.stats().handshakes_refused > 0)
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_that_are_named_and_away_have_their_whole_addresses_in_one_line() {
+    let shop = Shop::start_asked_by(|_| Peers::Trusted, 1, |_, builder| builder).await;
+    let away = [(); 2].map(|()| crate::common::Net::Tcp.nobody());
+    let [one, other] = away.each_ref().map(|it| format!("127.0.0.1:{}", it.address.port()));
+    let said = tellwire(&["-n", &shop.address(0), "explain", &one, &other]).await;
+    let line = format!("- tcp://Shop@{one}, tcp://Shop@{other} do not answer: Connection refused");
+    assert!(text(&said.stdout).contains(&line), "{}", text(&said.stdout));
+}
+
+/// Waits until the first of these nodes has all of them up.
+async fn all_up(nodes: &[Node]) {
+    let up = || nodes[0].cluster().members().iter().filter(|it| it.up_number().is_some()).count();
+    crate::common::until("all to be up", || up() == nodes.len()).await;
 }
 
 /// Writes an authority, a certificate and its key, and returns their paths.

@@ -282,6 +282,8 @@ async fn a_member_that_takes_no_questions_is_named_and_no_fault() {
     let line = said.lines().find(|line| line.contains(" take no questions")).expect(&said);
     assert!([1, 2].iter().all(|silent| line.contains(&shop.address(*silent))), "{said}");
     assert!(!said.contains("certificate"), "{said}");
+    let top = prints(&["-n", &shop.address(0), "top", "--rounds", "1", "--json"]).await;
+    assert_eq!(top.matches(r#""dead_letters":null"#).count(), 2, "nobody knows: {top}");
     // Who is asked by name has not answered.
     let asked = tellwire(&["-n", &shop.address(0), "explain", &shop.address(1)]).await;
     assert_eq!(asked.status.code(), Some(1), "{}", text(&asked.stdout));

@@ -71,6 +71,9 @@ impl<'a> Cause<'a> {
             // It may say in front what was being done.
             let fault =
                 why.split_once("the certificate of the peer ").map_or(why, |(_, fault)| fault);
+            // Each member says this with its own address.
+            let names = why.strip_prefix(UNTRUSTED).and_then(|it| it.split_once(' '));
+            let fault = names.map_or(fault, |(_, names)| names);
             // An earlier version has the present time among the details.
             let peers = cause(details.trim_end_matches(')')).split(", ").collect();
             return Self::Refused(peers, cause(fault));
@@ -253,5 +256,7 @@ const OUTSIDE: &str = "is in no cluster yet";
 pub(super) const UNASKED: &str = "is a member, but this command cannot ask it: ";
 /// How a line begins that is about a handshake.
 const REFUSED: &str = "a handshake was refused: ";
+/// How the reason begins if a peer does not take the names of a node for its address.
+const UNTRUSTED: &str = "it refuses this node: the certificate of the node that calls itself ";
 /// What is said of a member of another cluster, in front of its id.
 const ISLAND: &str = "belongs to another cluster, ";

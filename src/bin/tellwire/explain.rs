@@ -1,10 +1,10 @@
 //! What is wrong, as several nodes see it: each cause once, said by the one that knows it best.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::ops::Not;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use serde::Serialize;
 use tellwire::Address;
 use tellwire::admin::{
@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::connection::{Connection, find};
 use crate::output::{json, line, lines};
+use crate::silence::{CANNOT_ASK, Silence, is_not_allowed};
 use crate::trouble::Trouble;
 
 /// What one node says.
@@ -27,17 +28,9 @@ struct Said {
     /// Whether it says nothing, since its program does not let whoever asks do so.
     #[serde(skip_serializing_if = "Not::not")]
     takes_no_questions: bool,
-    /// Why this command has not got to such a one itself.
+    /// Why this command has no answer of such a one itself.
     #[serde(skip_serializing_if = "Option::is_none")]
-    not_reached: Option<String>,
-}
-
-/// Why a node has not said what is wrong.
-enum Silence {
-    /// It takes no questions that are passed on. With the reason if this command does not reach it;
-    /// else it takes none of that either.
-    Closed(Option<String>),
-    Failed(AdminError),
+    why: Option<String>,
 }
 
 /// Asks the node at hand, and the others or those that are named, what is wrong.
@@ -54,34 +47,23 @@ pub(crate) async fn explain(
     let mut others = if nodes.is_empty() { others(&first) } else { nodes.to_vec() };
     let unasked = if nodes.is_empty() { others.len().saturating_sub(MOST_ASKED) } else { 0 };
     others.truncate(others.len() - unasked);
-    for node in others {
-        let mut admin = connection.to(&node, &first.members).await?;
-        let member = find(&node, &first.members).map(|it| it.to_string());
-        let (is_member, node) = (member.is_some(), member.unwrap_or(node));
-        let question = async |admin: &Admin| match nodes.is_empty() {
-            true => admin.problems().await,
-            false => admin.node().await.map(|it| [apart(&first, &it), it.problems].concat()),
-        };
-        let said = match is_member {
-            true => problems(connection, &node, &mut admin, question).await,
-            false => question(&admin).await.map_err(Silence::Failed),
-        };
+    let is_named = !nodes.is_empty();
+    for asked in join_all(others.iter().map(|node| ask(connection, &first, node, is_named))).await {
+        let (admin, said) = asked?;
+        let node = admin.address();
         let why = match said {
             Ok(problems) => {
                 let problems = unsaid(&mut all, problems);
                 all.push(Said::new(&admin, node, problems, full).await);
                 continue;
             }
-            Err(Silence::Closed(not_reached)) if nodes.is_empty() => {
-                all.push(Said { node, takes_no_questions: true, not_reached, ..Said::default() });
+            Err(Silence::Closed(why)) if !is_named => {
+                let why = Some(why);
+                all.push(Said { node, takes_no_questions: true, why, ..Said::default() });
                 continue;
             }
-            Err(Silence::Closed(why)) => Some(unasked_for(&node, why.as_deref().unwrap_or(CLOSED))),
-            Err(Silence::Failed(error)) if nodes.is_empty() => {
-                blame(connection, &node, &error).await?
-            }
-            Err(Silence::Failed(error)) if is_not_allowed(&error) => Some(error.to_string()),
-            Err(Silence::Failed(error)) => Some(silent(&node, is_member, &error)),
+            Err(Silence::Failed(error)) if !is_named => blame(connection, &node, error).await?,
+            Err(silence) => Some(silence.line(&node)),
         };
         // So says the node that has asked it.
         let problems = unsaid(&mut all, Vec::from_iter(why));
@@ -109,60 +91,31 @@ pub(crate) async fn explain(
     if is_fine { Ok(()) } else { Err(Trouble::Found) }
 }
 
-/// Asks a member what is wrong. One that takes no questions of the node at hand may take those of
-/// who asks here, and is asked so from then on.
-async fn problems(
+/// Asks a node what is wrong, and returns the way to it too. A member that takes no questions of
+/// the node at hand may take those of who asks here.
+async fn ask(
     connection: &Connection,
+    first: &NodeReport,
     node: &str,
-    admin: &mut Admin,
-    question: impl AsyncFn(&Admin) -> Result<Vec<String>, AdminError>,
-) -> Result<Vec<String>, Silence> {
-    match question(admin).await {
-        Err(error) if is_not_allowed(&error) => {}
-        said => return said.map_err(Silence::Failed),
+    is_named: bool,
+) -> Result<(Admin, Result<Vec<String>, Silence>), Trouble> {
+    let question = async |admin: &Admin| match is_named {
+        true => admin.node().await.map(|it| [apart(first, &it), it.problems].concat()),
+        false => admin.problems().await,
+    };
+    let admin = connection.to(node, &first.members).await?;
+    match question(&admin).await {
+        Err(error) if is_not_allowed(&error) && find(node, &first.members).is_some() => {}
+        said => return Ok((admin, said.map_err(Silence::Failed))),
     }
     let directly = async {
-        let direct = connection.to(node, &[]).await.ok()?;
-        Some((question(&direct).await, direct))
+        let direct = connection.to(&admin.address(), &[]).await?;
+        let said = question(&direct).await.map_err(|error| Silence::of_dial(&error));
+        Ok((direct, said))
     };
-    match timeout(DIRECTLY, directly).await {
-        Ok(Some((Ok(said), direct))) => {
-            *admin = direct;
-            Ok(said)
-        }
-        // That is wrong with the member, whereas there need be no way to it from here.
-        Ok(Some((Err(error), _))) if error.to_string().contains(ITS_CERTIFICATE) => {
-            Err(Silence::Failed(error))
-        }
-        Ok(Some((Err(error), _))) if !is_not_allowed(&error) => {
-            Err(Silence::Closed(Some(reason(&error))))
-        }
-        Ok(_) => Err(Silence::Closed(None)),
-        Err(_) => Err(Silence::Closed(Some(format!("no answer in {DIRECTLY:?}")))),
-    }
-}
-
-/// Returns why a node was not reached, in words that are the same for all nodes.
-fn reason(error: &AdminError) -> String {
-    let said = error.to_string();
-    let is_preface = |it: &&str| {
-        it.contains("://") || it.ends_with("was not reached") || it.parse::<SocketAddr>().is_ok()
-    };
-    let why = Vec::from_iter(said.split(": ").skip_while(is_preface)).join(": ");
-    if why.is_empty() { said } else { why.replace("this node", "this command") }
-}
-
-/// Says that a node does not answer, unless it is a member whose certificate is refused here.
-fn silent(node: &str, is_there: bool, error: &AdminError) -> String {
-    let said = error.to_string();
-    match said.find(ITS_CERTIFICATE).filter(|_| is_there) {
-        Some(start) => unasked_for(node, &said[start..]),
-        None => format!("{node} does not answer: {said}"),
-    }
-}
-
-fn unasked_for(node: &str, why: &str) -> String {
-    format!("{node} is a member, but {CANNOT_ASK} it: {why}")
+    let asked = timeout(DIRECTLY, directly).await;
+    asked
+        .unwrap_or_else(|_| Ok((admin, Err(Silence::Closed(format!("no answer in {DIRECTLY:?}"))))))
 }
 
 /// Returns the other members that can be asked.
@@ -205,18 +158,12 @@ fn found(first: &NodeReport, expect: Option<usize>) -> Vec<String> {
     known
 }
 
-/// Returns whether a member answers whom its program lets ask, and not this one.
-fn is_not_allowed(error: &AdminError) -> bool {
-    // Of what another node was told there are only the words.
-    error.to_string().contains("takes no questions")
-}
-
 /// Says what is wrong with a member that does not answer: nothing if it is about to leave as it
 /// should, or has done so.
 async fn blame(
     connection: &Connection,
     node: &str,
-    error: &AdminError,
+    error: AdminError,
 ) -> Result<Option<String>, Trouble> {
     // It says so while its actors finish their work. Of what another node was told there are only
     // the words.
@@ -230,7 +177,7 @@ async fn blame(
     }
     // It may have been lost meanwhile, which is one cause and not two.
     let known = now.problems.iter().find(|problem| problem.starts_with(node)).cloned();
-    Ok(known.or_else(|| member.map(|it| silent(node, it.is_reachable, error))))
+    Ok(known.or_else(|| member.map(|_| Silence::Failed(error).line(node))))
 }
 
 /// Returns whether the others take a node for a member, as far as it can tell.
@@ -264,7 +211,7 @@ fn show(first: &NodeReport, all: &[Said], expect: Option<usize>) -> Result<(), T
     }
     let mut closed = BTreeMap::<_, Vec<&str>>::new();
     for said in all.iter().filter(|said| said.takes_no_questions) {
-        closed.entry(&said.not_reached).or_default().push(&said.node);
+        closed.entry(said.why.as_deref().unwrap_or_default()).or_default().push(&said.node);
     }
     if all.iter().all(|said| said.problems.is_empty()) {
         let with = if closed.is_empty() { "" } else { " with those that answer" };
@@ -272,12 +219,11 @@ fn show(first: &NodeReport, all: &[Said], expect: Option<usize>) -> Result<(), T
     }
     all.iter().try_for_each(Said::show)?;
     for (why, closed) in closed {
-        let why = why.as_ref().map_or_else(String::new, |why| format!(" ({why})"));
         line("")?;
         let (take, have) = if closed.len() == 1 { ("takes", "has") } else { ("take", "have") };
         line(&format!(
             "{} {take} no questions that are passed on, and {have} answered none from here: what \
-             is wrong there is not known{why}",
+             is wrong there is not known ({why})",
             closed.join(", ")
         ))?;
     }
@@ -313,10 +259,6 @@ impl Said {
     }
 }
 
-const CANNOT_ASK: &str = "this command cannot ask";
-const CLOSED: &str = "`.admin(…)` in the program lets neither members nor this command ask";
-/// What an error says if a link fails over the certificate of the member.
-const ITS_CERTIFICATE: &str = "the certificate of the peer";
 /// Members that are asked for what they know.
 const MOST_ASKED: usize = 32;
 /// Time for the answer of a member that may not be reached from here at all.

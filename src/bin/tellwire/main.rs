@@ -13,6 +13,7 @@ mod output;
 mod record;
 mod recorded;
 mod replay;
+mod silence;
 mod tell;
 mod top;
 mod trouble;

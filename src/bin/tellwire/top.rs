@@ -14,17 +14,17 @@ use crate::output::{json, table};
 use crate::trouble::Trouble;
 
 /// A member in one round.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Row {
     node: String,
     tells_out: Option<u64>,
     tells_in: Option<u64>,
     bytes_out: Option<u64>,
     bytes_in: Option<u64>,
-    waiting: u64,
-    waiting_asks: u64,
+    waiting: Option<u64>,
+    waiting_asks: Option<u64>,
     round_trip_ms: Option<f64>,
-    dead_letters: u64,
+    dead_letters: Option<u64>,
     /// Why it does not answer.
     trouble: Option<String>,
 }
@@ -56,10 +56,7 @@ pub(crate) async fn top(
                     before.insert(node, (at, counts));
                     row
                 }
-                Err(error) => Row {
-                    trouble: Some(error.to_string()),
-                    ..row(&node, &Counts::default(), at, None)
-                },
+                Err(error) => Row { trouble: Some(error.to_string()), node, ..Row::default() },
             });
         }
         rows.sort_by(|one, other| one.node.cmp(&other.node));
@@ -110,10 +107,10 @@ fn row(node: &str, now: &Counts, at: Instant, before: Option<&(Instant, Counts)>
         tells_in: rate(|counts| counts.tells_received + counts.replies_received),
         bytes_out: rate(|counts| counts.bytes_sent),
         bytes_in: rate(|counts| counts.bytes_received),
-        waiting: now.queued,
-        waiting_asks: now.waiting_asks,
+        waiting: Some(now.queued),
+        waiting_asks: Some(now.waiting_asks),
         round_trip_ms: now.slowest_round_trip_ms,
-        dead_letters: now.dead_letters.values().sum(),
+        dead_letters: Some(now.dead_letters.values().sum()),
         trouble: None,
     }
 }
@@ -132,10 +129,10 @@ fn show(rows: &[Row]) -> Result<(), Trouble> {
             number(row.tells_in),
             number(row.bytes_out.map(|bytes| bytes / 1_000)),
             number(row.bytes_in.map(|bytes| bytes / 1_000)),
-            row.waiting.to_string(),
-            row.waiting_asks.to_string(),
+            number(row.waiting),
+            number(row.waiting_asks),
             row.round_trip_ms.map_or_else(|| "–".to_owned(), |ms| format!("{ms:.1}")),
-            row.dead_letters.to_string(),
+            number(row.dead_letters),
             row.trouble.clone().unwrap_or_default(),
         ]
     };

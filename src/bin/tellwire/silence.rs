@@ -1,0 +1,75 @@
+//! Why a node has not said what is wrong, in words that are the same for all nodes of which it holds.
+
+use std::net::SocketAddr;
+
+use tellwire::admin::AdminError;
+
+/// Why a node has not answered `explain`.
+pub(crate) enum Silence {
+    /// It takes no questions that are passed on, and has answered none of this command, for this
+    /// reason. Nothing need be wrong with it.
+    Closed(String),
+    /// This command refuses its certificate.
+    Unproven(String),
+    /// It was not reached, or has not answered.
+    Failed(AdminError),
+}
+
+impl Silence {
+    /// Reads what has come of dialling a member that takes no questions that are passed on.
+    pub(crate) fn of_dial(error: &AdminError) -> Self {
+        let why = reason(error);
+        let claim = why.split_once("the certificate of the node that calls itself ");
+        if let Some((_, names)) = claim.and_then(|(_, it)| it.split_once(" names ")) {
+            let names = names.split('"').next().unwrap_or(names);
+            Self::Unproven(format!(
+                "{ITS_CERTIFICATE} names {names}, and not its host; see --allow"
+            ))
+        } else if let Some(start) = why.find(ITS_CERTIFICATE) {
+            Self::Unproven(why[start..].to_owned())
+        } else if is_not_allowed(error) {
+            Self::Closed(
+                "`.admin(…)` in the program lets neither members nor this command ask".to_owned(),
+            )
+        } else if why.contains("scheme `quic`") {
+            Self::Closed("this command does not speak QUIC".to_owned())
+        } else {
+            Self::Closed(why.replace("this node", "this command"))
+        }
+    }
+
+    /// Says it of a node.
+    pub(crate) fn line(&self, node: &str) -> String {
+        match self {
+            Self::Closed(why) | Self::Unproven(why) => {
+                format!("{node} is a member, but {CANNOT_ASK} it: {why}")
+            }
+            Self::Failed(error) if is_not_allowed(error) => error.to_string(),
+            Self::Failed(error) => format!("{node} does not answer: {}", reason(error)),
+        }
+    }
+}
+
+/// Returns whether a node answers whom its program lets ask, and not this one.
+pub(crate) fn is_not_allowed(error: &AdminError) -> bool {
+    // Of what another node was told there are only the words.
+    error.to_string().contains("takes no questions")
+}
+
+/// Returns the words of an error without the addresses that it begins with.
+fn reason(error: &AdminError) -> String {
+    let said = error.to_string();
+    let is_preface = |it: &&str| {
+        let place = it.trim_start_matches("cannot reach ");
+        place.contains("://") && !place.contains(' ')
+            || place.parse::<SocketAddr>().is_ok()
+            || it.ends_with("was not reached")
+    };
+    let why = Vec::from_iter(said.split(": ").skip_while(is_preface)).join(": ");
+    if why.is_empty() { said } else { why }
+}
+
+/// What the line about a member says that runs, and cannot be asked.
+pub(crate) const CANNOT_ASK: &str = "this command cannot ask";
+/// What an error says if a link fails over the certificate of the member.
+const ITS_CERTIFICATE: &str = "the certificate of the peer";
