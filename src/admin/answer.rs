@@ -164,17 +164,14 @@ fn json_or_why<T: Serialize, E: ToString>(answer: Result<T, E>) -> Result<String
 
 /// Returns whether a node takes part: Up in a cluster, or alone by choice, and not about to stop.
 pub(super) fn is_ready(node: &Node) -> bool {
-    let (core, cluster) = (node.core(), node.cluster());
+    let cluster = node.cluster();
     let is_up = |status| matches!(status, MemberStatus::Up | MemberStatus::WeaklyUp);
     let takes_part = match cluster.phase() {
         Phase::Idle => true,
         Phase::Member => cluster.self_member().is_some_and(|member| is_up(member.status())),
         _ => false,
     };
-    takes_part
-        && node.is_open()
-        && !core.directory.is_closing()
-        && !core.tasks.closing.is_cancelled()
+    takes_part && node.is_open() && !node.is_stopping()
 }
 
 /// Says who a node is, and how its cluster is.
@@ -230,7 +227,7 @@ pub(super) fn members(node: &Node) -> Vec<Member> {
 /// Says why a node is not ready, in words.
 pub(super) fn why_not_ready(node: &Node) -> String {
     let core = node.core();
-    match core.directory.is_closing() || core.tasks.closing.is_cancelled() {
+    match node.is_stopping() {
         true => "it is about to stop".to_owned(),
         false if !node.is_open() => "it is not open yet".to_owned(),
         false => match node.cluster().self_member() {

@@ -52,7 +52,10 @@ pub(super) async fn problems(
     problems.extend(unproven.into_iter().flatten());
     // Whatever is wrong with others; but one cause is one line.
     let own = node.unique_address().to_string();
-    let is_said = || problems.iter().any(|problem| problem.starts_with(&own));
+    let is_said = || {
+        problems.iter().any(|problem| problem.starts_with(&own))
+            || causes.iter().any(|it| it.is_about(node.core().address()))
+    };
     if !is_ready(node) && !is_ending(node) && !is_said() {
         problems.insert(0, format!("{own} takes no part: {}", why_not_ready(node)));
     }
@@ -63,11 +66,10 @@ pub(super) async fn problems(
 /// Returns whether a node is about to leave or to stop, as it was told to: nothing is wrong with
 /// that.
 fn is_ending(node: &Node) -> bool {
-    let (core, cluster) = (node.core(), node.cluster());
+    let cluster = node.cluster();
     let is_leaving =
         || cluster.self_member().is_some_and(|it| it.status() == MemberStatus::Leaving);
-    core.directory.is_closing()
-        || core.tasks.closing.is_cancelled()
+    node.is_stopping()
         || cluster.phase() == Phase::Exiting
         || (cluster.phase() == Phase::Member && is_leaving())
 }

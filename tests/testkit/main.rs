@@ -22,6 +22,8 @@ mod orders;
 mod probes;
 mod proxy;
 mod round_trips;
+#[cfg(feature = "admin")]
+mod settings;
 #[cfg(feature = "store")]
 mod shared;
 mod singletons;

@@ -13,6 +13,7 @@ use fastrand::Rng;
 use tellwire::Node;
 use tellwire::admin::Admin;
 use tellwire::membership::downing::{Alone, KeepOldest};
+use tellwire::membership::settings::ClusterSettings;
 use tellwire::membership::{MemberStatus, Phase};
 use tellwire::node::{Context, NodeBuilder, Peers};
 use tellwire::service::entity::Entities;
@@ -29,16 +30,22 @@ use crate::singletons::{Books, Only, SLOW};
 #[test]
 fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
     // A newcomer's only acquaintances are one that is started again, and one that leaves.
-    let setting = Setting { centres: 1, seeds: 3, has_files: false, rare: &[2088] };
+    let setting = Setting { centres: 1, seeds: 3, has_files: false, minimum: 0, rare: &[2088] };
     play(setting, async |story| {
         story.order_anything().await;
     });
 }
 
 #[test]
+fn with_a_minimum_whatever_is_ordered_nothing_is_wrong_in_the_end() {
+    let setting = Setting { centres: 1, seeds: 2, has_files: false, minimum: 4, rare: &[] };
+    play(setting, async |story| story.order_anything().await);
+}
+
+#[test]
 fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
     // A Welcome is lost, and the only member that is left is no seed.
-    let setting = Setting { centres: 1, seeds: 3, has_files: false, rare: &[1869] };
+    let setting = Setting { centres: 1, seeds: 3, has_files: false, minimum: 0, rare: &[1869] };
     play(setting, async |story| {
         story.waits = &[200, 1_000, 2_000, 6_000];
         for _ in 0..story.rng.u8(6..=20) {
@@ -57,7 +64,7 @@ fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
 #[test]
 fn whoever_leaves_in_trouble_the_singleton_never_runs_twice() {
     // A node is Down when its own decision is due.
-    let setting = Setting { centres: 1, seeds: 3, has_files: false, rare: &[1838] };
+    let setting = Setting { centres: 1, seeds: 3, has_files: false, minimum: 0, rare: &[1838] };
     play(setting, async |story| {
         for _ in 0..story.rng.u8(2..=6) {
             match story.rng.u8(0..3) {
@@ -83,7 +90,7 @@ fn with_data_centres_a_busy_singleton_never_runs_twice_however_nodes_are_started
 }
 
 fn restart_in_order(centres: usize) {
-    let setting = Setting { centres, seeds: 6, has_files: false, rare: &[] };
+    let setting = Setting { centres, seeds: 6, has_files: false, minimum: 0, rare: &[] };
     play(setting, async |story| {
         story.waits = &[200, 1_000, 4_000];
         for _ in 0..story.rng.u8(8..=24) {
@@ -102,7 +109,7 @@ fn restart_in_order(centres: usize) {
 #[test]
 fn with_members_files_the_singleton_never_runs_twice_whoever_is_killed_and_started() {
     // Two nodes form a cluster at the same moment.
-    let setting = Setting { centres: 1, seeds: 6, has_files: true, rare: &[343, 489] };
+    let setting = Setting { centres: 1, seeds: 6, has_files: true, minimum: 0, rare: &[343, 489] };
     play(setting, async |story| {
         // Once, as nodes that change sides may count for both. So may one that reaches both, with
         // an old file: that takes a lease, and fails about one story in a thousand (1079).
@@ -113,7 +120,7 @@ fn with_members_files_the_singleton_never_runs_twice_whoever_is_killed_and_start
 
 #[test]
 fn with_members_files_the_singleton_never_runs_twice_whoever_has_another_strategy() {
-    let setting = Setting { centres: 1, seeds: 6, has_files: true, rare: &[] };
+    let setting = Setting { centres: 1, seeds: 6, has_files: true, minimum: 0, rare: &[] };
     play(setting, async |story| {
         for _ in 0..story.rng.u8(3..=10) {
             match story.rng.u8(0..8) {
@@ -133,7 +140,7 @@ fn with_members_files_the_singleton_never_runs_twice_whoever_has_another_strateg
 #[test]
 fn with_data_centres_the_singleton_never_runs_twice_whoever_is_killed_and_started() {
     // Two of three data centres are started again behind the cut.
-    let setting = Setting { centres: 3, seeds: 6, has_files: true, rare: &[71] };
+    let setting = Setting { centres: 3, seeds: 6, has_files: true, minimum: 0, rare: &[71] };
     play(setting, async |story| {
         if story.rng.bool() {
             story.cut_centre_off()
@@ -146,7 +153,7 @@ fn with_data_centres_the_singleton_never_runs_twice_whoever_is_killed_and_starte
 
 #[test]
 fn with_data_centres_whatever_is_ordered_nothing_is_wrong_in_the_end() {
-    let setting = Setting { centres: 3, seeds: 3, has_files: false, rare: &[] };
+    let setting = Setting { centres: 3, seeds: 3, has_files: false, minimum: 0, rare: &[] };
     play(setting, async |story| {
         story.cut_centre_off();
         story.order_anything().await;
@@ -156,10 +163,13 @@ fn with_data_centres_whatever_is_ordered_nothing_is_wrong_in_the_end() {
 #[test]
 fn whatever_is_ordered_all_entities_groups_and_states_are_there_in_the_end() {
     for centres in [1, 3] {
-        play(Setting { centres, seeds: 3, has_files: false, rare: &[] }, async |story| {
-            story.add_services().await;
-            story.order_anything().await;
-        });
+        play(
+            Setting { centres, seeds: 3, has_files: false, minimum: 0, rare: &[] },
+            async |story| {
+                story.add_services().await;
+                story.order_anything().await;
+            },
+        );
     }
 }
 
@@ -167,20 +177,23 @@ fn whatever_is_ordered_all_entities_groups_and_states_are_there_in_the_end() {
 fn with_members_files_no_entity_runs_twice_whoever_is_killed_and_started() {
     // In 3, the coordinator is killed before the next one has heard of all newcomers.
     for centres in [1, 3] {
-        play(Setting { centres, seeds: 6, has_files: true, rare: &[] }, async |story| {
-            story.add_services().await;
-            match centres > 1 && story.rng.bool() {
-                true => story.cut_centre_off(),
-                false => story.change_network(),
-            }
-            story.kill_and_start().await;
-        });
+        play(
+            Setting { centres, seeds: 6, has_files: true, minimum: 0, rare: &[] },
+            async |story| {
+                story.add_services().await;
+                match centres > 1 && story.rng.bool() {
+                    true => story.cut_centre_off(),
+                    false => story.change_network(),
+                }
+                story.kill_and_start().await;
+            },
+        );
     }
 }
 
 #[test]
 fn whoever_is_mute_or_deaf_nothing_runs_twice() {
-    play(Setting { centres: 1, seeds: 6, has_files: true, rare: &[] }, async |story| {
+    play(Setting { centres: 1, seeds: 6, has_files: true, minimum: 0, rare: &[] }, async |story| {
         story.add_services().await;
         story.cut_one_direction();
         story.wait().await;
@@ -210,6 +223,8 @@ struct Setting {
     seeds: usize,
     /// Whether the nodes have members files.
     has_files: bool,
+    /// Members that it takes for any to come up, unless there are fewer nodes.
+    minimum: usize,
     rare: &'static [u64],
 }
 
@@ -225,6 +240,7 @@ struct Stays {
 struct Story {
     rng: Rng,
     size: usize,
+    minimum: usize,
     /// The nodes are dealt out to so many data centres.
     centres: usize,
     /// Whether the cluster and the singleton have a lease.
@@ -247,7 +263,7 @@ struct Story {
 }
 
 impl Story {
-    async fn begin(seed: u64, Setting { centres, seeds, has_files, .. }: Setting) -> Self {
+    async fn begin(seed: u64, Setting { centres, seeds, has_files, minimum, .. }: Setting) -> Self {
         let mut rng = Rng::with_seed(seed);
         let (size, is_leased) = (rng.usize(2..=6), rng.u8(0..3) == 0);
         let jitter = Duration::from_millis(rng.choice([0, 20, 150]).unwrap());
@@ -256,7 +272,9 @@ impl Story {
         let bits = Arc::clone(&unlike);
         let centres = if centres > 1 { rng.usize(2..=centres) } else { 1 };
         let each = move |number: usize, node: NodeBuilder| {
-            let node = node.preset(Preset::Lan).admin(Peers::Any);
+            let mut settings = ClusterSettings::default();
+            settings.minimum.members = minimum.min(size);
+            let node = node.preset(Preset::Lan).cluster_settings(settings).admin(Peers::Any);
             let node =
                 if centres > 1 { node.data_centre(format!("c{}", number % centres)) } else { node };
             let file = folder.path().join(number.to_string());
@@ -273,6 +291,7 @@ impl Story {
         let mut story = Self {
             rng,
             size,
+            minimum,
             centres,
             is_leased,
             unlike,
@@ -523,7 +542,8 @@ impl Story {
             }
             sleep(LONG).await;
         }
-        if staying.values().any(|node| node.cluster().phase() == Phase::Member) {
+        let are_enough = staying.len() >= self.minimum;
+        if are_enough && staying.values().any(|node| node.cluster().phase() == Phase::Member) {
             self.are_one_cluster().await;
         }
         self.leave_each_other_alone().await;

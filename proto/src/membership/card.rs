@@ -17,7 +17,7 @@ use crate::address::{Address, UniqueAddress};
 pub struct Card {
     /// Which cluster.
     pub cluster: ClusterId,
-    /// Who speaks for it: the first by address of its Up members.
+    /// Who speaks for it: the first by address of its Up members, or of all while none has come up.
     pub speaker: UniqueAddress,
     /// Its Up and Leaving members.
     pub size: u32,

@@ -146,6 +146,8 @@ pub struct Island {
     pub outlook: IslandOutlook,
     /// Time between the first and the last that was heard of it.
     pub known_for: Duration,
+    /// The members that it has named.
+    pub contacts: Vec<Address>,
 }
 
 /// Whether two clusters become one, and what keeps them apart.
@@ -521,7 +523,7 @@ impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotConverged => f.write_str("it waits for convergence"),
-            Self::TooFewMembers => f.write_str("it waits for enough members"),
+            Self::TooFewMembers => f.write_str("there are too few members for the setting `minimum`"),
             Self::OtherDataCentre => f.write_str(
                 "the leader of its data centre decides; down the members there by hand if they are gone",
             ),

@@ -479,6 +479,20 @@ impl Joiner {
         self.answers().card_within_reach(now)
     }
 
+    /// Returns whether a node that has refused this one is in no cluster any more, and no other one
+    /// refuses it.
+    pub(super) fn is_refusal_over(&self, now: Instant, by: &Address) -> bool {
+        let mut is_over = false;
+        for (_, node, answer) in self.answers().fresh(now) {
+            match answer {
+                Answer::Refusing => return false,
+                Answer::Free | Answer::Returning(_) => is_over |= node == by,
+                Answer::Member(..) => {}
+            }
+        }
+        is_over
+    }
+
     /// Returns whether a node has answered lately, whatever it has said.
     pub(super) fn has_heard(&self, now: Instant, node: &Address) -> bool {
         self.answers().has_answered(now, node)
@@ -540,8 +554,11 @@ impl Joiner {
             Stage::Idle => None,
             Stage::Asking { .. } if self.returning.is_some() => {
                 let returning = self.returning.as_ref()?;
+                // Those whom a name has led to are among the others.
+                let mut asked = self.asked();
+                asked.retain(|it| !self.names.contains(it));
                 Some(JoinProgress::Returning {
-                    asked: self.asked().into_iter().collect(),
+                    asked,
                     free: returning.answers.free(now).cloned().collect(),
                     out_of_reach: returning.answers.barred_by(now),
                 })

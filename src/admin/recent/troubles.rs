@@ -182,7 +182,9 @@ impl Troubles {
                 }
         });
         let counts = |trouble: &Trouble| match (trouble.of_node(), explanation) {
-            (Some(lost), Some(known)) => !known.is_outside() && !known.is_turned_away(lost),
+            (Some(lost), Some(known)) => {
+                !known.is_outside() && !known.is_turned_away(lost) && !known.is_elsewhere(lost)
+            }
             (None, Some(known)) => !trouble.is_failed_start(known),
             (_, None) => true,
         };

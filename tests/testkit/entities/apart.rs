@@ -118,3 +118,21 @@ async fn whom_they_wait_for_after_a_power_cut_is_said_until_they_run() {
     sleep(WAIT).await;
     assert_eq!(said(&network).await, [""; 0]);
 }
+
+#[cfg(feature = "admin")]
+#[tokio::test(start_paused = true)]
+async fn a_node_is_not_ready_while_its_shutdown_waits_to_hand_them_over() {
+    let open = |_, node: NodeBuilder| node.preset(Preset::Lan).admin(tellwire::node::Peers::Any);
+    let network = Network::builder(4).seeds([0]).each(open).start().await.unwrap();
+    let hosts = Vec::from_iter(network.nodes().iter().map(host));
+    settle(&hosts, &[16; 4]).await;
+    let node = network.node(1).unwrap();
+    for key in 0..50 {
+        node.entity("k", &key.to_string()).tell(&(3_000 * super::SLOW)).unwrap();
+    }
+    let is_ready = async {
+        sleep(Duration::from_secs(1)).await;
+        tellwire::admin::Admin::new(&node, &node.address()).unwrap().node().await.unwrap().is_ready
+    };
+    assert!(!tokio::join!(node.shutdown(6 * WAIT), is_ready).1);
+}

@@ -32,6 +32,14 @@ impl DowningStrategy for ByLease {
     fn has_lease(&self) -> bool {
         true
     }
+
+    fn counted_role(&self) -> Option<&str> {
+        self.0.counted_role()
+    }
+
+    fn most_counted(&self) -> usize {
+        self.0.most_counted()
+    }
 }
 
 /// What a side of a cluster in halves asks for.
@@ -65,7 +73,7 @@ impl Halves {
         names.dedup();
         let side = members.iter().filter(|member| view.is_reachable(member));
         let side = format!("side {:016x}", hash_of(side));
-        Some(Self { names, side, has_oldest: view.has_oldest(), members })
+        Some(Self { names, side, has_oldest: view.has_oldest(None), members })
     }
 
     /// Returns when to ask, if nothing has changed since `last`, and it is decided after `wait`.

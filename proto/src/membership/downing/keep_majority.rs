@@ -80,6 +80,10 @@ impl DowningStrategy for KeepMajority {
             is_alone.unwrap_or_else(|| view.has_all_news() || self.has_majority_at_worst(view));
         if is_confirmed { Decision::DownUnreachable } else { Decision::DownAll }
     }
+
+    fn counted_role(&self) -> Option<&str> {
+        self.role.as_deref()
+    }
 }
 
 #[cfg(test)]

@@ -102,6 +102,10 @@ impl DowningStrategy for KeepOldest {
         let is_confirmed = is_alone.unwrap_or_else(|| self.stays_at_worst(view));
         if is_confirmed { Decision::DownUnreachable } else { Decision::DownAll }
     }
+
+    fn counted_role(&self) -> Option<&str> {
+        self.role.as_deref()
+    }
 }
 
 #[cfg(test)]

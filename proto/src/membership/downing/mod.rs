@@ -88,6 +88,18 @@ pub trait DowningStrategy: fmt::Debug + Send {
         format!("{self:?}")
     }
 
+    /// Returns the role that members need to count, if any.
+    #[doc(hidden)]
+    fn counted_role(&self) -> Option<&str> {
+        None
+    }
+
+    /// Returns how many members may count at most, if any side is to be kept.
+    #[doc(hidden)]
+    fn most_counted(&self) -> usize {
+        usize::MAX
+    }
+
     /// Returns whether a lease decides between equal sides: nodes set that themselves.
     #[doc(hidden)]
     fn has_lease(&self) -> bool {

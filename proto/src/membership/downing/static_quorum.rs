@@ -44,7 +44,7 @@ impl DowningStrategy for StaticQuorum {
     fn decide(&self, view: &View) -> Decision {
         let counted = || view.counted(self.role.as_deref());
         let size = self.size.get();
-        if counted().count() >= size.saturating_mul(2) {
+        if counted().count() > self.most_counted() {
             return Decision::DownAll;
         }
         if !view.indirectly_connected().is_empty() {
@@ -52,6 +52,14 @@ impl DowningStrategy for StaticQuorum {
         }
         let reachable = counted().filter(|member| view.is_reachable(&member.address)).count();
         if reachable >= size { Decision::DownUnreachable } else { Decision::DownReachable }
+    }
+
+    fn counted_role(&self) -> Option<&str> {
+        self.role.as_deref()
+    }
+
+    fn most_counted(&self) -> usize {
+        self.size.get().saturating_mul(2) - 1
     }
 }
 

@@ -268,16 +268,33 @@ impl Downing {
         Some(verdict).filter(|verdict| !verdict.nodes.is_empty())
     }
 
+    /// Says why the strategy, as it is set, can keep no side of these members, if so.
+    pub(crate) fn flaw(&self, view: &View) -> Option<String> {
+        let (role, most) = (self.strategy.counted_role(), self.strategy.most_counted());
+        match (view.counted(role).count(), role) {
+            (0, Some(role)) if view.counted(None).count() > 0 => {
+                Some(format!("downing counts those with the role `{role}`, and none has it"))
+            }
+            (count, _) if count > most => {
+                Some(format!("the quorum for downing allows {most} at most (there are {count})"))
+            }
+            _ => None,
+        }
+    }
+
     /// Says what was just decided, and from what.
     pub(crate) fn account_for(&self, verdict: &Verdict) -> Option<String> {
         let view = self.view.as_ref()?;
-        let (mut here, mut all) = (0, view.unconfirmed().len());
-        for member in view.counted(None) {
+        let (role, mut here, mut all) = (self.strategy.counted_role(), 0, 0);
+        for member in view.unconfirmed() {
+            all += usize::from(member.has_role(role));
+        }
+        for member in view.counted(role) {
             here += usize::from(view.is_reachable(&member.address));
             all += 1;
         }
         let Verdict { decision, cause, nodes } = verdict;
-        let oldest = if view.has_oldest() { "with" } else { "without" };
+        let oldest = if view.has_oldest(role) { "with" } else { "without" };
         let seen = match view.indirectly_connected().is_empty() {
             _ if *cause == Cause::Unstable => {
                 "only those count that could be reached all the time".to_owned()
@@ -287,6 +304,7 @@ impl Downing {
             }
             false => list(&view.complaints()),
         };
+        let seen = self.flaw(view).unwrap_or(seen);
         let (nodes, strategy) = (list(nodes), self.strategy.identity());
         Some(format!(
             "this node decides to {decision} ({nodes}), as {cause}: {seen}; by {strategy}"

@@ -260,8 +260,8 @@ impl View {
     }
 
     /// Returns whether the oldest member is on this side.
-    pub(super) fn has_oldest(&self) -> bool {
-        let oldest = self.counted(None).min_by_key(|member| table::age(member));
+    pub(super) fn has_oldest(&self, role: Option<&str>) -> bool {
+        let oldest = self.counted(role).min_by_key(|member| table::age(member));
         oldest.is_some_and(|member| self.is_reachable(&member.address))
     }
 

@@ -36,8 +36,6 @@ impl Explanation {
             let lines = self.outside().map_or_else(|| self.remarks.clone(), |line| vec![line]);
             return lines.into_iter().map(Wrong::from).collect();
         }
-        let lasts =
-            |it: &&Island| it.outlook != IslandOutlook::Reuniting || it.known_for >= LONG_ABOUT;
         // Newcomers elsewhere wait for what has a line.
         let is_held_up = !self.unreachable_data_centres.is_empty()
             || self.across_centres.iter().any(|(_, outcome)| *outcome != Outcome::Harmless);
@@ -49,7 +47,9 @@ impl Explanation {
         // Nor may those be that are in a cluster with other settings, of which one alone is known.
         let is_unlike =
             self.islands.iter().any(|it| matches!(it.outlook, IslandOutlook::Settings { .. }));
-        let is_away = |it: &&Missing| !self.is_turned_away(&it.node) && !is_unlike;
+        let is_away = |it: &&Missing| {
+            !self.is_turned_away(&it.node) && !self.is_elsewhere(&it.node) && !is_unlike
+        };
         let (mut all, mut more) = (Vec::new(), 0);
         let mut add = |some: Vec<Wrong>| {
             let lines = Wrong::together(some);
@@ -62,9 +62,12 @@ impl Explanation {
         let is_said = |why: &JoinRefusal| is_unlike && matches!(why, JoinRefusal::Settings { .. });
         let kept = self.turned_away.iter().filter(|(_, why)| !is_said(why));
         add(kept.map(|(who, why)| self.kept_out(who, why)).collect());
-        add(self.islands.iter().filter(lasts).map(Island::wrong).collect());
+        add(self.islands.iter().filter(|it| it.lasts()).map(Island::wrong).collect());
         add(self.waiting.iter().filter(waits).map(Waiting::wrong).collect());
-        let mut remarks = self.remarks.iter().filter(|it| !self.is_of_unreachable(it));
+        let are_too_few = self.waiting.iter().any(|it| it.reason == WaitReason::TooFewMembers);
+        let follows = |it: &str| are_too_few && NOT_UP.iter().any(|words| it.contains(words));
+        let mut remarks =
+            self.remarks.iter().filter(|it| !self.is_of_unreachable(it) && !follows(it));
         // Many may come from one cause, and share a line in the end.
         all.extend(remarks.by_ref().take(MOST_REMARKS).cloned().map(Wrong::from));
         all.extend(left_out(more + remarks.count()).map(Wrong::from));
@@ -106,6 +109,15 @@ impl Explanation {
     #[must_use]
     pub fn is_turned_away(&self, node: &Address) -> bool {
         self.turned_away.iter().any(|(who, _)| who == node)
+    }
+
+    /// Returns whether a node is known to be a member of another cluster, which has a line.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn is_elsewhere(&self, node: &Address) -> bool {
+        let has = |it: &Island| it.member.address() == node || it.contacts.contains(node);
+        self.islands.iter().any(|it| it.lasts() && has(it))
     }
 
     /// Says that there may be two clusters, since seeds do not answer that were never members of
@@ -251,6 +263,12 @@ impl Missing {
 }
 
 impl Island {
+    /// Returns whether it is not just about to become one with this cluster.
+    #[inline]
+    fn lasts(&self) -> bool {
+        self.outlook != IslandOutlook::Reuniting || self.known_for >= LONG_ABOUT
+    }
+
     fn wrong(&self) -> Wrong {
         Wrong::of_one(self.member.address(), &self.member, self.said())
     }
@@ -275,6 +293,8 @@ impl Waiting {
     }
 }
 
+/// What is said of singletons and entities that only wait for a member to come up.
+const NOT_UP: [&str; 2] = ["`: this node is not up yet", " until one of their hosts is Up"];
 /// Time that two clusters are about to become one until somebody should know.
 const LONG_ABOUT: Duration = Duration::from_secs(60);
 /// What is said of them then.

@@ -110,7 +110,8 @@ impl Membership {
         let island = |(cluster, known): (&ClusterId, &KnownIsland)| Island {
             cluster: *cluster,
             member: known.member.clone(),
-            members: known.card.as_ref().map(|card| card.size),
+            members: known.card.as_ref().map(|card| card.size).filter(|size| *size > 0),
+            contacts: known.card.as_ref().map(|card| card.contacts.clone()).unwrap_or_default(),
             outlook: known.outlook(own.as_ref()),
             known_for: known.heard.saturating_duration_since(known.met),
         };

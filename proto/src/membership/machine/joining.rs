@@ -141,7 +141,11 @@ impl Membership {
             Some(theirs) if self.cluster == Some(theirs) => self.take_as_stranger(now, from),
             Some(theirs) => {
                 self.note_island(now, theirs, from);
-                self.note_admission(theirs, &settings.check(&self.shared));
+                let admission = settings.check(&self.shared);
+                self.note_admission(theirs, &admission);
+                if settings.is_marked() && admission == Admission::Granted && self.lets_in() {
+                    self.say_if_speechless(from);
+                }
             }
         }
         self.answer_init_join(now, from, settings);

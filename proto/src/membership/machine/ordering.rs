@@ -118,7 +118,7 @@ impl Membership {
     }
 
     /// Returns whether a cluster has refused this node since it began to join.
-    pub(super) fn is_refused(&self) -> bool {
+    fn is_refused(&self) -> bool {
         self.refused.contains_key(&self.own)
     }
 }

@@ -30,8 +30,16 @@ impl Membership {
         let mut remarks = self.probations(now);
         self.joiner.add_uncounted(now, &mut remarks);
         let joining = self.joiner.progress(now);
+        let refused = self.refused.get(&self.own).cloned().filter(|(by, _)| {
+            self.is_still_refused(now) && !self.joiner.is_refusal_over(now, by.address())
+        });
+        if self.is_member() && view.neighbours().nth(1).is_some() {
+            if let Some(flaw) = self.downing.flaw(&self.downing_view(now)) {
+                remarks.push(format!("all members go as soon as one is lost: {flaw}"));
+            }
+        }
         let reaches_none = matches!(&joining, Some(JoinProgress::Returning { out_of_reach, .. }) if out_of_reach.is_empty());
-        if reaches_none && !self.is_refused() && !self.former_centres.is_empty() {
+        if reaches_none && refused.is_none() && !self.former_centres.is_empty() {
             remarks.push("enough of each data centre are needed, as each goes on alone".to_owned());
         }
         Explanation {
@@ -44,7 +52,7 @@ impl Membership {
             silent: Vec::new(),
             unheard: Vec::new(),
             unproven: Vec::new(),
-            refused: self.refused.get(&self.own).cloned().filter(|_| self.is_still_refused(now)),
+            refused,
             islands: self.other_clusters(now),
             not_seen: obstacles.not_seen.into_iter().cloned().collect(),
             unreachable_data_centres: self.lost_data_centres(),

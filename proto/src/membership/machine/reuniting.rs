@@ -73,14 +73,18 @@ impl Pledges {
 }
 
 impl Membership {
-    /// Returns what this node says of its cluster; none while it is in none.
+    /// Returns what this node says of its cluster; none while it is in none, or reaches nobody
+    /// who may speak for it.
     pub(super) fn card(&self) -> Option<Card> {
         let cluster = self.cluster.filter(|_| self.is_member())?;
         let up = || self.gossip.members().filter(|member| member.status().takes_part());
         let unreachable = self.unreachable();
         // One that has confirmed its end answers nobody, and may be kept for long.
         let is_gone = |node| unreachable.contains(node) || self.exiting_confirmed.contains(node);
-        let well = || up().filter(|member| !is_gone(member.node()));
+        // So it stays while they are too few to come up.
+        let are_all_new = self.gossip.members().all(|member| member.status().is_entering());
+        let may_speak = |member: &Member| are_all_new || member.status().takes_part();
+        let well = || self.gossip.members().filter(|it| may_speak(it) && !is_gone(it.node()));
         let speaker = well().next()?.node().clone();
         let contacts = well().map(|member| member.node().address().clone()).take(MOST_CONTACTS);
         let (view, missing) = (self.view(), self.view().unreachable());
@@ -98,6 +102,18 @@ impl Membership {
         };
         let size = u32::try_from(up().count()).unwrap_or(u32::MAX);
         Some(Card { cluster, speaker, size, contacts: contacts.collect(), stance })
+    }
+
+    /// Tells a member of another cluster that nobody speaks for this one at present, if so. Without
+    /// a card it would take this one for a cluster of the first version, and give its own up.
+    pub(super) fn say_if_speechless(&mut self, to: &UniqueAddress) {
+        if let (Some(cluster), None) = (self.cluster, self.card()) {
+            let (speaker, contacts) = (self.own.clone(), vec![self.own.address().clone()]);
+            self.send_card(
+                to,
+                Card { cluster, speaker, size: 0, contacts, stance: Stance::Unsettled },
+            );
+        }
     }
 
     /// Takes what another cluster says of itself, through one of its members.

@@ -1,0 +1,133 @@
+//! Clusters in trouble whose settings are not the usual ones.
+#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
+use std::time::Duration;
+
+use tellwire::admin::Admin;
+use tellwire::membership::downing::{KeepMajority, StaticQuorum};
+use tellwire::membership::settings::{ClusterSettings, Islands};
+use tellwire::node::{Context, Peers};
+use tellwire::testkit::Network;
+use tellwire::{Node, NodeBuilder};
+use tokio::time::sleep;
+
+const LONG: Duration = Duration::from_secs(60);
+
+async fn start(nodes: usize, each: fn(usize, NodeBuilder) -> NodeBuilder) -> Network {
+    let each = move |number, node: NodeBuilder| each(number, node.admin(Peers::Any));
+    let network = Network::builder(nodes).seeds([0, 1]).each(each).invariants(Vec::new());
+    let network = network.start().await.unwrap();
+    sleep(LONG).await;
+    network
+}
+
+fn at_least(members: usize, node: NodeBuilder) -> NodeBuilder {
+    let mut settings = ClusterSettings::default();
+    settings.minimum.members = members;
+    node.cluster_settings(settings)
+}
+
+/// Has the first seed form a second cluster behind a cut, which stays.
+async fn form_another(network: &Network) {
+    network.isolate(0).unwrap();
+    network.restart(0).await.unwrap();
+    sleep(LONG).await;
+    assert_eq!(network.node(0).unwrap().cluster().members().len(), 1);
+}
+
+async fn said(network: &Network, node: usize) -> Vec<String> {
+    let node = network.node(node).unwrap();
+    Admin::new(&node, &node.address()).unwrap().problems().await.unwrap()
+}
+
+fn others(network: &Network) -> Vec<impl PartialEq + std::fmt::Debug + use<>> {
+    network.nodes()[1..].iter().map(Node::unique_address).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_works_stays_when_it_meets_one_that_is_too_small_to_come_up() {
+    let network = start(4, |_, node| at_least(3, node)).await;
+    let before = others(&network);
+    form_another(&network).await;
+    network.recover();
+    network.members().all_up(4).await;
+    assert_eq!(others(&network), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn so_it_does_when_it_meets_the_last_member_of_one_that_ends() {
+    let network = start(4, |_, node| node).await;
+    let before = others(&network);
+    form_another(&network).await;
+    let last = network.node(0).unwrap();
+    last.spawn("/user/slow", async |_: u32, _: &mut Context| sleep(LONG).await).unwrap();
+    last.resolve("/user/slow").unwrap().tell(&1_u32).unwrap();
+    let heal = async {
+        sleep(LONG / 12).await;
+        network.recover();
+    };
+    tokio::join!(last.shutdown(2 * LONG), heal);
+    assert_eq!(others(&network), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_clusters_that_are_too_small_become_one_and_say_that_in_one_line() {
+    let network = start(3, |_, node| at_least(4, node)).await;
+    form_another(&network).await;
+    network.recover();
+    let idle = |_| async |_: u32, _: &mut Context| {};
+    let _only = network.node(2).unwrap().singleton::<u32, _>("only", idle).start().unwrap();
+    sleep(2 * LONG).await;
+    assert!(network.nodes().iter().all(|node| node.cluster().members().len() == 3));
+    let said = said(&network, 2).await;
+    assert!(matches!(&said[..], [it] if it.contains("`minimum`")), "{said:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_is_in_a_cluster_that_stays_apart_is_not_missed_as_well() {
+    let apart = |_, node: NodeBuilder| {
+        let mut settings = ClusterSettings::default();
+        settings.islands = Islands::KeepApart;
+        node.cluster_settings(settings)
+    };
+    let network = start(3, apart).await;
+    form_another(&network).await;
+    network.recover();
+    sleep(LONG).await;
+    let said = said(&network, 1).await;
+    assert!(matches!(&said[..], [it] if it.contains("another cluster")), "{said:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_strategy_that_can_keep_no_side_is_wrong_before_anybody_is_lost() {
+    let by_role = |number, node: NodeBuilder| {
+        node.roles((number == 2).then_some("db")).downing(KeepMajority::new().with_role("db"))
+    };
+    let network = start(3, by_role).await;
+    assert_eq!(said(&network, 0).await, [""; 0]);
+    network.node(2).unwrap().shutdown(LONG).await;
+    assert!(said(&network, 0).await.concat().contains("the role `db`, and none has it"));
+
+    for (nodes, lines) in [(3, 0), (4, 1)] {
+        let network =
+            start(nodes, |_, node| node.downing(StaticQuorum::new(2.try_into().unwrap()))).await;
+        assert_eq!(said(&network, 0).await.concat().matches("3 at most").count(), lines);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_is_over_with_the_cluster_that_has_refused() {
+    let unlike = |number, node: NodeBuilder| match number {
+        2 => node.downing(KeepMajority::new().with_role("db")),
+        _ => node,
+    };
+    let network = start(3, unlike).await;
+    network.crash(0).await.unwrap();
+    network.restart(2).await.unwrap();
+    while network.node(1).unwrap().cluster().self_member().is_some() {
+        sleep(Duration::from_millis(100)).await;
+    }
+    sleep(Duration::from_secs(3)).await;
+    let said = said(&network, 2).await.concat();
+    assert!(said.contains("cannot talk to") && !said.contains("does not let it in"), "{said}");
+}
