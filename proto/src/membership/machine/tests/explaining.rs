@@ -228,6 +228,18 @@ fn a_member_that_is_listed_by_another_scheme_too_is_no_seed_elsewhere() {
 }
 
 #[test]
+fn who_waits_for_former_members_does_not_miss_the_name_of_all_nodes() {
+    let mut world = World::formed(&[1, 2, 3]);
+    let name = Address::new("mem", "Test", "everybody", 1).unwrap();
+    world.with(3, |node, now| node.handle_seeds(now, [1, 2, 3].map(address).into(), vec![name]));
+    world.cut_off(&[1, 2], &[3]);
+    world.run(40);
+    super::restarting::renew(&mut world, 0);
+    let said = world.nodes[&3].explain(world.now).problems().concat();
+    assert!(said.contains("was a member before") && !said.contains("everybody"), "{said}");
+}
+
+#[test]
 fn a_seed_that_was_lost_is_named_by_those_that_were_started_again_since() {
     let mut world = World::formed(&[1, 2, 3, 4]);
     world.crash(1);
