@@ -133,8 +133,7 @@ pub fn merge_alike(all: &mut [&mut Vec<String>]) {
     for (of, lines) in all.iter_mut().enumerate() {
         for line in std::mem::take(*lines) {
             if let Some((node, words)) = of_one_node(&line) {
-                if let Some((.., nodes)) = alike.iter_mut().find(|it| cause(&it.1) == cause(words))
-                {
+                if let Some((.., nodes)) = alike.iter_mut().find(|it| gist(&it.1) == gist(words)) {
                     nodes.push(node.to_owned());
                     continue;
                 }
@@ -150,6 +149,11 @@ pub fn merge_alike(all: &mut [&mut Vec<String>]) {
         };
         all[of][line] = list(&nodes) + &words;
     }
+}
+
+/// Leaves out of some words the present time, and what is only an example.
+fn gist(words: &str) -> &str {
+    cause(words.split_once(" (such as ").map_or(words, |(gist, _)| gist))
 }
 
 /// Returns the node and the rest of a line that it says of itself, or that says why it cannot be

@@ -397,8 +397,8 @@ async fn members_that_refuse_the_certificate_of_the_command_share_a_line_that_sa
 #[tokio::test(flavor = "multi_thread")]
 async fn names_that_the_command_does_not_allow_are_one_line_on_each_side() {
     let (shop, mut nodes) = (Authority::new("the shop"), Vec::<Node>::new());
-    for name in ["127.0.0.1", "web", "web"] {
-        let tls = Tls::new(shop.identity(&[name]).allow(["web"]));
+    for name in ["127.0.0.1", "web-1", "web-2"] {
+        let tls = Tls::new(shop.identity(&[name]).allow(["web-1", "web-2"]));
         let node = Node::builder("Shop").listen("tls://127.0.0.1:0").preset(Preset::Local);
         let node = node.transport(tls).admin(Peers::named(["operator"]));
         nodes.push(node.seeds(nodes.first().map(Node::address)).start().await.unwrap());
@@ -408,13 +408,10 @@ async fn names_that_the_command_does_not_allow_are_one_line_on_each_side() {
     let [ca, cert, key] = written(folder.path(), [shop.pem(), issued.certificate, issued.key]);
     let at = nodes[0].address().to_string();
     let explain = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
-    for allow in [&[][..], &["--allow", "web"]] {
+    for allow in [&[][..], &["--allow", "web-1,web-2"]] {
         let said = tellwire(&[&explain[..], allow].concat()).await;
         let lines = text(&said.stdout);
-        assert!(
-            said.status.code() == Some(1) && lines.matches("names web").count() == 1,
-            "{lines}"
-        );
+        assert!(said.status.code() == Some(1) && lines.matches(" web-").count() == 1, "{lines}");
         crate::common::until("both to hear why", || {
             nodes[1..].iter().all(|it| it.stats().handshakes_refused > 0)
         })

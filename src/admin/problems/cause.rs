@@ -7,6 +7,7 @@ use super::named::Named;
 use crate::address::Address;
 use crate::event::cause;
 use crate::node::cluster::search::is_about_proof;
+use crate::node::observers::OF_CLIENT;
 use crate::service::singleton::{NOWHERE, UNHEARD};
 
 /// What a line is about, read from its words. Nodes are without their incarnation.
@@ -71,9 +72,9 @@ impl<'a> Cause<'a> {
             // It may say in front what was being done.
             let fault =
                 why.split_once("the certificate of the peer ").map_or(why, |(_, fault)| fault);
-            // Each member says this with its own address.
-            let names = why.strip_prefix(UNTRUSTED).and_then(|it| it.split_once(' '));
-            let fault = names.map_or(fault, |(_, names)| names);
+            // Each member says this of such a client with its own address, and its own names.
+            let is_untrusted = why.starts_with(UNTRUSTED) && why.ends_with(OF_CLIENT);
+            let fault = if is_untrusted { UNTRUSTED } else { fault };
             // An earlier version has the present time among the details.
             let peers = cause(details.trim_end_matches(')')).split(", ").collect();
             return Self::Refused(peers, cause(fault));

@@ -1,4 +1,4 @@
-//! Why a node has not said what is wrong, in words that are the same for all nodes of which it holds.
+//! Why a node has not said what is wrong, in the same words for all nodes of which it holds.
 
 use std::net::SocketAddr;
 
@@ -23,7 +23,7 @@ impl Silence {
         if let Some((_, names)) = claim.and_then(|(_, it)| it.split_once(" names ")) {
             let names = names.split('"').next().unwrap_or(names);
             Self::Unproven(format!(
-                "{ITS_CERTIFICATE} names {names}, and not its host; see --allow"
+                "{ITS_CERTIFICATE} lacks its host, so --allow has to name it (such as {names})"
             ))
         } else if let Some(start) = why.find(ITS_CERTIFICATE) {
             Self::Unproven(why[start..].to_owned())

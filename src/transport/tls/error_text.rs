@@ -87,7 +87,8 @@ fn of(fault: &CertificateError) -> String {
             "is signed by another authority of the same name as one that this node knows".to_owned()
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "is not for this use: it needs serverAuth and clientAuth as extended key usage"
+            "is not for this use: it needs serverAuth and clientAuth as extended key usage; \
+             that of a client, clientAuth alone"
                 .to_owned()
         }
         other => rare(&format!("{other:?}")),
