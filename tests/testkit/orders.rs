@@ -43,6 +43,34 @@ fn with_a_minimum_whatever_is_ordered_nothing_is_wrong_in_the_end() {
 }
 
 #[test]
+fn however_nodes_come_to_a_parted_cluster_below_its_minimum_the_singleton_never_runs_twice() {
+    // Each side is left with one founder, and gets enough newcomers.
+    let setting = Setting { centres: 1, seeds: 6, has_files: false, minimum: 3, rare: &[11] };
+    play(setting, async |story| {
+        for node in 0..story.size {
+            story.network.crash(node).await.unwrap();
+        }
+        story.restart(0).await;
+        story.restart(1).await;
+        story.pass(LONG / 4).await;
+        let parted_at = story.rng.usize(2..=3);
+        for node in 2..story.size {
+            if node == parted_at {
+                let (here, there): (Vec<_>, Vec<_>) = (0..story.size).partition(|it| it % 2 == 0);
+                story.network.split(&[&here, &there]).unwrap();
+                story.told.push("split".to_owned());
+                story.wait().await;
+            }
+            story.restart(node).await;
+            story.wait().await;
+        }
+        story.pass(LONG).await;
+        story.mend().await;
+        story.has_run_once_at_a_time();
+    });
+}
+
+#[test]
 fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
     // A Welcome is lost, and the only member that is left is no seed.
     let setting = Setting { centres: 1, seeds: 3, has_files: false, minimum: 0, rare: &[1869] };

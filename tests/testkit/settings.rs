@@ -84,6 +84,38 @@ async fn two_clusters_that_are_too_small_become_one_and_say_that_in_one_line() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn of_a_cluster_that_is_too_small_to_come_up_the_larger_side_goes_on_alone() {
+    let network = start(5, |_, node| at_least(6, node)).await;
+    let before = others(&network);
+    network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
+    sleep(2 * LONG).await;
+    let members = || Vec::from_iter(network.nodes().iter().map(|it| it.cluster().members().len()));
+    assert_eq!(members(), [0, 0, 3, 3, 3]);
+    assert_eq!(others(&network)[1..], before[1..]);
+    let said = said(&network, 2).await.concat();
+    assert!(said.contains(network.address(0).unwrap().as_str()), "it is missed: {said}");
+    network.recover();
+    sleep(LONG).await;
+    assert_eq!(members(), [5; 5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_seed_whose_secret_was_refused_takes_no_silence_for_the_end_of_the_others() {
+    let secrets = |number, node: NodeBuilder| match number {
+        0 => node.shared_secret("6f1ed002ab5595859014ebf0951522d9"),
+        _ => node.shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5"),
+    };
+    let network = start(2, secrets).await;
+    network.isolate(0).unwrap();
+    sleep(3 * LONG).await;
+    let first = network.node(0).unwrap();
+    assert_eq!(first.cluster().members(), []);
+    first.cluster().join([first.address()]).await.unwrap();
+    sleep(LONG).await;
+    assert_eq!(first.cluster().members().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn who_is_in_a_cluster_that_stays_apart_is_not_missed_as_well() {
     let apart = |_, node: NodeBuilder| {
         let mut settings = ClusterSettings::default();

@@ -469,7 +469,7 @@ impl fmt::Display for IslandOutlook {
                  the settings of the other",
                 list(names)
             ),
-            Self::KeptApart => f.write_str("they stay apart, as one of them is set to"),
+            Self::KeptApart => f.write_str("they stay apart, as one of them is set to `Islands::KeepApart`"),
             Self::FirstVersion => f.write_str(
                 "they stay apart, because both have members of the first version; restart one of \
                  them as a newer one",

@@ -305,6 +305,8 @@ impl Joiner {
             // The first that it hears of, as they are written.
             (self.is_listed, self.list.begun) = (seeds.contains(&self.own), seeds.clone());
         }
+        // Who has refused it may be off the list, and says so again if not.
+        self.is_unproven &= self.seeds.iter().all(|seed| seeds.contains(seed));
         let before = std::mem::replace(&mut self.seeds, seeds);
         if let Stage::Asking { since, free, .. } = &mut self.stage {
             *since = now;

@@ -34,7 +34,7 @@ use crate::node::cluster::search::{
 use crate::node::cluster::view::{EventSummary, OwnMembership, loss};
 use crate::node::cluster::{ClusterCommand, HandleEnds};
 use crate::node::core::Core;
-use crate::node::observers::{EventStream, Observed};
+use crate::node::observers::{EventStream, Observed, log_error};
 use crate::node::peer::Peer;
 use crate::node::shutdown;
 use crate::settings::WhenDowned;
@@ -289,7 +289,7 @@ impl Gossiper {
             ClusterCommand::Down { node, done } => {
                 let outcome = self.machine.handle_down_with_warnings(now(), &node);
                 if let Some(warnings) = outcome.as_ref().ok().filter(|it| !it.is_empty()) {
-                    tracing::warn!("declared dead by hand: {}", warnings.join("; "));
+                    warn(&format!("declared dead by hand: {}", warnings.join("; ")));
                 }
                 self.carry_out();
                 drop(done.send(outcome));
@@ -457,7 +457,7 @@ impl Gossiper {
             _ => Ok(()),
         };
         if let Err(error) = joined {
-            tracing::error!(%error, "not taking part in a cluster");
+            log_error(&error, "not taking part in a cluster");
         }
     }
 
@@ -472,8 +472,10 @@ impl Gossiper {
         if self.machine.poll_timeout().is_some_and(|due| due <= now) {
             self.note_traffic();
             if self.machine.phase() == Phase::Joining {
-                let is_unproven = is_unproven(&self.core, self.machine.known_elsewhere());
-                self.machine.handle_unproven(now, is_unproven);
+                let found = is_unproven(&self.core, self.machine.known_elsewhere());
+                if let Some(is_unproven) = found {
+                    self.machine.handle_unproven(now, is_unproven);
+                }
             }
             self.machine.handle_timeout(now);
         }
@@ -527,7 +529,7 @@ impl Gossiper {
             self.transmit(&transmit);
         }
         if let Some(decided) = self.machine.poll_decided() {
-            tracing::warn!("{decided}");
+            warn(&decided);
         }
         let events: Vec<ClusterEvent> = std::iter::from_fn(|| self.machine.poll_event()).collect();
         self.publish(&events);
@@ -547,7 +549,7 @@ impl Gossiper {
     fn transmit(&mut self, Transmit { to, pdu }: &Transmit) {
         self.buffer.clear();
         if let Err(error) = pdu::encode(pdu, &mut self.buffer) {
-            tracing::error!(%error, "gossip that cannot be written");
+            log_error(&error, "gossip that cannot be written");
             return;
         }
         if to == self.core.address() {
@@ -651,10 +653,14 @@ fn log(event: &ClusterEvent) {
         | ClusterEvent::DataCentreUnreachable(_)
         | ClusterEvent::Starved { .. }
         | ClusterEvent::Stopped(StopCause::Downed | StopCause::Removed | StopCause::Merged) => {
-            tracing::warn!("{event}");
+            warn(&event);
         }
         _ => tracing::info!("{event}"),
     }
+}
+
+fn warn(words: &dyn std::fmt::Display) {
+    tracing::warn!("{words}");
 }
 
 /// PDUs that are read before time has its turn.

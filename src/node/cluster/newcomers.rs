@@ -19,6 +19,7 @@ use crate::membership::explain::JoinProgress;
 use crate::membership::pdu::MembershipPdu;
 use crate::node::core::Core;
 use crate::node::errands::Errands;
+use crate::node::observers::log_error;
 use crate::transport::Privacy;
 
 /// What those have said who have yet to answer at their addresses.
@@ -71,7 +72,7 @@ impl Newcomers {
                 Ok(answer) => answer,
                 Err(error) => {
                     // Nobody knows whose dial that was. All of them ask again.
-                    tracing::error!(%error, "dialling a node that wants to be a member");
+                    log_error(&error, "dialling a node that wants to be a member");
                     *self = Self::default();
                     continue;
                 }

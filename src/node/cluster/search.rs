@@ -101,9 +101,12 @@ fn undialled(core: &Core, address: &Address) -> Option<String> {
         .then(|| DialError::UnknownScheme(scheme.to_owned()).to_string())
 }
 
-/// Returns whether a certificate or a secret keeps this node from all of these seeds that run, and
-/// one does.
-pub(crate) fn is_unproven<'a>(core: &Core, seeds: impl Iterator<Item = &'a Address>) -> bool {
+/// Returns whether a certificate or a secret keeps this node from all of these seeds that run.
+/// Nothing if none is heard: that does not prove those gone that have refused it.
+pub(crate) fn is_unproven<'a>(
+    core: &Core,
+    seeds: impl Iterator<Item = &'a Address>,
+) -> Option<bool> {
     // To a client they do not listen, though there is a link.
     let is_client = core.why_no_member(core.address()).is_some();
     let is_refused = |peer: &Peer| {
@@ -114,7 +117,7 @@ pub(crate) fn is_unproven<'a>(core: &Core, seeds: impl Iterator<Item = &'a Addre
         }
     };
     let running: Vec<_> = seeds.filter_map(|it| core.peers.view(it, is_refused)?).collect();
-    !running.is_empty() && !running.contains(&false)
+    (!running.is_empty()).then_some(!running.contains(&false))
 }
 
 /// Returns whether a link has failed over a certificate or a secret. Transports say that in words

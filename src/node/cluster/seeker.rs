@@ -30,8 +30,8 @@ use crate::node::cluster::spellings::{FoundSeeds, Spellings};
 use crate::node::cluster::{ClusterCommand, ClusterView};
 use crate::node::core::Core;
 use crate::node::errands::Errands;
-use crate::node::observers::log_over;
 use crate::node::observers::{EventStream, Observed};
+use crate::node::observers::{log_error, log_over};
 
 /// Keeps track of who the seeds of one node are.
 pub(crate) struct Seeker {
@@ -125,7 +125,7 @@ impl Seeker {
                         self.is_asking = false;
                         self.read(found, |parts| (&mut parts.found, &parts.source_fault));
                     }
-                    Err(error) => tracing::error!(%error, "looking for seeds"),
+                    Err(error) => log_error(&error, "looking for seeds"),
                 },
                 () = sleep_until(timer) => self.begin_round(),
             }

@@ -33,9 +33,14 @@ pub(crate) fn log_over(what: &str) {
     tracing::info!("{what}");
 }
 
+/// Logs an error that should not happen, and at what.
+pub(crate) fn log_error(error: &dyn std::fmt::Display, what: &str) {
+    tracing::error!(%error, "{what}");
+}
+
 /// Logs that this node has made a frame that is none, which is a bug.
 pub(crate) fn log_own_fault(fault: &dyn std::fmt::Display) {
-    tracing::error!(%fault, "a frame of this node's own");
+    log_error(fault, "a frame of this node's own");
 }
 
 /// Counts and publishes dead letters and events.

@@ -192,7 +192,7 @@ impl Membership {
     /// makes a new version each second could pass all others off as cut off.
     pub(super) fn downing_view(&self, now: Instant) -> View {
         let view = self.view();
-        let members: Vec<_> = view.neighbours().map(view_member).collect();
+        let mut members: Vec<_> = view.neighbours().map(view_member).collect();
         let table = self.gossip.reachability();
         // Rows between data centres are left out with the members of the others.
         let complaints = table.complaints().filter(|record| self.gossip.has_say(record.observer));
@@ -200,7 +200,7 @@ impl Membership {
             observer: record.observer.clone(),
             subject: record.subject.clone(),
         });
-        let leader = leader::decider(&view).cloned();
+        let leader = self.count_founders(&mut members).or(leader::decider(&view).cloned());
         let heard = self.heartbeats.heard(now).filter(|it| table.is_reachable_from(&self.own, it));
         let seen = self.gossip.seen().chain(heard).chain([&self.own]).cloned().collect();
         let known = View::new(self.own.clone(), leader, members, rows, seen);

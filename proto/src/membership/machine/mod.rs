@@ -40,6 +40,7 @@ mod bridging;
 mod downing;
 mod ending;
 mod events;
+mod founding;
 mod gossiping;
 mod interface;
 mod introducing;

@@ -206,7 +206,14 @@ impl Membership {
         } else if let Some(view) = self.downing.undecided() {
             view.clone()
         } else {
-            self.whole(self.view().neighbours().filter(|it| was_up(it)).map(as_up).collect())
+            let is_founding = self.is_founding();
+            self.whole(
+                self.view()
+                    .neighbours()
+                    .filter(|it| has_counted(it, is_founding))
+                    .map(as_up)
+                    .collect(),
+            )
         }
     }
 
@@ -216,11 +223,11 @@ impl Membership {
         if self.cluster.is_none() {
             return self.former_centres.clone();
         }
-        let mut all = Vec::new();
+        let (mut all, is_founding) = (Vec::new(), self.is_founding());
         for centre in centres::others(&self.gossip, self.profile.data_centre()) {
             let mut there = Vec::new();
             for member in self.gossip.members() {
-                if member.profile().data_centre() == centre && was_up(member) {
+                if member.profile().data_centre() == centre && has_counted(member, is_founding) {
                     there.push(as_up(member));
                 }
             }
@@ -480,8 +487,8 @@ fn addresses_of(
 
 /// Returns whether a member counted when the membership ended; that it was downed itself may be why
 /// it ended.
-fn was_up(member: &Member) -> bool {
-    member.up_number().is_some() && member.status() != MemberStatus::Exiting
+fn has_counted(member: &Member, is_founding: bool) -> bool {
+    (is_founding || member.up_number().is_some()) && member.status() != MemberStatus::Exiting
 }
 
 /// Nodes that are asked in one round, at least.
