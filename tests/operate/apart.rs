@@ -429,6 +429,29 @@ async fn nodes_that_are_named_and_away_have_their_whole_addresses_in_one_line() 
     assert!(text(&said.stdout).contains(&line), "{}", text(&said.stdout));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_first_seed_that_can_be_dialled_and_cannot_dial_forms_no_second_cluster() {
+    let shop = Authority::new("the shop");
+    let for_servers = shop.issue_with(&["127.0.0.1"], |params| {
+        params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
+    });
+    let mut settings = undecided();
+    settings.join.seed_timeout = Duration::from_secs(3);
+    let start = |identity| {
+        let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(Tls::new(identity));
+        node.cluster_settings(settings.clone()).standalone().start()
+    };
+    let first = start(shop.identity_of(&for_servers)).await.unwrap();
+    let member = start(shop.identity(&["127.0.0.1"])).await.unwrap();
+    member.cluster().join([member.address(), first.address()]).await.unwrap();
+    within("a cluster", member.cluster().when_up()).await.unwrap();
+    first.cluster().join([first.address(), member.address()]).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let said = first.cluster().explain().await.unwrap().to_string();
+    assert!(first.cluster().members().is_empty() && said.contains("not for this use"), "{said}");
+    assert!(!said.contains("told to leave") && !said.contains("firewalls"), "{said}");
+}
+
 /// Waits until the first of these nodes has all of them up.
 async fn all_up(nodes: &[Node]) {
     let up = || nodes[0].cluster().members().iter().filter(|it| it.up_number().is_some()).count();

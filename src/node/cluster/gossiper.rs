@@ -472,7 +472,7 @@ impl Gossiper {
         if self.machine.poll_timeout().is_some_and(|due| due <= now) {
             self.note_traffic();
             if self.machine.phase() == Phase::Joining {
-                let found = is_unproven(&self.core, self.machine.known_elsewhere());
+                let found = is_unproven(&self.core, &self.machine);
                 if let Some(is_unproven) = found {
                     self.machine.handle_unproven(now, is_unproven);
                 }

@@ -141,7 +141,12 @@ fn lets_in(pdu: &MembershipPdu) -> bool {
 }
 
 fn report(core: &Core, node: &UniqueAddress, why: &str) {
+    if let Some(peer) = core.peers.get(node.address()) {
+        peer.view().last_why = Some(why.to_owned());
+    }
     let why = match core.privacy(node.address().scheme()) {
+        // It does answer, and the fault is here.
+        _ if why.contains(super::search::CERTIFICATE) => why.to_owned(),
         Some(Privacy::Plaintext) => {
             format!("it wants to be a member, and may not be dialled: {why}")
         }

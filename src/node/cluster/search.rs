@@ -13,8 +13,8 @@ use crate::membership::state::ClusterState;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::observers::{OF_CLIENT, caller};
-use crate::node::peer::Peer;
 use crate::node::peer::input::DialError;
+use crate::node::peer::{AssociationView, Peer};
 
 /// The watch over a search that does not get on, which is reported less and less often.
 #[derive(Debug, Default)]
@@ -55,6 +55,9 @@ pub(crate) fn explain_silence(core: &Core, machine: &Membership, explanation: &m
             let view = peer.view();
             let Some(since) = view.up_since else { return view.last_why.clone() };
             let is_mute = is_heeded && !view.takes_for_client && !machine.has_heard(now(), address);
+            if is_mute && is_refused_one_way(&view) {
+                return view.last_why.clone();
+            }
             // A link outlasts a cut for a while. A quiet one is heard after each ping, if late.
             let is_heard =
                 (now() - peer.heard_at()) / 3 * 2 < core.settings.association.ping_interval;
@@ -101,23 +104,29 @@ fn undialled(core: &Core, address: &Address) -> Option<String> {
         .then(|| DialError::UnknownScheme(scheme.to_owned()).to_string())
 }
 
-/// Returns whether a certificate or a secret keeps this node from all of these seeds that run.
+/// Returns whether a certificate or a secret keeps this node from all of its seeds that run.
 /// Nothing if none is heard: that does not prove those gone that have refused it.
-pub(crate) fn is_unproven<'a>(
-    core: &Core,
-    seeds: impl Iterator<Item = &'a Address>,
-) -> Option<bool> {
+pub(crate) fn is_unproven(core: &Core, machine: &Membership) -> Option<bool> {
     // To a client they do not listen, though there is a link.
     let is_client = core.why_no_member(core.address()).is_some();
     let is_refused = |peer: &Peer| {
         let view = peer.view();
         match view.up_since {
-            Some(_) => Some(is_client),
+            Some(_) => Some(
+                is_client || !machine.has_heard(now(), &peer.address) && is_refused_one_way(&view),
+            ),
             None => view.last_why.as_deref().is_some_and(is_about_proof).then_some(true),
         }
     };
-    let running: Vec<_> = seeds.filter_map(|it| core.peers.view(it, is_refused)?).collect();
+    let running: Vec<_> =
+        machine.known_elsewhere().filter_map(|it| core.peers.view(it, is_refused)?).collect();
     (!running.is_empty()).then_some(!running.contains(&false))
+}
+
+/// Returns whether a peer has dialled this node, whose own dials fail over a certificate. What it
+/// says of its cluster does not count then.
+fn is_refused_one_way(view: &AssociationView) -> bool {
+    view.answered != view.peer && view.last_why.as_deref().is_some_and(is_about_proof)
 }
 
 /// Returns whether a link has failed over a certificate or a secret. Transports say that in words
@@ -194,7 +203,8 @@ pub(crate) fn unproven(core: &Core, state: &ClusterState) -> Vec<NodeEvent> {
     };
     let mut going_on = Vec::new();
     for (at, event) in &alarms {
-        let is_outdated = alarms.iter().any(|(later, other)| later > at && outdates(other, event));
+        let is_outdated =
+            alarms.iter().any(|(later, other)| later > at && outdates(other, event, *later - *at));
         match is_outdated || is_over(*at, event) {
             true => core.observers.mended(*at, event),
             false => going_on.push(event.clone()),
@@ -203,14 +213,18 @@ pub(crate) fn unproven(core: &Core, state: &ClusterState) -> Vec<NodeEvent> {
     going_on
 }
 
-/// Returns whether a later refusal is of the same node, which was started again since.
-fn outdates(later: &NodeEvent, earlier: &NodeEvent) -> bool {
+/// Returns whether a later refusal is of the same node, which was started again since, or has
+/// not been refused for the earlier reason for some time.
+fn outdates(later: &NodeEvent, earlier: &NodeEvent, between: Duration) -> bool {
     use NodeEvent::HandshakeRefused as Refused;
     match (later, earlier) {
         (
-            Refused { peer: Some(peer), uid: Some(uid), .. },
-            Refused { peer: Some(before), uid: Some(uid_before), .. },
-        ) => peer == before && uid != uid_before,
+            Refused { peer: Some(peer), uid, .. },
+            Refused { peer: Some(before), uid: uid_before, .. },
+        ) => {
+            let is_another = uid.is_some() && uid_before.is_some() && uid != uid_before;
+            peer == before && (is_another || between > TO_ANSWER)
+        }
         _ => false,
     }
 }
@@ -334,7 +348,7 @@ const MUTE: &str = "there is a link, and no answer, as from a node that was told
 /// Time from the begin of a link until an answer is missed.
 const TO_ANSWER: Duration = Duration::from_secs(3);
 /// What the transports call the certificate that they show.
-const CERTIFICATE: &str = "the certificate of this node";
+pub(super) const CERTIFICATE: &str = "the certificate of this node";
 /// Time after which a search that does not get on is reported.
 const FIRST_REPORT: Duration = Duration::from_secs(10);
 /// Longest time between two reports.
@@ -397,5 +411,15 @@ mod tests {
         assert!(is_about_proof("the peer wants a certificate, and this node has none"));
         assert!(!is_about_proof("there is no /run/secrets/certificate-1.sock"));
         assert!(!is_about_proof(&Refusal::System { system: "secrets".to_owned() }.to_string()));
+    }
+
+    #[test]
+    fn a_refusal_that_has_not_come_again_gives_way_to_a_later_one_of_the_same_node() {
+        let of = |host: &str| {
+            let peer = format!("tls://Shop@{host}:1").parse().ok();
+            NodeEvent::HandshakeRefused { peer, uid: None, why: String::new() }
+        };
+        let is_old = |(host, seconds)| outdates(&of(host), &of("a"), Duration::from_secs(seconds));
+        assert_eq!([("a", 1), ("a", 9), ("b", 9)].map(is_old), [false, true, false]);
     }
 }

@@ -68,6 +68,7 @@ impl Wrong {
 
     /// Adds who says so, and what comes of it.
     #[must_use]
+    #[inline]
     pub(super) fn according_to(mut self, observers: &[UniqueAddress], outcome: Outcome) -> Self {
         self.outcome = outcome;
         self.observers = observers.iter().cloned().collect();
@@ -76,6 +77,7 @@ impl Wrong {
 
     /// Returns whether a node is among those that it is about.
     #[must_use]
+    #[inline]
     pub fn is_about(&self, node: &Address) -> bool {
         self.nodes.contains_key(node)
     }
@@ -139,6 +141,7 @@ impl From<String> for Wrong {
 }
 
 impl fmt::Display for Wrong {
+    #[inline]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<_> = self.nodes.values().collect();
         let mut line = list(&names);

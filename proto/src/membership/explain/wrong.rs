@@ -269,6 +269,7 @@ impl Island {
         self.outlook != IslandOutlook::Reuniting || self.known_for >= LONG_ABOUT
     }
 
+    #[inline]
     fn wrong(&self) -> Wrong {
         Wrong::of_one(self.member.address(), &self.member, self.said())
     }
@@ -285,6 +286,7 @@ impl Island {
 }
 
 impl Waiting {
+    #[inline]
     fn wrong(&self) -> Wrong {
         let Self { node, status, reason } = self;
         let of_several = format!("are {status}: {reason}").replace(" its ", " their ");
