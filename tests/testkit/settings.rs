@@ -100,6 +100,21 @@ async fn of_a_cluster_that_is_too_small_to_come_up_the_larger_side_goes_on_alone
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_larger_side_of_one_that_is_too_small_goes_on_whoever_is_shut_down() {
+    for (leaver, staying) in [(4, 2), (1, 3)] {
+        let network = start(5, |_, node| at_least(6, node)).await;
+        let before = network.node(2).unwrap().unique_address();
+        network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
+        sleep(Duration::from_secs(1)).await;
+        let report = network.node(leaver).unwrap().shutdown(LONG).await;
+        sleep(LONG).await;
+        let node = network.node(2).unwrap();
+        assert_eq!((node.unique_address(), node.cluster().members().len()), (before, staying));
+        assert!(leaver == 4 || !report.has_left, "those that go on have not heard of it");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_first_seed_whose_secret_was_refused_takes_no_silence_for_the_end_of_the_others() {
     let secrets = |number, node: NodeBuilder| match number {
         0 => node.shared_secret("6f1ed002ab5595859014ebf0951522d9"),

@@ -90,7 +90,17 @@ impl<'a> Perspective<'a> {
     }
 
     fn not_seen(&self) -> Vec<&'a UniqueAddress> {
-        let is_first = !self.neighbours().any(|member| member.status().takes_part());
+        let (mut is_led, mut has_come_up) = (false, false);
+        for member in self.gossip.members() {
+            is_led |=
+                member.status().takes_part() && member.profile().data_centre() == self.data_centre;
+            has_come_up |= member.up_number().is_some();
+            if is_led && has_come_up {
+                break;
+            }
+        }
+        // One that leaves before anybody has come Up does not agree for all.
+        let is_first = !is_led || !has_come_up;
         let matters = |member: &&Member| {
             let status = member.status();
             if is_first {

@@ -26,9 +26,16 @@ impl Membership {
             return None;
         }
         let (missing, mut decider) = (self.view().unreachable(), None);
+        // Who leaves leads here, and may have let others go of whom this side does not know it.
+        let mut is_led_there = false;
+        for member in &*members {
+            let leaves = matches!(member.status, ViewStatus::Leaving | ViewStatus::Exiting);
+            is_led_there |= leaves && missing.contains(&member.address);
+        }
         for member in members {
             let is_missing = member.address != self.own && missing.contains(&member.address);
-            let is_known = member.status.is_arriving() && self.agreed.contains_key(&member.address);
+            let stays = member.status.is_arriving() || member.status.is_counted() && !is_led_there;
+            let is_known = stays && self.agreed.contains_key(&member.address);
             if is_known || is_missing && member.status.is_downable() {
                 // All are of one age, so their addresses decide, by which they would come Up too.
                 (member.status, member.up_number) = (ViewStatus::Up, 1);
