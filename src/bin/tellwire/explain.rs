@@ -109,13 +109,16 @@ async fn ask(
         said => return Ok((admin, said.map_err(Silence::Failed))),
     }
     let directly = async {
-        let direct = connection.to(&admin.address(), &[]).await?;
+        let direct = connection.to(&admin.address(), &[]).await.ok()?;
         let said = question(&direct).await.map_err(|error| Silence::of_dial(&error));
-        Ok((direct, said))
+        Some((direct, said))
     };
-    let asked = timeout(DIRECTLY, directly).await;
-    asked
-        .unwrap_or_else(|_| Ok((admin, Err(Silence::Closed(format!("no answer in {DIRECTLY:?}"))))))
+    let why = match timeout(DIRECTLY, directly).await {
+        Ok(Some(asked)) => return Ok(asked),
+        Ok(None) => "this command cannot dial such an address".to_owned(),
+        Err(_) => format!("no answer in {DIRECTLY:?}"),
+    };
+    Ok((admin, Err(Silence::Closed(why))))
 }
 
 /// Returns the other members that can be asked.
