@@ -12,7 +12,9 @@ use std::time::Duration;
 use fastrand::Rng;
 use tellwire::Node;
 use tellwire::admin::Admin;
-use tellwire::membership::downing::{Alone, KeepOldest};
+use tellwire::membership::downing::{
+    Alone, DownAll, KeepMajority, KeepOldest, StableAfter, StaticQuorum, Unstable,
+};
 use tellwire::membership::settings::ClusterSettings;
 use tellwire::membership::{MemberStatus, Phase};
 use tellwire::node::{Context, NodeBuilder, Peers};
@@ -30,7 +32,7 @@ use crate::singletons::{Books, Only, SLOW};
 #[test]
 fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
     // A newcomer's only acquaintances are one that is started again, and one that leaves.
-    let setting = Setting { centres: 1, seeds: 3, has_files: false, minimum: 0, rare: &[2088] };
+    let setting = Setting { rare: &[2088], ..USUAL };
     play(setting, async |story| {
         story.order_anything().await;
     });
@@ -38,14 +40,14 @@ fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
 
 #[test]
 fn with_a_minimum_whatever_is_ordered_nothing_is_wrong_in_the_end() {
-    let setting = Setting { centres: 1, seeds: 2, has_files: false, minimum: 4, rare: &[] };
+    let setting = Setting { seeds: 2, minimum: 4, ..USUAL };
     play(setting, async |story| story.order_anything().await);
 }
 
 #[test]
 fn however_nodes_come_to_a_parted_cluster_below_its_minimum_the_singleton_never_runs_twice() {
     // Each side is left with one founder, and gets enough newcomers.
-    let setting = Setting { centres: 1, seeds: 6, has_files: false, minimum: 3, rare: &[11] };
+    let setting = Setting { seeds: 6, minimum: 3, rare: &[11], ..USUAL };
     play(setting, async |story| {
         for node in 0..story.size {
             story.network.crash(node).await.unwrap();
@@ -73,7 +75,7 @@ fn however_nodes_come_to_a_parted_cluster_below_its_minimum_the_singleton_never_
 #[test]
 fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
     // A Welcome is lost, and the only member that is left is no seed.
-    let setting = Setting { centres: 1, seeds: 3, has_files: false, minimum: 0, rare: &[1869] };
+    let setting = Setting { rare: &[1869], ..USUAL };
     play(setting, async |story| {
         story.waits = &[200, 1_000, 2_000, 6_000];
         for _ in 0..story.rng.u8(6..=20) {
@@ -92,7 +94,7 @@ fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
 #[test]
 fn whoever_leaves_in_trouble_the_singleton_never_runs_twice() {
     // A node is Down when its own decision is due.
-    let setting = Setting { centres: 1, seeds: 3, has_files: false, minimum: 0, rare: &[1838] };
+    let setting = Setting { rare: &[1838], ..USUAL };
     play(setting, async |story| {
         for _ in 0..story.rng.u8(2..=6) {
             match story.rng.u8(0..3) {
@@ -118,7 +120,7 @@ fn with_data_centres_a_busy_singleton_never_runs_twice_however_nodes_are_started
 }
 
 fn restart_in_order(centres: usize) {
-    let setting = Setting { centres, seeds: 6, has_files: false, minimum: 0, rare: &[] };
+    let setting = Setting { centres, seeds: 6, ..USUAL };
     play(setting, async |story| {
         story.waits = &[200, 1_000, 4_000];
         for _ in 0..story.rng.u8(8..=24) {
@@ -137,7 +139,7 @@ fn restart_in_order(centres: usize) {
 #[test]
 fn with_members_files_the_singleton_never_runs_twice_whoever_is_killed_and_started() {
     // Two nodes form a cluster at the same moment.
-    let setting = Setting { centres: 1, seeds: 6, has_files: true, minimum: 0, rare: &[343, 489] };
+    let setting = Setting { seeds: 6, has_files: true, rare: &[343, 489], ..USUAL };
     play(setting, async |story| {
         // Once, as nodes that change sides may count for both. So may one that reaches both, with
         // an old file: that takes a lease, and fails about one story in a thousand (1079).
@@ -148,7 +150,7 @@ fn with_members_files_the_singleton_never_runs_twice_whoever_is_killed_and_start
 
 #[test]
 fn with_members_files_the_singleton_never_runs_twice_whoever_has_another_strategy() {
-    let setting = Setting { centres: 1, seeds: 6, has_files: true, minimum: 0, rare: &[] };
+    let setting = Setting { seeds: 6, has_files: true, ..USUAL };
     play(setting, async |story| {
         for _ in 0..story.rng.u8(3..=10) {
             match story.rng.u8(0..8) {
@@ -168,7 +170,7 @@ fn with_members_files_the_singleton_never_runs_twice_whoever_has_another_strateg
 #[test]
 fn with_data_centres_the_singleton_never_runs_twice_whoever_is_killed_and_started() {
     // Two of three data centres are started again behind the cut.
-    let setting = Setting { centres: 3, seeds: 6, has_files: true, minimum: 0, rare: &[71] };
+    let setting = Setting { centres: 3, seeds: 6, has_files: true, rare: &[71], ..USUAL };
     play(setting, async |story| {
         if story.rng.bool() {
             story.cut_centre_off()
@@ -181,7 +183,7 @@ fn with_data_centres_the_singleton_never_runs_twice_whoever_is_killed_and_starte
 
 #[test]
 fn with_data_centres_whatever_is_ordered_nothing_is_wrong_in_the_end() {
-    let setting = Setting { centres: 3, seeds: 3, has_files: false, minimum: 0, rare: &[] };
+    let setting = Setting { centres: 3, ..USUAL };
     play(setting, async |story| {
         story.cut_centre_off();
         story.order_anything().await;
@@ -191,13 +193,10 @@ fn with_data_centres_whatever_is_ordered_nothing_is_wrong_in_the_end() {
 #[test]
 fn whatever_is_ordered_all_entities_groups_and_states_are_there_in_the_end() {
     for centres in [1, 3] {
-        play(
-            Setting { centres, seeds: 3, has_files: false, minimum: 0, rare: &[] },
-            async |story| {
-                story.add_services().await;
-                story.order_anything().await;
-            },
-        );
+        play(Setting { centres, ..USUAL }, async |story| {
+            story.add_services().await;
+            story.order_anything().await;
+        });
     }
 }
 
@@ -205,28 +204,75 @@ fn whatever_is_ordered_all_entities_groups_and_states_are_there_in_the_end() {
 fn with_members_files_no_entity_runs_twice_whoever_is_killed_and_started() {
     // In 3, the coordinator is killed before the next one has heard of all newcomers.
     for centres in [1, 3] {
-        play(
-            Setting { centres, seeds: 6, has_files: true, minimum: 0, rare: &[] },
-            async |story| {
-                story.add_services().await;
-                match centres > 1 && story.rng.bool() {
-                    true => story.cut_centre_off(),
-                    false => story.change_network(),
-                }
-                story.kill_and_start().await;
-            },
-        );
+        play(Setting { centres, seeds: 6, has_files: true, ..USUAL }, async |story| {
+            story.add_services().await;
+            match centres > 1 && story.rng.bool() {
+                true => story.cut_centre_off(),
+                false => story.change_network(),
+            }
+            story.kill_and_start().await;
+        });
     }
 }
 
 #[test]
 fn whoever_is_mute_or_deaf_nothing_runs_twice() {
-    play(Setting { centres: 1, seeds: 6, has_files: true, minimum: 0, rare: &[] }, async |story| {
+    play(Setting { seeds: 6, has_files: true, ..USUAL }, async |story| {
         story.add_services().await;
         story.cut_one_direction();
         story.wait().await;
         story.kill_and_start().await;
     });
+}
+
+#[test]
+fn whatever_is_set_and_ordered_all_is_decided_and_nothing_is_wrong_in_the_end() {
+    play(Setting { is_drawn: true, ..USUAL }, async |story| {
+        story.give_orders().await;
+        if story.rng.bool() {
+            story.is_all_decided().await;
+        }
+        story.mend().await;
+    });
+}
+
+#[test]
+fn whatever_is_set_nothing_runs_twice_with_members_files() {
+    // The node that has formed a cluster without a member is killed while it waits for that.
+    play(
+        Setting { seeds: 6, has_files: true, is_drawn: true, rare: &[440], ..USUAL },
+        async |story| {
+            story.add_services().await;
+            story.change_network();
+            story.kill_and_start().await;
+        },
+    );
+}
+
+/// Draws what a cluster of this size has in place of the usual settings.
+fn draw_settings(rng: &mut Rng, size: usize) -> ClusterSettings {
+    let mut settings = ClusterSettings::default();
+    let seconds = Duration::from_secs;
+    settings.minimum.members = if rng.u8(0..3) == 0 { rng.usize(2..=size) } else { 0 };
+    settings.weakly_up_after = rng.choice([None, Some(1), Some(7), Some(30)]).unwrap().map(seconds);
+    settings.downing.unstable = if rng.bool() { Unstable::Wait } else { Unstable::DownAll };
+    if rng.bool() {
+        settings.downing.stable_after = StableAfter::Fixed(seconds(rng.u64(6..=12)));
+    }
+    settings
+}
+
+/// Gives a node one of the strategies; 0 is the usual one.
+fn with_strategy(node: NodeBuilder, strategy: u8, size: usize) -> NodeBuilder {
+    match strategy {
+        0 => node,
+        1 => node.downing(KeepMajority::new().with_role("even")),
+        2 => node.downing(StaticQuorum::new((size / 2 + 1).try_into().unwrap())),
+        3 => node.downing(KeepOldest::new(Alone::Keep)),
+        4 => node.downing(KeepOldest::new(Alone::Down)),
+        5 => node.downing(KeepOldest::new(Alone::Down).with_role("even")),
+        _ => node.downing(DownAll),
+    }
 }
 
 /// Plays the usual stories, and those with a `rare` turn unless a variable says which.
@@ -253,6 +299,8 @@ struct Setting {
     has_files: bool,
     /// Members that it takes for any to come up, unless there are fewer nodes.
     minimum: usize,
+    /// Whether the strategy and the settings of the cluster are drawn, `minimum` among them.
+    is_drawn: bool,
     rare: &'static [u64],
 }
 
@@ -291,7 +339,8 @@ struct Story {
 }
 
 impl Story {
-    async fn begin(seed: u64, Setting { centres, seeds, has_files, minimum, .. }: Setting) -> Self {
+    async fn begin(seed: u64, setting: Setting) -> Self {
+        let Setting { centres, seeds, has_files, minimum, is_drawn, .. } = setting;
         let mut rng = Rng::with_seed(seed);
         let (size, is_leased) = (rng.usize(2..=6), rng.u8(0..3) == 0);
         let jitter = Duration::from_millis(rng.choice([0, 20, 150]).unwrap());
@@ -299,10 +348,21 @@ impl Story {
         let unlike = Arc::<AtomicU8>::default();
         let bits = Arc::clone(&unlike);
         let centres = if centres > 1 { rng.usize(2..=centres) } else { 1 };
+        let (mut settings, mut strategy) = (ClusterSettings::default(), 0);
+        settings.minimum.members = minimum.min(size);
+        let mut start =
+            format!("TELLWIRE_SEED={seed}: {size} nodes in {centres}, lease: {is_leased}");
+        if is_drawn {
+            (settings, strategy) = (draw_settings(&mut rng, size), rng.u8(0..7));
+            let drawn = (&settings.minimum.members, settings.weakly_up_after, &settings.downing);
+            start = format!("{start}, strategy {strategy}, {drawn:?}");
+        }
+        let minimum = settings.minimum.members;
         let each = move |number: usize, node: NodeBuilder| {
-            let mut settings = ClusterSettings::default();
-            settings.minimum.members = minimum.min(size);
-            let node = node.preset(Preset::Lan).cluster_settings(settings).admin(Peers::Any);
+            let node =
+                node.preset(Preset::Lan).cluster_settings(settings.clone()).admin(Peers::Any);
+            let node = node.roles((is_drawn && (number / centres) % 2 == 0).then_some("even"));
+            let node = with_strategy(node, strategy, size.div_ceil(centres));
             let node =
                 if centres > 1 { node.data_centre(format!("c{}", number % centres)) } else { node };
             let file = folder.path().join(number.to_string());
@@ -315,7 +375,6 @@ impl Story {
         let network =
             network.jitter(jitter).invariants(Vec::new()).trace_lines(0).start().await.unwrap();
         network.members().all_up(size).await;
-        let start = format!("TELLWIRE_SEED={seed}: {size} nodes in {centres}, lease: {is_leased}");
         let mut story = Self {
             rng,
             size,
@@ -339,6 +398,14 @@ impl Story {
     }
 
     async fn order_anything(&mut self) {
+        self.give_orders().await;
+        self.mend().await;
+        if self.is_leased {
+            self.has_run_once_at_a_time();
+        }
+    }
+
+    async fn give_orders(&mut self) {
         for _ in 0..self.rng.u8(3..=10) {
             match self.rng.u8(0..10) {
                 0..=2 => self.change_network(),
@@ -348,10 +415,6 @@ impl Story {
                 _ => self.start().await,
             }
             self.wait().await;
-        }
-        self.mend().await;
-        if self.is_leased {
-            self.has_run_once_at_a_time();
         }
     }
 
@@ -586,6 +649,21 @@ impl Story {
         }
     }
 
+    /// Checks that no decision stays due, while the trouble lasts.
+    async fn is_all_decided(&self) {
+        sleep(LONG).await;
+        for node in self.staying().values() {
+            for second in 0.. {
+                let explanation = node.cluster().explain().await.unwrap();
+                if explanation.downing.as_ref().is_none_or(|it| !it.due_in.is_zero()) {
+                    break;
+                }
+                self.require(second < 20, &explanation.to_string());
+                sleep(Duration::from_secs(1)).await;
+            }
+        }
+    }
+
     /// Checks that those that stay are Up, and no others, and that all reach the one singleton.
     async fn are_one_cluster(&self) {
         let staying = self.staying();
@@ -641,6 +719,8 @@ impl Story {
     }
 }
 
+const USUAL: Setting =
+    Setting { centres: 1, seeds: 3, has_files: false, minimum: 0, is_drawn: false, rare: &[] };
 /// Stories of each kind.
 const SEEDS: u64 = 6;
 /// Time in which all is decided, and nothing is said any more of what is over.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use tellwire::admin::Admin;
-use tellwire::membership::downing::{KeepMajority, StaticQuorum};
+use tellwire::membership::downing::{KeepMajority, StaticQuorum, Unstable};
 use tellwire::membership::settings::{ClusterSettings, Islands};
 use tellwire::node::{Context, Peers};
 use tellwire::testkit::Network;
@@ -13,7 +13,10 @@ use tokio::time::sleep;
 
 const LONG: Duration = Duration::from_secs(60);
 
-async fn start(nodes: usize, each: fn(usize, NodeBuilder) -> NodeBuilder) -> Network {
+async fn start(
+    nodes: usize,
+    each: impl Fn(usize, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
+) -> Network {
     let each = move |number, node: NodeBuilder| each(number, node.admin(Peers::Any));
     let network = Network::builder(nodes).seeds([0, 1]).each(each).invariants(Vec::new());
     let network = network.start().await.unwrap();
@@ -80,7 +83,7 @@ async fn two_clusters_that_are_too_small_become_one_and_say_that_in_one_line() {
     sleep(2 * LONG).await;
     assert!(network.nodes().iter().all(|node| node.cluster().members().len() == 3));
     let said = said(&network, 2).await;
-    assert!(matches!(&said[..], [it] if it.contains("`minimum`")), "{said:#?}");
+    assert!(matches!(&said[..], [it] if it.contains("`minimum` (3 of 4)")), "{said:#?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -160,6 +163,11 @@ async fn a_strategy_that_can_keep_no_side_is_wrong_before_anybody_is_lost() {
             start(nodes, |_, node| node.downing(StaticQuorum::new(2.try_into().unwrap()))).await;
         assert_eq!(said(&network, 0).await.concat().matches("3 at most").count(), lines);
     }
+    for (nodes, lines) in [(3, 0), (2, 1)] {
+        let network =
+            start(nodes, |_, node| node.downing(StaticQuorum::new(3.try_into().unwrap()))).await;
+        assert_eq!(said(&network, 0).await.concat().matches("3 at least").count(), lines);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -177,4 +185,56 @@ async fn a_refusal_is_over_with_the_cluster_that_has_refused() {
     sleep(Duration::from_secs(3)).await;
     let said = said(&network, 2).await.concat();
     assert!(said.contains("cannot talk to") && !said.contains("does not let it in"), "{said}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn newcomers_that_cannot_come_up_give_up_when_the_last_full_member_is_lost() {
+    let patient = |_, node: NodeBuilder| {
+        let mut settings = ClusterSettings::default();
+        (settings.minimum.members, settings.downing.unstable) = (3, Unstable::Wait);
+        node.cluster_settings(settings)
+    };
+    let network = start(3, patient).await;
+    for node in [1, 2] {
+        network.node(node).unwrap().shutdown(LONG).await;
+    }
+    sleep(LONG).await;
+    let newcomer = network.restart(1).await.unwrap();
+    sleep(LONG).await;
+    assert_eq!(newcomer.cluster().members().len(), 2);
+    network.crash(0).await.unwrap();
+    sleep(LONG / 3).await;
+    assert_eq!(newcomer.cluster().members(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_stalls_keeps_no_other_one_from_being_ready() {
+    for stalled in 0..3 {
+        let network = start(3, |_, node| node).await;
+        network.isolate(stalled).unwrap();
+        for other in (0..3).filter(|it| *it != stalled) {
+            let state = network.node(other).unwrap().state::<()>("any");
+            tokio::time::timeout(Duration::from_millis(500), state.when_ready()).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_go_by_their_members_files_count_by_role_as_their_cluster_did() {
+    for (with_role, members) in [(0, [1, 0, 0]), (1, [0, 2, 2])] {
+        let folder = tempfile::tempdir().unwrap();
+        let each = move |number: usize, node: NodeBuilder| {
+            node.members_file(folder.path().join(number.to_string()))
+                .roles((number == with_role).then_some("db"))
+                .downing(KeepMajority::new().with_role("db"))
+        };
+        let network = start(3, each).await;
+        network.isolate(0).unwrap();
+        for node in [1, 2] {
+            network.restart(node).await.unwrap();
+        }
+        sleep(LONG).await;
+        let found = network.nodes().into_iter().map(|it| it.cluster().members().len());
+        assert_eq!(Vec::from_iter(found), members);
+    }
 }

@@ -119,6 +119,8 @@ pub struct TableError {
 impl SchemaTable {
     /// Lists what a registry holds.
     #[must_use]
+    // Inline, like `changes_to`: only tests ask, and other programs are spared compiling two sorts.
+    #[inline]
     pub fn of(registry: &CodecRegistry) -> Self {
         let mut entries: Vec<_> = registry.iter().collect();
         entries.sort_by_key(|entry| (entry.manifest(), entry.rank(), entry.codec()));
@@ -133,6 +135,7 @@ impl SchemaTable {
 
     /// Lists what has changed from this table to a later one, in the order of the manifests.
     #[must_use]
+    #[inline]
     pub fn changes_to(&self, later: &Self) -> Vec<Change> {
         let mut changes = Vec::new();
         for (manifest, before) in &self.rows {

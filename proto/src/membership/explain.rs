@@ -70,6 +70,8 @@ pub struct Explanation {
     pub turned_away: Vec<(Address, JoinRefusal)>,
     /// Which values such nodes have in place of the cluster's, in words.
     pub(super) contrasts: Vec<(Address, String)>,
+    /// How far the members are from the minimum, in words.
+    pub(super) lack: Option<String>,
     /// Nodes that were members with this one before its cluster was formed anew, and are not back.
     pub missing: Vec<Missing>,
     /// Members that are not Up yet, and why.
@@ -395,8 +397,8 @@ impl fmt::Display for JoinProgress {
                     }
                     None => write!(
                         f,
-                        "waits for one that is a member, or for the first seed, which forms a cluster \
-                         if no other seed is in one; {WAY_OUT}",
+                        "waits for one that is a member; the first seed forms a cluster once it \
+                         knows that no other seed is in one; {WAY_OUT}",
                     ),
                 }
             }

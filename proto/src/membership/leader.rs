@@ -34,11 +34,19 @@ impl Minimum {
     /// Returns whether a state has enough members.
     #[must_use]
     pub fn is_met(&self, gossip: &Gossip) -> bool {
-        let count = |role: &Label| {
-            gossip.members().filter(|member| member.profile().has_role(role.as_str())).count()
-        };
-        gossip.member_count() >= self.members
-            && self.of_role.iter().all(|(role, least)| count(role) >= *least)
+        self.lack(gossip).is_none()
+    }
+
+    /// Says how many members a state has, and how many it needs, if they are too few.
+    pub(super) fn lack(&self, gossip: &Gossip) -> Option<String> {
+        for (role, least) in &self.of_role {
+            let count = gossip.members().filter(|it| it.profile().has_role(role.as_str())).count();
+            if count < *least {
+                return Some(format!("{count} of {least} with the role `{role}`"));
+            }
+        }
+        let (count, least) = (gossip.member_count(), self.members);
+        (count < least).then(|| format!("{count} of {least}"))
     }
 }
 

@@ -107,6 +107,7 @@ impl ClusterPlan {
                     known.cluster,
                     known.members,
                     &centres,
+                    &known.roles,
                 )?;
             }
             Some((Use::AskToo, Remembered { mut members, .. })) => {

@@ -8,8 +8,9 @@
 //! tcp://Shop@10.0.0.7:2551
 //! ```
 //! A node that is let into another cluster than that of its file remembers that one at once, with
-//! `# entering` and its own address in a last line: it does not count there before it is up.
-//! Where there are several data centres, a line `# in north: ADDRESS` follows for each member.
+//! `# entering` and its own address in a line: it does not count there before it is up.
+//! Where there are several data centres, a line `# in north: ADDRESS` follows for each member,
+//! and `# as db: ADDRESS` for each role that one has.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Seek, Write};
@@ -29,7 +30,7 @@ use crate::membership::member::{Member, MemberStatus};
 use crate::node::cluster::Cluster;
 use crate::node::cluster::ClusterView;
 use crate::node::cluster::seeds::{SeedError, SeedRules};
-use crate::node::cluster::seeds_file::SeedsFile;
+use crate::node::cluster::seeds_file::{LONGEST, SeedsFile};
 use crate::node::core::Core;
 use crate::node::errands::Errands;
 use crate::node::observers::log_over;
@@ -42,6 +43,8 @@ pub(crate) struct Remembered {
     pub(crate) members: Vec<Address>,
     /// The data centre of each of them; empty if all are in one.
     centres: Vec<String>,
+    /// Each role with who has it: the strategy may count by them.
+    pub(crate) roles: Vec<(String, Address)>,
     /// Whether this node was let in, and is not among them since it was not up yet.
     pub(crate) is_entering: bool,
 }
@@ -106,15 +109,18 @@ impl MembersFile {
         let is_entering = text.lines().any(|line| line.trim() == self.entering());
         let members = file.read()?;
         let mut centres = vec![String::new(); members.len()];
+        let mut roles = Vec::new();
         for line in text.lines() {
-            let said = line.trim().strip_prefix(IN).and_then(|it| it.split_once(": "));
-            let Some((centre, member)) = said else { continue };
-            if let Some(place) = members.iter().position(|it| it.as_str() == member) {
+            let Some((said, member)) = line.trim().rsplit_once(": ") else { continue };
+            let Some(place) = members.iter().position(|it| it.as_str() == member) else { continue };
+            if let Some(centre) = said.strip_prefix(IN) {
                 centre.clone_into(&mut centres[place]);
+            } else if let Some(role) = said.strip_prefix(AS) {
+                roles.push((role.to_owned(), members[place].clone()));
             }
         }
         let centres = if_several(centres);
-        Ok(Some(Remembered { cluster: ClusterId::new(id), members, centres, is_entering }))
+        Ok(Some(Remembered { cluster: ClusterId::new(id), members, centres, roles, is_entering }))
     }
 
     /// Returns the line that says that this node is not up yet: a comment to earlier versions.
@@ -131,6 +137,14 @@ impl MembersFile {
         }
         if remembered.is_entering {
             text += &format!("{}\n", self.entering());
+        }
+        let without_roles = text.len();
+        for (role, member) in &remembered.roles {
+            text += &format!("{AS}{role}: {member}\n");
+        }
+        if text.len() as u64 >= LONGEST {
+            // No version would read it, and a part of them would be wrong.
+            text.truncate(without_roles);
         }
         let mut path = self.path.clone();
         for _ in 0..MOST_LINKS {
@@ -269,7 +283,13 @@ fn remember(view: &ClusterView) -> Option<Remembered> {
     let members: Vec<_> = oldest.iter().map(|member| member.node().address().clone()).collect();
     let centres =
         if_several(oldest.iter().map(|it| it.profile().data_centre().to_string()).collect());
-    (!members.is_empty()).then_some(Remembered { cluster, members, centres, is_entering })
+    let mut roles = Vec::new();
+    for member in oldest {
+        for role in member.profile().roles() {
+            roles.push((role.to_string(), member.node().address().clone()));
+        }
+    }
+    (!members.is_empty()).then_some(Remembered { cluster, members, centres, roles, is_entering })
 }
 
 /// Returns the place of the youngest member without which its data centre is still remembered.
@@ -293,6 +313,8 @@ fn beside(path: &Path) -> PathBuf {
 const HEAD: &str = "# tellwire members 1 of ";
 /// How a line begins that names the data centre of a member: a comment to earlier versions.
 const IN: &str = "# in ";
+/// The same for a role.
+const AS: &str = "# as ";
 /// Members of a data centre that are remembered before further older ones of others.
 const OF_EACH_CENTRE: usize = 5;
 /// The pause after a write that has failed.
@@ -315,16 +337,20 @@ mod tests {
         let file = file("again");
         assert_eq!(file.read(), Ok(None));
         let members = ["tcp://Shop@a:1", "tcp://Shop@b:2"].map(|text| text.parse().unwrap());
-        let remembered = Remembered {
+        let mut remembered = Remembered {
             cluster: ClusterId::new(0xabc),
             members: members.into(),
+            roles: vec![("db".to_owned(), "tcp://Shop@b:2".parse().unwrap())],
             centres: ["north", "south"].map(String::from).into(),
             is_entering: false,
         };
         file.write(&remembered).unwrap();
+        assert_eq!(file.read(), Ok(Some(remembered.clone())));
+        remembered.roles = vec![("r".repeat(64), remembered.members[0].clone()); 2_048];
+        file.write(&remembered).unwrap();
         let read = file.read();
         std::fs::remove_file(&file.path).unwrap();
-        assert_eq!(read, Ok(Some(remembered)));
+        assert_eq!(read, Ok(Some(Remembered { roles: Vec::new(), ..remembered })));
     }
 
     #[cfg(unix)]
@@ -338,6 +364,7 @@ mod tests {
             cluster: ClusterId::new(1),
             members: Vec::new(),
             centres: Vec::new(),
+            roles: Vec::new(),
             is_entering: false,
         };
         // What a crash has left of one that anybody could read.
@@ -361,6 +388,7 @@ mod tests {
             cluster: ClusterId::new(1),
             members: Vec::new(),
             centres: Vec::new(),
+            roles: Vec::new(),
             is_entering: false,
         };
         file.write(&remembered).unwrap();
@@ -411,6 +439,7 @@ mod tests {
             cluster: ClusterId::new(0xabc),
             members: texts.iter().map(|text| text.parse().unwrap()).collect(),
             centres: Vec::new(),
+            roles: Vec::new(),
             is_entering: false,
         };
         let long = members(&["tcp://Shop@a:1", "tcp://Shop@b:2"]);
@@ -438,6 +467,7 @@ mod tests {
                 cluster: ClusterId::new(0xabc),
                 members,
                 centres: Vec::new(),
+                roles: Vec::new(),
                 is_entering: false,
             };
             link.write(&remembered).unwrap();

@@ -82,7 +82,7 @@ fn decode(bytes: &[u8]) -> String {
 }
 
 /// Bytes in a seeds file: 64 seeds with long names and comments take a fraction of it.
-const LONGEST: u64 = 64 * 1024;
+pub(super) const LONGEST: u64 = 64 * 1024;
 
 #[cfg(test)]
 mod tests {

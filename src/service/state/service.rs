@@ -160,11 +160,21 @@ impl States {
         }
         let own = core.local().uid().get();
         while self.ready.load(Ordering::Acquire) != own {
-            let others = self.choose(core, PushTo::Members(1));
-            let Some(other) = others.first() else { return };
-            if self.compare_all(core, other, ROUND, |stored| stored.is_here).await {
-                self.ready.store(own, Ordering::Release);
+            let others = self.choose(core, PushTo::Members(2));
+            let (Some(one), Some(other)) = (others.first(), others.last()) else { return };
+            let compare = |with| self.compare_all(core, with, ROUND, |stored| stored.is_here);
+            // One that has stalled is not missed yet.
+            let instead = async {
+                sleep(STALLED_AFTER).await;
+                compare(other).await
+            };
+            tokio::select! {
+                biased;
+                true = compare(one) => {}
+                true = instead => {}
+                else => continue,
             }
+            self.ready.store(own, Ordering::Release);
         }
     }
 
@@ -429,5 +439,7 @@ const HEIRS: usize = 3;
 const PATIENCE_PART: u32 = 6;
 /// How long a member is waited for that may be removed meanwhile.
 const ROUND: Duration = Duration::from_secs(1);
+/// Time after which a second member is asked for what it has: `/readyz` waits for half a second.
+const STALLED_AFTER: Duration = Duration::from_millis(200);
 /// The time before members are asked again.
 const AGAIN_AFTER: Duration = Duration::from_millis(20);

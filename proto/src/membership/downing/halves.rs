@@ -37,8 +37,8 @@ impl DowningStrategy for ByLease {
         self.0.counted_role()
     }
 
-    fn most_counted(&self) -> usize {
-        self.0.most_counted()
+    fn counted_between(&self) -> (usize, usize) {
+        self.0.counted_between()
     }
 }
 

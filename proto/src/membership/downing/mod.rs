@@ -94,10 +94,10 @@ pub trait DowningStrategy: fmt::Debug + Send {
         None
     }
 
-    /// Returns how many members may count at most, if any side is to be kept.
+    /// Returns how many members have to count, and may count, if any side is to be kept.
     #[doc(hidden)]
-    fn most_counted(&self) -> usize {
-        usize::MAX
+    fn counted_between(&self) -> (usize, usize) {
+        (0, usize::MAX)
     }
 
     /// Returns whether a lease decides between equal sides: nodes set that themselves.

@@ -43,8 +43,8 @@ impl DowningStrategy for StaticQuorum {
     #[inline]
     fn decide(&self, view: &View) -> Decision {
         let counted = || view.counted(self.role.as_deref());
-        let size = self.size.get();
-        if counted().count() > self.most_counted() {
+        let (size, most) = self.counted_between();
+        if counted().count() > most {
             return Decision::DownAll;
         }
         if !view.indirectly_connected().is_empty() {
@@ -58,8 +58,8 @@ impl DowningStrategy for StaticQuorum {
         self.role.as_deref()
     }
 
-    fn most_counted(&self) -> usize {
-        self.size.get().saturating_mul(2) - 1
+    fn counted_between(&self) -> (usize, usize) {
+        (self.size.get(), self.size.get().saturating_mul(2) - 1)
     }
 }
 

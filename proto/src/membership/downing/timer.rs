@@ -270,13 +270,17 @@ impl Downing {
 
     /// Says why the strategy, as it is set, can keep no side of these members, if so.
     pub(crate) fn flaw(&self, view: &View) -> Option<String> {
-        let (role, most) = (self.strategy.counted_role(), self.strategy.most_counted());
+        let role = self.strategy.counted_role();
+        let (least, most) = self.strategy.counted_between();
         match (view.counted(role).count(), role) {
             (0, Some(role)) if view.counted(None).count() > 0 => {
                 Some(format!("downing counts those with the role `{role}`, and none has it"))
             }
             (count, _) if count > most => {
                 Some(format!("the quorum for downing allows {most} at most (there are {count})"))
+            }
+            (count @ 1.., _) if count < least => {
+                Some(format!("the quorum for downing needs {least} at least (it counts {count})"))
             }
             _ => None,
         }
@@ -315,7 +319,8 @@ impl Downing {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let view = self.view.as_ref().filter(|view| view.awaits_decision())?;
-        let stable = self.stable_at(&self.changes, view).filter(|_| view.is_responsible());
+        let decides = view.is_responsible() || view.leads_newcomers();
+        let stable = self.stable_at(&self.changes, view).filter(|_| decides);
         match self.answered_at() {
             Ok(None) => [stable, self.unstable_at(&self.changes, view)].into_iter().flatten().min(),
             Ok(answered) => stable.max(answered).filter(|_| stable.is_some()),

@@ -451,6 +451,16 @@ impl View {
         self.may_act() && self.leader.as_ref() == Some(&self.own)
     }
 
+    /// Returns whether this node is Joining and leads a side on which nobody has come further, as
+    /// below the minimum: if it did not decide, nobody would.
+    pub(super) fn leads_newcomers(&self) -> bool {
+        let mut leads = self.leader.as_ref() == Some(&self.own);
+        for member in &self.members {
+            leads &= !(member.status.is_counted() && self.is_reachable(&member.address));
+        }
+        leads && self.status(&self.own) == Some(ViewStatus::Joining)
+    }
+
     /// Returns whether this node has come far enough to decide about others.
     pub(super) fn may_act(&self) -> bool {
         let status = self.status(&self.own);

@@ -63,7 +63,7 @@ impl Explanation {
         let kept = self.turned_away.iter().filter(|(_, why)| !is_said(why));
         add(kept.map(|(who, why)| self.kept_out(who, why)).collect());
         add(self.islands.iter().filter(|it| it.lasts()).map(Island::wrong).collect());
-        add(self.waiting.iter().filter(waits).map(Waiting::wrong).collect());
+        add(self.waiting.iter().filter(waits).map(|it| it.wrong(self.lack.as_deref())).collect());
         let are_too_few = self.waiting.iter().any(|it| it.reason == WaitReason::TooFewMembers);
         let follows = |it: &str| are_too_few && NOT_UP.iter().any(|words| it.contains(words));
         let mut remarks =
@@ -287,8 +287,12 @@ impl Island {
 
 impl Waiting {
     #[inline]
-    fn wrong(&self) -> Wrong {
+    fn wrong(&self, lack: Option<&str>) -> Wrong {
         let Self { node, status, reason } = self;
+        let reason = match (reason, lack) {
+            (WaitReason::TooFewMembers, Some(lack)) => format!("{reason} ({lack})"),
+            _ => reason.to_string(),
+        };
         let of_several = format!("are {status}: {reason}").replace(" its ", " their ");
         let said = [format!("is {status}: {reason}"), of_several];
         Wrong::of_each(node.address(), node, said, Met::default())

@@ -469,6 +469,10 @@ impl Membership {
         }
         match Gossip::try_from(form) {
             Ok(gossip) if gossip.contains(&self.own) && gossip.contains(from) => {
+                if self.joiner.former_cluster() == Some(cluster) {
+                    // It has gone on, so nobody was left out.
+                    self.unwarned.clear();
+                }
                 self.gossip = gossip;
                 self.gossip.mark_seen(&self.own, self.mark());
                 self.begin(now, cluster);

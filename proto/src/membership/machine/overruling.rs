@@ -126,7 +126,7 @@ impl Membership {
         })
     }
 
-    /// Notes the former members without which this node forms a cluster, and about which it has
+    /// Notes the former members without which a cluster is formed, and about which this node has
     /// seen no decision: all if it was started again, else those of other data centres. They may
     /// have been cut off only just before it found them silent.
     pub(super) fn note_left_out(&mut self, silent_since: Instant, company: &BTreeSet<Address>) {

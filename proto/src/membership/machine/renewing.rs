@@ -148,10 +148,11 @@ impl Membership {
         cluster: ClusterId,
         members: Vec<Address>,
     ) -> Result<(), JoinError> {
-        self.handle_remembered_in(now, seeds, cluster, members, &[])
+        self.handle_remembered_in(now, seeds, cluster, members, &[], &[])
     }
 
-    /// The same, with the members of each data centre, if there were several.
+    /// The same, with the members of each data centre, if there were several, and with each role
+    /// and who had it.
     ///
     /// # Errors
     /// [`JoinError`] says why not.
@@ -162,16 +163,26 @@ impl Membership {
         cluster: ClusterId,
         members: Vec<Address>,
         centres: &[Vec<Address>],
+        roles: &[(String, Address)],
     ) -> Result<(), JoinError> {
         if !seeds.is_empty() {
             self.check_seeds(&seeds)?;
         }
         self.joiner.set_seeds(seeds);
+        let roles_of = |member: &Address| {
+            let mut its = BTreeSet::new();
+            for (role, holder) in roles {
+                if holder == member {
+                    its.insert(role.clone());
+                }
+            }
+            its
+        };
         let member = |(up_number, address)| ViewMember {
+            roles: roles_of(&address),
             // Which incarnation it was does not matter.
             address: UniqueAddress::new(address, Uid::new(0)),
             status: ViewStatus::Up,
-            roles: BTreeSet::new(),
             up_number,
         };
         let former = self.whole((1..).zip(members).map(member).collect());
@@ -301,12 +312,13 @@ impl Membership {
             return;
         }
         let since = *self.can_form_since.get_or_insert(now);
+        // Also if another one forms it, which may be gone before the wait is over.
+        self.note_left_out(since, &company.nodes);
         // It takes that long to be sure of those that do not answer, and the others may begin
         // later.
         let turn = self.settings.join.ask_interval.saturating_mul(2 * ANSWERS_HOLD);
         let turn = turn.saturating_mul(company.before).saturating_add(company.patience);
         if now.saturating_duration_since(since) >= turn {
-            self.note_left_out(since, &company.nodes);
             let claim = |former| Claim { former, company: company.nodes };
             self.claim = self.joiner.former_cluster().map(claim);
             self.form(now);

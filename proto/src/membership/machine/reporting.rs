@@ -60,6 +60,7 @@ impl Membership {
             across_centres: self.across_centres(),
             turned_away: self.turned_away(now),
             contrasts: self.contrasts(),
+            lack: self.settings.minimum.lack(&self.gossip),
             missing: self.missing(now),
             waiting: self.waiting(&view),
             downing: self.forecast(now),

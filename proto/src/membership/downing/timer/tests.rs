@@ -236,8 +236,12 @@ fn however_much_one_complains_alone_it_goes_alone_and_after_one_wait() {
 }
 
 #[test]
-fn a_side_without_a_leader_goes_in_the_end() {
+fn a_side_of_newcomers_goes_by_its_leader_or_else_in_the_end() {
     let mut scene = TimerScene::new("b:joining | a c");
+    assert_eq!(scene.after(20_000), Some((Decision::DownReachable, Cause::Stable, "b".into())));
+
+    let mut scene = TimerScene::new("b:joining | a c");
+    scene.led_by("a");
     assert_eq!(scene.after(34_999), None);
     assert_eq!(scene.machine.poll_timeout(), Some(scene.start + Duration::from_secs(35)));
     assert_eq!(scene.after(35_000), Some((Decision::DownAll, Cause::Unstable, "acb".into())));
