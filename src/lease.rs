@@ -70,6 +70,10 @@ impl LeaseError {
     pub fn new(why: impl Into<String>) -> Self {
         Self { why: why.into() }
     }
+
+    pub(crate) fn late(time: Duration) -> Self {
+        Self::new(format!("no answer within {time:.0?}"))
+    }
 }
 
 impl fmt::Debug for LeaseError {
@@ -122,7 +126,7 @@ impl Holder {
             Ok(Ok(Taken::Yours { number })) => Ok(Some(Held { number, since })),
             Ok(Ok(Taken::Others { .. })) => Ok(None),
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(LeaseError::new(format!("no answer within {:.0?}", until - since))),
+            Err(_) => Err(LeaseError::late(until - since)),
         }
     }
 
@@ -161,11 +165,12 @@ impl Holder {
         }
     }
 
-    /// Lets the next one have it at once. Returns whether the engine has answered: else its time
-    /// ends it.
-    pub(crate) async fn give_back(&self) -> bool {
+    /// Lets the next one have it at once. If the engine does not answer, its time ends it.
+    pub(crate) async fn give_back(&self) -> Result<(), LeaseError> {
         let given = self.lease.give_back(&self.name, &self.holder);
-        matches!(timeout_at(Instant::now() + TO_ANSWER, given).await, Ok(Ok(())))
+        timeout_at(Instant::now() + TO_ANSWER, given)
+            .await
+            .unwrap_or_else(|_| Err(LeaseError::late(TO_ANSWER)))
     }
 }
 

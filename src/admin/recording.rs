@@ -131,9 +131,9 @@ impl RecordedMessage {
         Self { kind: MessageKind::Gap, missed: Some(missed), ..Self::default() }
     }
 
-    /// Takes away what the message says.
+    /// Takes away what the message says. A failure without a size is in the words of the node.
     pub(super) fn strip(&mut self) {
-        if self.kind != MessageKind::Failure {
+        if self.kind != MessageKind::Failure || self.size > 0 {
             (self.text, self.hex) = (None, None);
         }
     }

@@ -241,7 +241,7 @@ impl<'a> Said<'a> {
             ClusterFrame::Failure(failure) => {
                 message.kind = MessageKind::Failure;
                 message.text = Some(failure.text.to_owned());
-                (Some(failure.correlation), &[][..])
+                (Some(failure.correlation), failure.text.as_bytes())
             }
             ClusterFrame::Control(ControlPdu::AskFailed { correlation, reason }) => {
                 message.kind = MessageKind::Failure;

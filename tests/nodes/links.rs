@@ -77,8 +77,7 @@ async fn a_client_with_a_certificate_hears_that_a_node_speaks_no_tls() {
     let heard = refusal(&host, || {
         tokio::spawn(async move { there.ask_if_up::<_, Doubled>(&Double(4), LONG).await });
     });
-    let advice =
-        "no transport for scheme `tls`: call `transport(Tls::new(identity))`, of the feature `tls`";
+    let advice = "127.0.0.1: no transport for scheme `tls`: call `transport(Tls::new(identity))`, of the feature `tls`; it is a client";
     assert_eq!(heard.await, advice);
     until("the reason", || association(&client, &host.address()).last_failure.is_some()).await;
     let why = association(&client, &host.address()).last_failure.unwrap();

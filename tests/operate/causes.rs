@@ -1077,3 +1077,37 @@ async fn the_ports_at_which_a_node_has_never_come_up_are_not_missed_once_it_has(
     let _last = another().await;
     says_that(&first, <[_]>::is_empty).await;
 }
+
+#[tokio::test]
+async fn a_node_without_room_for_more_peers_says_so_once() {
+    let ((log, _guard), mut settings) = (Log::start(), tellwire::Settings::default());
+    settings.inbound.max_peers = 1;
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
+    let (node, me) = (node.settings(settings).start().await.unwrap(), client().await);
+    let admin = Admin::new(&me, &node.address()).unwrap();
+    assert_eq!(admin.problems().await.unwrap(), [""; 0]);
+    for _ in 0..3 {
+        let (other, before) = (client().await, node.stats().handshakes_refused);
+        other.resolve(format!("{}/user/a", node.address())).unwrap().tell(&1_u32).unwrap();
+        until("a refusal", || node.stats().handshakes_refused > before).await;
+        other.shutdown(Duration::ZERO).await;
+    }
+    let said = admin.problems().await.unwrap();
+    assert!(matches!(&said[..], [it] if it.contains("`inbound.max_peers`")), "{said:?}");
+    let logged = Vec::from_iter(log.lines().into_iter().filter(|it| it.contains("knows 1 peers")));
+    assert_eq!(logged.iter().filter(|it| it.starts_with("WARN")).count(), 1, "{logged:#?}");
+}
+
+#[tokio::test]
+async fn the_words_with_which_an_actor_fails_are_recorded_only_with_payloads() {
+    let (node, me) = (node().await, client().await);
+    node.spawn("/user/pay", async |card: u32, cx: &mut Context| cx.fail(card.to_string())).unwrap();
+    let (admin, own) = (Admin::new(&me, &node.address()).unwrap(), me.address());
+    let last = admin.messages(&own, true, None, Duration::ZERO).await.unwrap().last;
+    let pay = me.resolve(format!("{}/user/pay", node.address())).unwrap();
+    pay.ask::<u32, u32>(&4111, LONG).await.unwrap_err();
+    for payloads in [false, true] {
+        let found = admin.messages(&own, payloads, Some(last), Duration::ZERO).await.unwrap();
+        assert_eq!(found.messages.iter().any(|it| it.text.as_deref() == Some("4111")), payloads);
+    }
+}

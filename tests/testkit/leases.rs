@@ -1,11 +1,12 @@
 //! What a lease decides: which half of a cluster goes on, and who runs a singleton that needs one.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::Node;
 use tellwire::address::UniqueAddress;
-use tellwire::lease::{Lease, Taken};
+use tellwire::lease::{Lease, LeaseError, Taken};
 use tellwire::node::{Context, NodeBuilder};
 use tellwire::service::singleton::{Singleton, SingletonError};
 use tellwire::settings::Preset;
@@ -196,6 +197,66 @@ async fn of_two_first_seeds_that_are_cut_off_one_forms_a_cluster_and_the_other_o
         let other = network.node(usize::from(members(0) == 0)).unwrap();
         waiting.cluster().join([other.address()]).await.unwrap();
         network.members().all_up(2).await;
+    }
+}
+
+async fn problems(cluster: &Leased, node: usize) -> String {
+    cluster.network.node(node).unwrap().cluster().explain().await.unwrap().problems().concat()
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_member_keeps_the_lease_of_its_cluster_and_says_if_it_cannot() {
+    let (cluster, long) = (Leased::start(4, 1).await, Duration::from_secs(60));
+    cluster.network.isolate(0).unwrap();
+    let first = cluster.network.restart(0).await.unwrap();
+    sleep(long).await;
+    cluster.ways[1..3].iter().for_each(|way| way.set_away(true));
+    sleep(long).await;
+    assert_eq!(first.cluster().members(), []);
+    for node in 1..4 {
+        assert_eq!(problems(&cluster, node).await.contains("of the test are away"), node < 3);
+    }
+    // Nothing tells a cluster of which nobody reaches the engine from one that has ended.
+    cluster.ways[3].set_away(true);
+    sleep(long).await;
+    cluster.ways.iter().for_each(|way| way.set_away(false));
+    sleep(long).await;
+    let said = problems(&cluster, 1).await;
+    assert!(said.contains("another cluster") && !said.contains("are away"), "{said}");
+    cluster.network.recover();
+    sleep(long).await;
+    assert_eq!(problems(&cluster, 1).await, "");
+}
+
+/// An engine that gives all, or fails for a reason.
+#[derive(Debug, Clone, Default)]
+struct Failing(Arc<Mutex<Option<&'static str>>>);
+
+#[async_trait::async_trait]
+impl Lease for Failing {
+    async fn take(&self, name: &str, holder: &str, _: Duration) -> Result<Taken, LeaseError> {
+        self.give_back(name, holder).await.map(|()| Taken::Yours { number: 1 })
+    }
+
+    async fn give_back(&self, _: &str, _: &str) -> Result<(), LeaseError> {
+        self.0.lock().unwrap().map_or(Ok(()), |why| Err(LeaseError::new(why)))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leased_singleton_says_what_keeps_it_from_its_lease_at_present() {
+    let engine = Failing::default();
+    let way = engine.clone();
+    let network = Network::builder(1).seeds([0]).each(move |_, node| node.lease(way.clone()));
+    let network = network.start().await.unwrap();
+    let node = network.node(0).unwrap();
+    let singleton = start_leased(&node);
+    until("it to run", || singleton.runs_here().is_some()).await;
+    for why in ["nobody listens", "wrong password"] {
+        *engine.0.lock().unwrap() = Some(why);
+        sleep(Duration::from_secs(30)).await;
+        let said = node.cluster().explain().await.unwrap().problems().concat();
+        assert!(said.contains(&format!("its lease cannot be asked for: {why}")), "{said}");
     }
 }
 

@@ -238,3 +238,15 @@ async fn nodes_that_go_by_their_members_files_count_by_role_as_their_cluster_did
         assert_eq!(Vec::from_iter(found), members);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_mistyped_order_to_a_node_without_seeds_is_no_seed_that_is_missed() {
+    let each = |_, node: NodeBuilder| node.admin(Peers::Any);
+    let network = Network::builder(3).each(each).start().await.unwrap();
+    network.crash(2).await.unwrap();
+    for seed in [2, 0] {
+        network.node(1).unwrap().cluster().join([network.address(seed).unwrap()]).await.unwrap();
+        sleep(LONG).await;
+    }
+    assert_eq!(said(&network, 1).await, [""; 0]);
+}

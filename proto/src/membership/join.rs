@@ -65,6 +65,8 @@ pub(super) struct Joiner {
     list: SeedList,
     /// Those that only the latest order has named, also in an earlier search.
     only_told: Vec<Address>,
+    /// Whether this node had no seeds before its first order.
+    pub(super) is_begun_by_order: bool,
     /// In their order, each once, this node's own address among them if it is a seed.
     seeds: Vec<Address>,
     /// Spellings that may lead to another node each time: asked too, but they have no say.
@@ -124,6 +126,7 @@ impl Joiner {
             settings,
             list: SeedList::default(),
             only_told: Vec::new(),
+            is_begun_by_order: false,
             seeds: Vec::new(),
             names: Vec::new(),
             left_there: Vec::new(),
@@ -233,6 +236,7 @@ impl Joiner {
     pub(super) fn keep_seeds(&mut self, before: Self) {
         (self.seeds, self.names, self.is_listed) = (before.seeds, before.names, before.is_listed);
         (self.list.begun, self.only_told) = (before.list.begun, before.only_told);
+        self.is_begun_by_order = before.is_begun_by_order;
     }
 
     /// Begins to look for a member as a node that was one before, with the seeds that it has.
@@ -546,7 +550,7 @@ impl Joiner {
 
     /// Returns whether nothing but an order has named a seed: it may be mistyped.
     pub(super) fn is_only_told(&self, seed: &Address) -> bool {
-        self.only_told.contains(seed)
+        self.is_begun_by_order || self.only_told.contains(seed)
     }
 
     /// Returns how far the search is.

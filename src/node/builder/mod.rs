@@ -452,7 +452,7 @@ impl NodeBuilder {
                 .ask_first()
                 .await
                 .map_err(|error| StartError::Lease { why: error.to_string() })?;
-            holder.give_back().await;
+            drop(holder.give_back().await);
         }
         self.cluster.has_lease = lease.is_some();
         self.cluster.advertises = self.place.advertise.is_some();

@@ -314,7 +314,7 @@ impl Gossiper {
             // They may lead to another cluster, with which this one becomes one.
             self.machine.handle_join_as_member(now(), seeds)?;
         } else {
-            self.machine.handle_join(now(), seeds)?;
+            self.machine.handle_join_by_order(now(), seeds)?;
         }
         self.founding = Founding::Never;
         self.ends.view.send_modify(|view| view.refused = None);
@@ -362,7 +362,9 @@ impl Gossiper {
         // Who has ended asks no more.
         explanation.turned_away.retain(|(who, _)| self.core.live_incarnation(who).is_some());
         explanation.unheard = unheard(&self.core, &self.machine);
-        explanation.remarks.extend(self.halves.remark());
+        explanation
+            .remarks
+            .extend(self.halves.remark().or(self.one_cluster.trouble(&self.machine)));
         let obstacle = self.one_cluster.remark(&self.machine);
         if let Some(JoinProgress::Asking { forms_in, .. }) = &mut explanation.joining {
             forms_in.take_if(|_| obstacle.is_some());

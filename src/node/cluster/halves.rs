@@ -90,7 +90,7 @@ impl HalvesAsker {
 /// Takes all names for one side; the other one takes at least one of them as well.
 async fn ask(lease: Arc<dyn Lease>, halves: Halves) -> (Halves, Result<bool, LeaseError>) {
     for name in &halves.names {
-        let late = || Err(LeaseError::new(format!("no answer within {TO_ANSWER:?}")));
+        let late = || Err(LeaseError::late(TO_ANSWER));
         let taken = timeout(TO_ANSWER, lease.take(name, &halves.side, FOR)).await;
         match taken.unwrap_or_else(|_| late()) {
             Ok(Taken::Yours { .. }) => {}

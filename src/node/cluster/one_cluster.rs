@@ -1,5 +1,5 @@
 //! One cluster of a system: where its nodes have a lease, only one that has got it forms a cluster,
-//! whose leader renews it.
+//! whose members all renew it, as any of them may be cut off from the engine.
 //!
 //! So two first seeds that are cut off from each other do not form two. A cluster that runs does
 //! not need the engine.
@@ -19,6 +19,7 @@ use crate::membership::machine::{Membership, Phase};
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::errands::Errands;
+use crate::node::observers::log_over;
 
 /// What a node asks before it forms a cluster, and while it is in one.
 #[derive(Default)]
@@ -34,10 +35,15 @@ pub(crate) struct OneCluster {
     other: Option<String>,
     /// Why it has no lease.
     obstacle: Option<String>,
+    /// Since when it hears, as a member, that another cluster has the lease.
+    refused_since: Option<Instant>,
+    /// What is wrong with the lease of the cluster that it is in.
+    trouble: Option<String>,
 }
 
 struct Answer {
     id: ClusterId,
+    is_member: bool,
     other: Option<String>,
     /// None if there is no lease, or it was not asked for.
     taken: Option<Result<Taken, LeaseError>>,
@@ -54,7 +60,7 @@ impl OneCluster {
     pub(crate) fn poll_timeout(&self, machine: &Membership) -> Option<Instant> {
         let pause = match machine.phase() {
             _ if self.asked.len() > 0 => return None,
-            Phase::Member if self.lease.is_some() || self.doubts(machine) => RENEW_EVERY,
+            Phase::Member if self.lease.is_some() || self.doubts(machine) => renew_every(machine),
             _ => machine.poll_forming().map(|_| ASK_EVERY)?,
         };
         Some(self.last.map_or_else(now, |last| last + pause))
@@ -67,16 +73,15 @@ impl OneCluster {
         machine.asks_first() || self.advertises && is_alone
     }
 
-    /// Asks, if it is time: for the cluster that this node would form, or that it leads.
+    /// Asks, if it is time: for the cluster that this node would form, or that it is in.
     pub(crate) fn look(&mut self, core: &Arc<Core>, machine: &Membership) {
         if self.poll_timeout(machine).is_none_or(|at| at > now()) {
             return;
         }
         self.last = Some(now());
-        let is_leader = || machine.state().leader() == Some(machine.own());
         let is_member = machine.phase() == Phase::Member;
         let id = match is_member {
-            true => machine.cluster().filter(|_| is_leader()),
+            true => machine.cluster(),
             false => machine.poll_forming(),
         };
         let Some(id) = id else { return };
@@ -91,21 +96,22 @@ impl OneCluster {
                 Some(lease) => Some(take(&*lease, &name, id).await),
                 None => None,
             };
-            Answer { id, other, taken }
+            Answer { id, is_member, other, taken }
         };
         self.asked.spawn_on(ask, &core.tasks.runtime);
     }
 
     /// Waits for the next answer; returns the cluster that may be formed. Cancel safe.
     pub(crate) async fn answered(&mut self) -> Option<ClusterId> {
-        let Answer { id, other, taken } = match self.asked.join_next().await {
+        let Answer { id, is_member, other, taken } = match self.asked.join_next().await {
             Some(answer) => answer.ok()?,
             None => std::future::pending().await,
         };
         if let Some(other) = other.as_ref().filter(|_| other != self.other) {
-            tracing::warn!("{}", OneLine(other));
+            warn(other);
         }
         self.other = other;
+        self.note_renewal(taken.as_ref().filter(|_| is_member));
         self.obstacle = match taken {
             None | Some(Ok(Taken::Yours { .. })) => None,
             Some(Ok(Taken::Others { holder })) => {
@@ -114,6 +120,41 @@ impl OneCluster {
             Some(Err(error)) => Some(format!("the lease cannot be asked for: {error}")),
         };
         (self.other.is_none() && self.obstacle.is_none()).then_some(id)
+    }
+
+    /// Notes what a member has heard of the lease, and logs what is new of that.
+    fn note_renewal(&mut self, taken: Option<&Result<Taken, LeaseError>>) {
+        let since = self.refused_since.take().unwrap_or_else(now);
+        let trouble = match taken {
+            None | Some(Ok(Taken::Yours { .. })) => None,
+            Some(Ok(Taken::Others { holder })) => {
+                self.refused_since = Some(since);
+                // Until then it may be one that has given itself up for this one.
+                if now() <= since + FOR {
+                    self.trouble = None;
+                    return;
+                }
+                Some(format!(
+                    "another cluster, {holder}, has the lease: there are two, or were until \
+                     {:?} ago",
+                    FOR + RENEW_EVERY
+                ))
+            }
+            Some(Err(error)) => Some(format!("the lease is out of reach for this node: {error}")),
+        };
+        match &trouble {
+            _ if trouble == self.trouble => {}
+            Some(trouble) => warn(trouble),
+            None if taken.is_some() => log_over("this node renews the lease of its cluster again"),
+            None => {}
+        }
+        self.trouble = trouble;
+    }
+
+    /// Says what is wrong with the lease of the cluster that this node is in.
+    pub(crate) fn trouble(&self, machine: &Membership) -> Option<String> {
+        let trouble = self.trouble.as_ref().filter(|_| machine.phase() == Phase::Member)?;
+        Some(format!("{}: {trouble}", machine.own().address()))
     }
 
     /// Says what keeps this node from forming a cluster, or others from finding it.
@@ -127,9 +168,23 @@ impl OneCluster {
     }
 }
 
+/// Returns the pause of a member. Of many only the leader keeps the pace, so that the engine has no
+/// more to do for a large cluster.
+fn renew_every(machine: &Membership) -> Duration {
+    let turns = machine.gossip().member_count().div_ceil(MOST_RENEWALS);
+    if turns <= 1 || machine.state().leader() == Some(machine.own()) {
+        return RENEW_EVERY;
+    }
+    RENEW_EVERY.saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
+}
+
+fn warn(what: &str) {
+    tracing::warn!("{}", OneLine(what));
+}
+
 async fn take(lease: &dyn Lease, name: &str, id: ClusterId) -> Result<Taken, LeaseError> {
     let taken = timeout(TO_ANSWER, lease.take(name, &id.to_string(), FOR)).await;
-    taken.unwrap_or_else(|_| Err(LeaseError::new(format!("no answer within {TO_ANSWER:?}"))))
+    taken.unwrap_or_else(|_| Err(LeaseError::late(TO_ANSWER)))
 }
 
 fn words(core: &Core, other: &str) -> String {
@@ -141,5 +196,7 @@ fn words(core: &Core, other: &str) -> String {
 /// After a crash of all members, no cluster is formed for so long.
 const FOR: Duration = Duration::from_secs(15);
 const RENEW_EVERY: Duration = Duration::from_secs(5);
+/// Renewals of all members within that time.
+const MOST_RENEWALS: usize = 64;
 const ASK_EVERY: Duration = Duration::from_secs(1);
 const TO_ANSWER: Duration = Duration::from_secs(2);

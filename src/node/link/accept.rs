@@ -314,7 +314,8 @@ async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
                 _ => Refusal::TooManyPeers,
             };
             let AcceptedLink { hello, mut new } = accepted;
-            report(&core, Some(&hello), &refusal, error.to_string());
+            let why = with_caller(&core, &hello, new.caller.as_deref().unwrap_or_default(), &error);
+            report(&core, Some(&hello), &refusal, why);
             return tell_refusal(&core, &mut new.writer, refusal).await;
         }
     };
@@ -363,20 +364,25 @@ async fn refuse(
         report(core, Some(hello), &refusal, format!("{}: {why}{OF_POSER}", host_of(remote)));
         return tell_refusal(core, writer, refusal).await;
     }
-    // The address of a client leads nowhere, and is another one each time.
-    let client = remote.filter(|_| hello.is_some_and(|it| it.from.address().is_nowhere()));
-    let why = match client {
-        Some(remote) => format!("{}: {refusal}{OF_CLIENT}", host_of(remote)),
-        None => match from.filter(|(hello, _)| core.peers.get(hello.from.address()).is_none()) {
-            // It may name another address each time, so it is counted by where it is.
-            Some((_, remote)) => format!("{refusal}{CALLED_FROM}{}", host_of(remote)),
-            None => refusal.to_string(),
-        },
+    let why = match from {
+        Some((hello, remote)) => with_caller(core, hello, host_of(remote), &refusal),
+        None => refusal.to_string(),
     };
     // Where its address has a name, nobody knows whether that leads there.
     let dialler = tracing::warn_span!("dialled", from = remote.map(host_of));
     dialler.in_scope(|| report(core, hello, &refusal, why));
     tell_refusal(core, writer, refusal).await;
+}
+
+/// Adds to a reason from which host the dialler has called, unless its address is known here.
+fn with_caller(core: &Core, hello: &Hello, host: &str, why: &dyn Display) -> String {
+    match hello.from.address() {
+        // The address of a client is another one each time.
+        client if client.is_nowhere() => format!("{host}: {why}{OF_CLIENT}"),
+        // So may that of a stranger be.
+        node if core.peers.get(node).is_none() => format!("{why}{CALLED_FROM}{host}"),
+        _ => why.to_string(),
+    }
 }
 
 fn report(core: &Core, hello: Option<&Hello>, refusal: &Refusal, why: String) {
@@ -386,7 +392,7 @@ fn report(core: &Core, hello: Option<&Hello>, refusal: &Refusal, why: String) {
         uid: hello.map(|hello| hello.from.uid()),
         why,
     };
-    core.observers.report(event, refusal.is_about_proof());
+    core.observers.report(event, refusal.is_about_proof() || *refusal == Refusal::TooManyPeers);
 }
 
 pub(super) async fn tell_refusal(core: &Core, writer: &mut LinkWriter, refusal: Refusal) {

@@ -165,7 +165,9 @@ impl Kind {
         }
         if !cluster.view().borrow().takes_part() {
             // Others may know better, if it reaches any.
-            return Some("at the moment (this node may have to go, so it runs none)".to_owned());
+            let why =
+                if state.self_member().is_some() { "may have to go" } else { "is in no cluster" };
+            return Some(format!("at the moment (this node {why}, so it runs none)"));
         }
         if view.removed_at.is_some_and(|at| now() < at + cluster.detection_time()) {
             return Some("for some seconds, as a former member may still run them".to_owned());

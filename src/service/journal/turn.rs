@@ -87,7 +87,7 @@ impl Turn {
     }
 
     pub(super) async fn give_back(&self) {
-        self.holder.give_back().await;
+        drop(self.holder.give_back().await);
     }
 
     fn begin(&self) -> impl Future<Output = Result<u64, StoreError>> + Send {

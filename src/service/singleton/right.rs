@@ -25,7 +25,7 @@ pub(super) struct Right {
 enum Phase {
     Idle,
     /// Others are to try, as this node could not ask: until it reaches the engine again.
-    Resting(Pin<Box<dyn Future<Output = ()> + Send>>),
+    Resting(Pin<Box<dyn Future<Output = Result<(), LeaseError>> + Send>>),
     Asking(Pin<Box<dyn Future<Output = Result<Option<Held>, LeaseError>> + Send>>),
     /// It is renewed until the guard is dropped.
     Held {
@@ -41,6 +41,8 @@ pub(super) enum News {
     Taken { number: u64 },
     /// Another one has it, or nobody knows who.
     Refused { why: String },
+    /// It still cannot be asked for, maybe for another reason.
+    Away { why: String },
     /// It was not renewed in time, or another one has it.
     Lost,
 }
@@ -72,14 +74,17 @@ impl Right {
         let asked = match &mut self.phase {
             Phase::Idle => pending().await,
             Phase::Resting(over) => {
-                over.await;
+                if let Err(error) = over.await {
+                    self.rest(LOOK_AGAIN);
+                    return News::Away { why: unasked(&error) };
+                }
                 self.phase = Phase::Idle;
                 pending().await
             }
             Phase::Asking(answer) => answer.await,
             Phase::Held { lost, .. } => {
                 lost.cancelled().await;
-                self.rest();
+                self.rest(REST);
                 return News::Lost;
             }
         };
@@ -96,8 +101,8 @@ impl Right {
                 }
             }
             Err(error) => {
-                self.rest();
-                News::Refused { why: format!("its lease cannot be asked for: {error}") }
+                self.rest(REST);
+                News::Refused { why: unasked(&error) }
             }
         }
     }
@@ -120,14 +125,12 @@ impl Right {
         matches!(&self.phase, Phase::Held { lost, .. } if lost.is_cancelled())
     }
 
-    fn rest(&mut self) {
+    fn rest(&mut self, time: Duration) {
         let holder = self.holder.clone();
         self.phase = Phase::Resting(Box::pin(async move {
-            sleep(REST).await;
+            sleep(time).await;
             // Else it would take the singleton from who runs it, only to find that it cannot.
-            while !holder.give_back().await {
-                sleep(LOOK_AGAIN).await;
-            }
+            holder.give_back().await
         }));
     }
 
@@ -145,11 +148,15 @@ impl Right {
             self.phase = Phase::Idle;
             let last_write = self.core.tasks.last_writes.token();
             self.core.tasks.spawn(async move {
-                holder.give_back().await;
+                drop(holder.give_back().await);
                 drop(last_write);
             });
         }
     }
+}
+
+fn unasked(error: &LeaseError) -> String {
+    format!("its lease cannot be asked for: {error}")
 }
 
 /// How long a node that cannot ask leaves it to others at least, and the time between two looks

@@ -402,6 +402,7 @@ impl Task {
                 self.stopped();
             }
             (News::Taken { .. }, None) => self.stopped(),
+            (News::Away { why }, _) => self.failure = Some(why),
             (News::Lost, _) => {
                 let (singleton, why) = (&self.plan.name, "its lease could not be renewed");
                 tracing::warn!(singleton, "{why}, so it stops here");

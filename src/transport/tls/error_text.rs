@@ -87,9 +87,7 @@ fn of(fault: &CertificateError) -> String {
             "is signed by another authority of the same name as one that this node knows".to_owned()
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "is not for this use: it needs serverAuth and clientAuth as extended key usage; \
-             that of a client, clientAuth alone"
-                .to_owned()
+            OF_OTHER_USE.to_owned()
         }
         other => rare(&format!("{other:?}")),
     }
@@ -127,7 +125,10 @@ fn refused(alert: AlertDescription, own: &Identity) -> String {
             | AlertDescription::DecryptError
             | AlertDescription::UnsupportedCertificate
     );
-    if let Some(fault) = own.fault().filter(|_| is_vague) {
+    // That of a client is rightly none of a server, and peers name that fault if they mean it.
+    let is_meant =
+        |fault: &String| fault != OF_OTHER_USE || alert == AlertDescription::UnsupportedCertificate;
+    if let Some(fault) = own.fault().filter(|it| is_vague && is_meant(it)) {
         return format!("the peer refuses the handshake: the certificate of this node {fault}");
     }
     match alert {
@@ -200,6 +201,8 @@ const SHA1: &str =
 const SHA1_WITH_RSA: &str = "247, 13, 1, 1, 5,";
 /// 1.2.840.10045.4.1, in the same way.
 const SHA1_WITH_ECDSA: &str = "206, 61, 4, 1]";
+const OF_OTHER_USE: &str = "is not for this use: it needs serverAuth and clientAuth as extended key \
+     usage; that of a client, clientAuth alone";
 const UNREADABLE: &str = "cannot be read";
 /// The most characters of a fault that has no words here.
 const LONGEST_EXCERPT: usize = 100;

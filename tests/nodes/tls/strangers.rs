@@ -64,6 +64,16 @@ async fn who_has_no_good_certificate_is_refused_and_both_sides_say_why() {
     // It trusts our authority, and is none of its own.
     let stranger = Identity::from_pem(&stranger.certificate, &stranger.key, ours.pem()).unwrap();
     // The authority was made again, with the same name.
+    let twin = Authority::new("the shop");
+    let issued = twin.issue_with(&["127.0.0.1"], |params| {
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    });
+    let client = Identity::from_pem(
+        &issued.certificate,
+        &issued.key,
+        format!("{}{}", twin.pem(), ours.pem()),
+    )
+    .unwrap();
     let again = Authority::new("the shop").issue(&["127.0.0.1"]);
     let again = Identity::from_pem(&again.certificate, &again.key, ours.pem()).unwrap();
     let server = ours.issue_with(&["127.0.0.1"], |params| {
@@ -71,6 +81,7 @@ async fn who_has_no_good_certificate_is_refused_and_both_sides_say_why() {
     });
     for (identity, by_guest, by_host) in [
         (stranger, "does not know the authority", "is signed by no authority that this node knows"),
+        (client, "another authority of the same name", "is signed by another authority"),
         (again, "another authority of the same name", "is signed by another authority"),
         (ours.identity(&["10.0.0.7"]), "names 10.0.0.7", "names 10.0.0.7"),
         (

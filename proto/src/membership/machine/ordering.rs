@@ -50,6 +50,22 @@ impl Membership {
         Ok(())
     }
 
+    /// The same with seeds that somebody has typed: none of them is missed if it never answers.
+    ///
+    /// # Errors
+    /// [`JoinError`] says why not.
+    #[doc(hidden)]
+    pub fn handle_join_by_order(
+        &mut self,
+        now: Instant,
+        seeds: Vec<Address>,
+    ) -> Result<(), JoinError> {
+        let is_first = self.phase == Phase::Idle;
+        self.handle_join(now, seeds)?;
+        self.joiner.is_begun_by_order |= is_first;
+        Ok(())
+    }
+
     /// Begins to join as a node whose seeds [come later](Self::handle_seeds). Until then it forms
     /// no cluster, unless it is told to.
     pub fn handle_await_seeds(&mut self, now: Instant) {
