@@ -38,6 +38,9 @@ pub struct RecordedMessage {
     /// The actor that it is for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
+    /// The key of the entity that it is for, if it was recorded with payloads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub entity: Option<String>,
     /// The actor that has sent it, if it said so.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sender: Option<String>,
@@ -134,7 +137,7 @@ impl RecordedMessage {
     /// Takes away what the message says. A failure without a size is in the words of the node.
     pub(super) fn strip(&mut self) {
         if self.kind != MessageKind::Failure || self.size > 0 {
-            (self.text, self.hex) = (None, None);
+            (self.text, self.hex, self.entity) = (None, None, None);
         }
     }
 

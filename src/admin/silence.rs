@@ -1,5 +1,5 @@
 //! Actors that do not answer: those that have let asks of this node go by, and those of this node
-//! that go on with what they took while asks wait.
+//! that go on with what they took while messages wait.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,10 +15,18 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::path::ActorPath;
 
-/// The actors of a node for which messages wait: how often each has taken some, and since when that
-/// is the same.
+/// The actors and entities of a node for which messages wait.
 #[derive(Default)]
-pub(super) struct Awaited(Mutex<HashMap<Box<str>, (u64, Instant)>>);
+pub(super) struct Awaited(Mutex<Seen>);
+
+#[derive(Default)]
+struct Seen {
+    looks: u64,
+    /// How often each has taken some, and since when that is the same.
+    actors: HashMap<Box<str>, (u64, Instant)>,
+    /// Of each kind the path, and the key that has not taken any for longest.
+    entities: Vec<(String, Arc<str>, Instant)>,
+}
 
 /// An actor that does not answer.
 pub(super) struct SilentActor {
@@ -31,11 +39,18 @@ pub(super) struct SilentActor {
 impl Awaited {
     /// Looks which actors get on.
     pub(super) fn look(&self, core: &Core) {
-        let awaited =
-            if core.peers.unanswered() > 0 { core.directory.awaited() } else { Vec::new() };
-        let (now, mut known) = (now(), self.0.lock());
-        let before = std::mem::take(&mut *known);
-        known.extend(awaited.into_iter().map(|(path, turns)| {
+        let (now, mut seen) = (now(), self.0.lock());
+        seen.looks += 1;
+        if seen.looks % THOROUGH_EVERY == 0 {
+            #[cfg(feature = "entities")]
+            {
+                seen.entities = crate::service::entity::figures::awaited(core);
+            }
+        } else if core.peers.unanswered() == 0 {
+            return;
+        }
+        let before = std::mem::take(&mut seen.actors);
+        seen.actors.extend(core.directory.awaited().into_iter().map(|(path, turns)| {
             let same = before.get(&path).filter(|(before, _)| *before == turns);
             let since = same.map_or(now, |(_, since)| *since);
             (path, (turns, since))
@@ -43,16 +58,21 @@ impl Awaited {
     }
 
     fn stuck(&self, core: &Core) -> Vec<SilentActor> {
-        let (now, known) = (now(), self.0.lock());
-        let waits = known.iter().map(|(path, (_, since))| (&**path, now.duration_since(*since)));
-        let actor = |(path, wait): (&str, Duration)| SilentActor {
+        let (now, seen) = (now(), self.0.lock());
+        let patience = if core.peers.unanswered() > 0 { PATIENCE } else { LONG_PATIENCE };
+        let silent = |path: &str, what: &str, since: Instant| SilentActor {
             path: format!("{}{path}", core.address()),
-            sign: format!(
-                "messages wait, and it has been busy with those that it took for {} s",
-                wait.as_secs()
-            ),
+            sign: format!("messages wait, and {what} for {} s", (now - since).as_secs()),
         };
-        waits.filter(|(_, wait)| *wait >= PATIENCE).map(actor).collect()
+        let actors = seen.actors.iter().filter(|(_, (_, since))| now >= *since + patience);
+        let actors = actors.map(|(path, (_, since))| {
+            silent(path, "it has been busy with those that it took", *since)
+        });
+        let entities = seen.entities.iter().filter(|(.., since)| now >= *since + LONG_PATIENCE);
+        let entities = entities.map(|(path, key, since)| {
+            silent(path, &format!("`{key}` has been busy with one"), *since)
+        });
+        actors.chain(entities).collect()
     }
 }
 
@@ -93,6 +113,10 @@ const SINGLETONS: &str = "/singleton/";
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How long an actor may be busy with what it took while asks wait.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// The same while none does, and for entities.
+const LONG_PATIENCE: Duration = Duration::from_secs(30);
+/// Only one of so many looks is for those: it goes through all actors and entities.
+const THOROUGH_EVERY: u64 = 4;
 /// Actors that are named.
 pub(super) const MOST_SILENT: usize = 16;
 

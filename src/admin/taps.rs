@@ -187,6 +187,7 @@ impl Recorder {
             message.put(payload);
         }
         let bytes = MESSAGE + message.text.as_ref().or(message.hex.as_ref()).map_or(0, String::len);
+        let bytes = bytes + message.entity.as_ref().map_or(0, String::len);
         self.messages.add(bytes, |_| message);
     }
 }
@@ -229,6 +230,7 @@ impl<'a> Said<'a> {
             ClusterFrame::Tell(header, payload) => {
                 message.kind = header.correlation.map_or(MessageKind::Tell, |_| MessageKind::Ask);
                 message.target = text(header.target);
+                message.entity = crate::frame::key(header.extensions).map(str::to_owned);
                 message.sender = header.sender.and_then(text);
                 message.wire_name = text(header.manifest);
                 (header.correlation, payload)

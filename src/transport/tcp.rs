@@ -257,7 +257,9 @@ impl TcpAcceptor {
     ) -> Result<(TcpStream, SocketAddr), TransportError> {
         loop {
             match self.listener.accept().await {
-                Ok((stream, remote)) => {
+                Ok((stream, mut remote)) => {
+                    // A socket for both kinds shows IPv4 in IPv6, which no address of a node has.
+                    remote.set_ip(remote.ip().to_canonical());
                     self.settings.tune(&stream);
                     return Ok((stream, remote));
                 }
@@ -559,5 +561,16 @@ mod tests {
         let (socket, own) = deaf_port();
         let stream = socket.connect(own).await.unwrap();
         assert!(is_self_connected(&stream).unwrap());
+    }
+
+    #[tokio::test]
+    async fn who_calls_over_ipv4_has_such_an_address_whatever_the_node_listens_on() {
+        let both = TcpTransport::default().listen(&"tcp://[::]:0".parse().unwrap()).await;
+        // Some machines have no IPv6.
+        let Ok(mut listener) = both else { return };
+        let caller =
+            super::TcpStream::connect(("127.0.0.1", listener.endpoint().port())).await.unwrap();
+        let link = listener.accept().await.unwrap();
+        assert_eq!(link.remote(), caller.local_addr().unwrap().to_string());
     }
 }

@@ -1111,3 +1111,17 @@ async fn the_words_with_which_an_actor_fails_are_recorded_only_with_payloads() {
         assert_eq!(found.messages.iter().any(|it| it.text.as_deref() == Some("4111")), payloads);
     }
 }
+
+#[tokio::test]
+async fn entities_that_panic_again_and_again_fill_no_log() {
+    let ((log, _guard), node) = (Log::start(), node().await);
+    node.cluster().join([node.address()]).await.unwrap();
+    let fail = async |it: u32, _: &mut Context| assert_eq!(it, u32::MAX);
+    let _host = node.entities::<u32, _>("k", move |_| fail).start().unwrap();
+    let ada = node.entity("k", "ada");
+    within("a home", ada.when_home()).await.unwrap();
+    (0..500).for_each(|it: u32| ada.tell(&it).unwrap());
+    ada.ask::<u32, u32>(&0, LONG).await.unwrap_err();
+    let lines = log.lines().iter().filter(|it| it.contains("an entity panicked")).count();
+    assert!((1..250).contains(&lines), "{lines}");
+}

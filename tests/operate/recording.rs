@@ -195,3 +195,28 @@ async fn a_file_of_the_first_version_is_read() {
         "{said}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_was_recorded_for_an_entity_is_sent_to_its_key() {
+    let ((recorded, peer, _), again) = (linked().await, node(0).await);
+    let measure = async |_: AddItem, cx: &mut Context| {
+        let lines = cx.entity().unwrap().key.len();
+        cx.reply(&Added { lines }).unwrap();
+    };
+    let mut hosts = Vec::new();
+    for host in [&recorded, &again] {
+        host.cluster().join([host.address()]).await.unwrap();
+        hosts.push(host.entities::<AddItem, _>("cart", move |_| measure).start().unwrap());
+        within("a home", host.entity("cart", "ada").when_home()).await.unwrap();
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("monday.jsonl");
+    let file = file.to_str().unwrap();
+    let (mut recording, mut lines) = record(&recorded, &peer, &["--payloads", "--to", file]).await;
+    let ada = peer.entity("cart", "ada").via(&recorded.address());
+    ada.ask::<_, Added>(&AddItem { sku: String::new(), count: 1 }, WAIT).await.unwrap();
+    while !within("a message", lines.next_line()).await.unwrap().unwrap().contains("Added") {}
+    recording.kill().await.unwrap();
+    let said = prints(&["--node", &again.address().to_string(), "replay", file]).await;
+    assert!(said.contains("asks:  1, 1 as before"), "{said}");
+}

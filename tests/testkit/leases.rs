@@ -261,6 +261,23 @@ async fn a_leased_singleton_says_what_keeps_it_from_its_lease_at_present() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn who_leaves_a_singleton_to_another_says_no_more_that_the_engine_is_away() {
+    let cluster = Leased::start(2, 1).await;
+    let _singletons = Vec::from_iter(cluster.network.nodes().iter().map(start_leased));
+    cluster.ways.iter().for_each(|way| way.set_away(true));
+    let long = Duration::from_secs(60);
+    sleep(long).await;
+    assert!(problems(&cluster, 1).await.contains("its lease cannot be asked for"));
+    cluster.ways[0].set_away(false);
+    cluster.ways[0].take("run/Test/only", "somebody", 10 * long).await.unwrap();
+    sleep(long).await;
+    cluster.ways[1].set_away(false);
+    sleep(long).await;
+    let said = problems(&cluster, 1).await;
+    assert!(said.contains("singleton") && !said.contains("are away"), "{said}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn wrong_use_is_told_at_the_start() {
     let network = Network::pair().await.unwrap();
     let node = network.node(0).unwrap();

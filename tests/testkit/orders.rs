@@ -239,8 +239,9 @@ fn whatever_is_set_and_ordered_all_is_decided_and_nothing_is_wrong_in_the_end() 
 #[test]
 fn whatever_is_set_nothing_runs_twice_with_members_files() {
     // The node that has formed a cluster without a member is killed while it waits for that.
+    // Two newcomers that do not know each other outlive all full members.
     play(
-        Setting { seeds: 6, has_files: true, is_drawn: true, rare: &[440], ..USUAL },
+        Setting { seeds: 6, has_files: true, is_drawn: true, rare: &[440, 635], ..USUAL },
         async |story| {
             story.add_services().await;
             story.change_network();
@@ -644,7 +645,9 @@ impl Story {
         sleep(LONG).await;
         self.are_one_cluster().await;
         for node in self.staying().values() {
-            let problems = Admin::new(node, &node.address()).unwrap().problems().await.unwrap();
+            let mut problems = Admin::new(node, &node.address()).unwrap().problems().await.unwrap();
+            // Two nodes have no quorum with one to spare.
+            problems.retain(|it| self.size >= 3 * self.centres || !it.contains("the quorum"));
             self.require(problems.is_empty(), &(node.address(), problems));
         }
     }

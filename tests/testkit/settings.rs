@@ -163,7 +163,7 @@ async fn a_strategy_that_can_keep_no_side_is_wrong_before_anybody_is_lost() {
             start(nodes, |_, node| node.downing(StaticQuorum::new(2.try_into().unwrap()))).await;
         assert_eq!(said(&network, 0).await.concat().matches("3 at most").count(), lines);
     }
-    for (nodes, lines) in [(3, 0), (2, 1)] {
+    for (nodes, lines) in [(4, 0), (3, 1), (2, 1)] {
         let network =
             start(nodes, |_, node| node.downing(StaticQuorum::new(3.try_into().unwrap()))).await;
         assert_eq!(said(&network, 0).await.concat().matches("3 at least").count(), lines);
@@ -249,4 +249,27 @@ async fn a_mistyped_order_to_a_node_without_seeds_is_no_seed_that_is_missed() {
         sleep(LONG).await;
     }
     assert_eq!(said(&network, 1).await, [""; 0]);
+}
+
+#[cfg(feature = "entities")]
+#[tokio::test(start_paused = true)]
+async fn actors_and_entities_that_are_stuck_are_named_though_nobody_asks_them() {
+    let network = start(2, |_, node| node).await;
+    let node = network.node(0).unwrap();
+    let wait = async |minutes: u32, _: &mut Context| sleep(minutes * LONG).await;
+    node.spawn("/user/slow", wait).unwrap();
+    let _host = node.entities::<u32, _>("k", move |_| wait).start().unwrap();
+    for minutes in [2_u32, 0] {
+        sleep(LONG / 6).await;
+        node.resolve("/user/slow").unwrap().tell(&minutes).unwrap();
+        node.entity("k", "ada").tell(&minutes).unwrap();
+    }
+    sleep(LONG).await;
+    let lines = said(&network, 0).await;
+    assert!(
+        matches!(&lines[..], [one, other] if one.contains("`ada`") && other.contains("/user/slow")),
+        "{lines:?}"
+    );
+    sleep(LONG).await;
+    assert_eq!(said(&network, 0).await, [""; 0]);
 }

@@ -24,7 +24,7 @@ use crate::address::UniqueAddress;
 /// How many members there must be before any of them is moved to WeaklyUp or Up.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Minimum {
-    /// Members of any status, in all data centres; 0 and 1 are the same.
+    /// Members that are not Down, in all data centres; 0 and 1 are the same.
     pub members: usize,
     /// The same for the members with a role.
     pub of_role: BTreeMap<Label, usize>,
@@ -39,13 +39,14 @@ impl Minimum {
 
     /// Says how many members a state has, and how many it needs, if they are too few.
     pub(super) fn lack(&self, gossip: &Gossip) -> Option<String> {
+        let living = || gossip.members().filter(|it| it.status() != MemberStatus::Down);
         for (role, least) in &self.of_role {
-            let count = gossip.members().filter(|it| it.profile().has_role(role.as_str())).count();
+            let count = living().filter(|it| it.profile().has_role(role.as_str())).count();
             if count < *least {
                 return Some(format!("{count} of {least} with the role `{role}`"));
             }
         }
-        let (count, least) = (gossip.member_count(), self.members);
+        let (count, least) = (living().count(), self.members);
         (count < least).then(|| format!("{count} of {least}"))
     }
 }

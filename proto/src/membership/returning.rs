@@ -80,6 +80,9 @@ impl Returning {
         }
         let is_own =
             |it: &ClusterId| [self.cluster, ClusterId::REMEMBERED_WITHOUT_YOU].contains(it);
+        // Who was removed earlier does not count this node, and would let its turn pass.
+        let goes_first =
+            |it: &Address| *it < self.own && (self.is_remembered || self.former.contains(it));
         let (mut nodes, mut before) = (BTreeSet::from([self.own.clone()]), 0);
         let mut patience = Duration::ZERO;
         for (_, address, answer) in self.answers.fresh(now) {
@@ -91,7 +94,7 @@ impl Returning {
                 // There is a cluster.
                 Answer::Member(..) | Answer::Refusing => return None,
                 _ if self.is_left_out_by(answer) => continue,
-                Answer::Returning(cluster) if is_own(cluster) && *address < self.own => {
+                Answer::Returning(cluster) if is_own(cluster) && goes_first(address) => {
                     before += 1;
                 }
                 Answer::Free | Answer::Returning(_) => {}
@@ -146,6 +149,16 @@ mod tests {
     fn card(cluster: ClusterId, size: u32, contacts: &[u16]) -> Card {
         let contacts = contacts.iter().map(|n| address(*n)).collect();
         Card { cluster, speaker: unique(1), size, contacts, stance: Stance::Ready }
+    }
+
+    #[test]
+    fn it_waits_for_no_turn_of_one_that_its_cluster_had_removed() {
+        let (former, now) = ((2..=3).map(address).collect(), Instant::now());
+        let mut node = Returning::new(address(2), OLD, former, 3 * SECOND);
+        for other in [1, 3] {
+            node.answers.handle_answer(now, &address(other), Answer::Returning(OLD));
+        }
+        assert_eq!(node.company(now, &[]), company(&[1, 2, 3], 0, 0));
     }
 
     #[test]

@@ -71,9 +71,14 @@ impl Connection {
     }
 
     /// Returns the way to an actor of the node, whether the path names the node or not.
-    pub(crate) fn actor(&self, path: &str) -> Result<RemoteRef, Trouble> {
+    pub(crate) fn actor(&self, path: &str, entity: Option<&str>) -> Result<RemoteRef, Trouble> {
         let local = split(path).map_or(path, |(_, local)| local).trim_start_matches('/');
-        self.node.resolve(format!("{}/{local}", self.address)).map_err(Trouble::usage)
+        let actor =
+            self.node.resolve(format!("{}/{local}", self.address)).map_err(Trouble::usage)?;
+        match entity {
+            Some(key) => tellwire::admin::entity_at(actor, key).map_err(Trouble::usage),
+            None => Ok(actor),
+        }
     }
 
     /// Returns the way to the node that has an entity, if that is another one which answers: it

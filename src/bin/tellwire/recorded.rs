@@ -91,7 +91,8 @@ pub(crate) fn shown(message: &RecordedMessage) -> String {
         MessageKind::Failure => "no reply",
         _ => "message",
     };
-    let parts = [message.target.as_deref(), message.wire_name.as_deref()];
+    let parts =
+        [message.target.as_deref(), message.entity.as_deref(), message.wire_name.as_deref()];
     let mut line = format!("{}  {way} {what}{}", time(message.time_ms), ask.unwrap_or_default());
     for part in parts.into_iter().flatten() {
         line += "  ";

@@ -161,7 +161,7 @@ async fn tell(
     message: &RecordedMessage,
     payload: &[u8],
 ) -> Result<Result<(), TellError>, Trouble> {
-    let actor = connection.actor(target(message))?;
+    let actor = connection.actor(target(message), message.entity.as_deref())?;
     loop {
         match actor.tell_encoded(wire_name(message), payload) {
             // Without a link there will be no room either.
@@ -179,7 +179,7 @@ async fn begin_ask(
     message: &RecordedMessage,
     payload: &[u8],
 ) -> Result<Asking, Trouble> {
-    let actor = connection.actor(target(message))?;
+    let actor = connection.actor(target(message), message.entity.as_deref())?;
     let (name, payload, wait) = (wire_name(message).to_owned(), payload.to_vec(), connection.wait);
     let mut asking: Asking =
         Box::pin(async move { actor.ask_encoded(&name, &payload, wait).await });

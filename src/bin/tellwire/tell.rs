@@ -56,11 +56,7 @@ pub(crate) async fn ask(
 }
 
 fn actor(connection: &Connection, letter: &Letter) -> Result<RemoteRef, Trouble> {
-    let actor = connection.actor(&letter.path)?;
-    match &letter.entity {
-        Some(key) => entity_at(actor, key).map_err(Trouble::usage),
-        None => Ok(actor),
-    }
+    connection.actor(&letter.path, letter.entity.as_deref())
 }
 
 fn unreadable(reply: &Encoded) -> Trouble {

@@ -121,7 +121,9 @@ impl Context {
                 panics(receiving).await
             };
             if has_panicked {
-                tracing::error!(entity = ?self.entity, "an entity panicked");
+                if let Some(held_back) = self.core().log.admit() {
+                    tracing::error!(entity = ?self.entity, held_back, "an entity panicked");
+                }
                 self.give_up_on(Reason::Panicked, "the entity panicked while it handled it");
                 return Handled::Failed;
             }

@@ -1,11 +1,13 @@
 //! What an operator is told of entities: what a node has of each kind, and where a key is.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use super::kind::{Kind, PREFIX};
 use super::service::Kinds;
 use crate::address::Address;
 use crate::node::Node;
+use crate::node::core::Core;
 use crate::service::group::AnyError;
 use crate::service::state::service::States;
 use crate::wire::TEXT_LIMIT;
@@ -31,6 +33,17 @@ pub(crate) fn figures(node: &Node) -> Vec<Figures> {
     let mut figures: Vec<_> = all.iter().map(|kind| kind.figures()).collect();
     figures.sort_unstable_by(|one, other| one.kind.cmp(&other.kind));
     figures
+}
+
+/// Looks which entity of each kind has let messages wait for longest: the path, its key, and since
+/// which look.
+pub(crate) fn awaited(core: &Core) -> Vec<(String, Arc<str>, Instant)> {
+    let all = core.slots.get::<Kinds>().map(|kinds| kinds.all()).unwrap_or_default();
+    let look = |kind: &Arc<Kind>| {
+        let (since, key) = kind.running()?.longest_awaited()?;
+        Some((kind.path.clone(), key, since))
+    };
+    all.iter().filter_map(look).collect()
 }
 
 /// Returns the node that has a key, or would begin it with its first message; none while its shard

@@ -21,6 +21,14 @@ pub(super) struct Recipe<A> {
     pub(super) end: Option<End<A>>,
 }
 
+impl<A> Recipe<A> {
+    /// Returns whether an actor ends before its shard moves. A state that goes along is kept until
+    /// it has arrived.
+    pub(super) fn ends_before_move(&self) -> bool {
+        self.travel.is_none()
+    }
+}
+
 /// Ends an actor; the next one of its key begins after that.
 pub(super) type End<A> = Box<dyn Fn(A) -> Ending + Send + Sync>;
 /// The end of one actor.

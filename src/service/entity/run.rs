@@ -300,7 +300,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         let mut place = self.place(shard);
         // What is there by now may be another stay, with entities of its own.
         let here = place.as_mut().filter(|_| !ended.is_cancelled());
-        let (number, has_end) = (here.as_ref().map(|it| it.number), self.recipe.end.is_some());
+        let (number, has_end) = (here.as_ref().map(|it| it.number), self.recipe.ends_before_move());
         let next = here.map_or(Next::Gone, |here| here.next(key, actor, has_end));
         let has_finished =
             place.as_ref().is_some_and(|it| it.at_work == 0 && it.phase == Phase::Finishing);

@@ -43,6 +43,8 @@ pub(super) enum News {
     Refused { why: String },
     /// It still cannot be asked for, maybe for another reason.
     Away { why: String },
+    /// It can be asked for again.
+    Back,
     /// It was not renewed in time, or another one has it.
     Lost,
 }
@@ -79,7 +81,7 @@ impl Right {
                     return News::Away { why: unasked(&error) };
                 }
                 self.phase = Phase::Idle;
-                pending().await
+                return News::Back;
             }
             Phase::Asking(answer) => answer.await,
             Phase::Held { lost, .. } => {

@@ -403,6 +403,7 @@ impl Task {
             }
             (News::Taken { .. }, None) => self.stopped(),
             (News::Away { why }, _) => self.failure = Some(why),
+            (News::Back, _) => self.failure = None,
             (News::Lost, _) => {
                 let (singleton, why) = (&self.plan.name, "its lease could not be renewed");
                 tracing::warn!(singleton, "{why}, so it stops here");

@@ -327,3 +327,34 @@ async fn queries_that_are_given_up_do_not_stay_on_the_server() {
     until("the query to end", || server.run(&url, waiting).unwrap() == "0").await;
     locked.end().await;
 }
+
+#[cfg(feature = "admin")]
+#[tokio::test]
+async fn a_server_that_lets_a_store_in_again_is_complained_of_no_more_though_nobody_writes() {
+    let Some(server) = server() else { return };
+    let url = server.database().unwrap();
+    let run = |sql| server.run(&url, sql).unwrap();
+    let own = server.url("locked_out", &run("SELECT current_database()"));
+    run("CREATE ROLE locked_out SUPERUSER LOGIN");
+    let node = crate::common::Net::Tcp.builder().admin(tellwire::node::Peers::Any);
+    let (node, store) = (node.start().await.unwrap(), Store::connect(&own).await.unwrap());
+    let journal = node.journal::<u64>("numbers", &store).unwrap();
+    // The first append begins with a read.
+    for _ in 0..2 {
+        run("ALTER ROLE locked_out NOLOGIN");
+        run(
+            "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = 'locked_out'",
+        );
+        journal.append(&1).await.unwrap_err();
+        let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
+        assert!(admin.problems().await.unwrap().concat().contains("cannot be written"));
+        run("ALTER ROLE locked_out LOGIN");
+        within("the line to go", async {
+            while !admin.problems().await.unwrap().is_empty() {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        })
+        .await;
+        journal.append(&1).await.unwrap();
+    }
+}

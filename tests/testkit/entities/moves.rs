@@ -1,9 +1,11 @@
 //! Shards that move, whatever happens meanwhile.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tellwire::event::Reason;
 use tellwire::node::{AskError, Context};
+use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 
 use super::{SLOW, WAIT, add, add_to, counts, dead_letters, forget_all, host, settle, start};
@@ -263,4 +265,33 @@ async fn a_node_that_cannot_reach_another_one_hands_all_over_or_says_that_it_has
         let has_all = own.iter().all(|key| sums[*key] == 1);
         assert!(has_all || lost == 0 && !report.in_time, "without {lost}: {report}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_actor_without_a_state_to_carry_is_dropped_before_the_next_one_begins() {
+    let network = Network::builder(2).seeds([0]).latency(Duration::from_millis(50));
+    let network = network.start().await.unwrap();
+    network.members().all_up(2).await;
+    let (nodes, alive) = (network.nodes(), Arc::new(()));
+    let host = |node: &tellwire::Node| {
+        let alive = Arc::downgrade(&alive);
+        let begin = move |_| {
+            let alive = alive.upgrade();
+            move |_: u32, _: &mut Context| {
+                assert!(alive.is_some());
+                std::future::ready(())
+            }
+        };
+        node.entities::<u32, _>("k", begin).shards(16).start().unwrap()
+    };
+    let hosts = [host(&nodes[0])];
+    settle(&hosts, &[16]).await;
+    (0..100).for_each(|key| nodes[0].entity("k", &key.to_string()).tell(&1_u32).unwrap());
+    sleep(WAIT).await;
+    assert_eq!(Arc::strong_count(&alive), 101);
+    let next = host(&nodes[1]);
+    while next.shards().is_empty() {
+        sleep(Duration::from_millis(1)).await;
+    }
+    assert!(Arc::strong_count(&alive) < 101);
 }

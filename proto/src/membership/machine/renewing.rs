@@ -347,7 +347,7 @@ impl Membership {
 
     /// Asks a node whether it is in another cluster, and has singletons wait a while for it.
     fn call(&mut self, now: Instant, node: &Address) {
-        if self.gossip.members_at(node).next().is_none() {
+        if self.gossip.members_at(node).all(|it| it.status() == MemberStatus::Down) {
             self.unwarned.insert(UniqueAddress::new(node.clone(), Uid::new(0)), now);
             self.ask_stranger(node.clone());
         }

@@ -43,6 +43,9 @@ pub(in crate::service::entity) trait Runs: Send + Sync {
     fn end(&self, shards: &[u16]);
     /// Returns how many entities are there in each shard that has some.
     fn active(&self) -> Vec<(u16, u32)>;
+    /// Looks which entity has let messages wait for longest, and since which look.
+    #[cfg(feature = "admin")]
+    fn longest_awaited(&self) -> Option<(std::time::Instant, Arc<str>)>;
     /// Returns how many there are in all.
     fn here(&self) -> usize;
     /// Returns how many of them have a state that is nowhere else.
@@ -79,6 +82,7 @@ impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
                 at_work: 0,
                 rows: HashMap::new(),
                 watching: HashMap::new(),
+                awaited: HashMap::new(),
             });
             (here.number, here.phase) = (*number, Phase::Open);
             for (key, actor) in rows {
@@ -106,7 +110,7 @@ impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
             let mut place = self.place(*shard);
             let Some(here) = place.as_mut() else { continue };
             here.phase = Phase::Finishing;
-            let resting = match self.recipe.end.is_some() {
+            let resting = match self.recipe.ends_before_move() {
                 true => here.wake_all(&self.kind),
                 false => Vec::new(),
             };
@@ -206,6 +210,13 @@ impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
                 }
             }
         });
+    }
+
+    #[cfg(feature = "admin")]
+    fn longest_awaited(&self) -> Option<(std::time::Instant, Arc<str>)> {
+        let look =
+            |shard| self.place(shard).as_mut().filter(|it| it.at_work > 0)?.longest_awaited();
+        (0..self.of()).filter_map(look).min()
     }
 
     fn active(&self) -> Vec<(u16, u32)> {

@@ -21,6 +21,8 @@ pub(super) struct Shard<T, A> {
     pub(super) rows: HashMap<Arc<str>, Row<T, A>>,
     /// What its entities watch; with a store, also those that rest there.
     pub(super) watching: HashMap<Arc<str>, Watchlist>,
+    /// Since when messages were seen to wait for entities that have not taken one since.
+    pub(super) awaited: HashMap<Arc<str>, Instant>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +57,9 @@ impl<T, A> Shard<T, A> {
         if let Life::Working { waiting, bytes } = &mut row.life {
             if let Some(next) = waiting.pop_front() {
                 *bytes -= next.envelope.bytes;
+                if !self.awaited.is_empty() {
+                    self.awaited.remove(key);
+                }
                 return Next::Message(next);
             }
         }
@@ -83,6 +88,17 @@ impl<T, A> Shard<T, A> {
         };
         self.at_work += 1;
         Some((Entity::new(Arc::clone(kind), Arc::clone(key), self.number), actor))
+    }
+
+    /// Looks for whom messages wait; returns the one that has not taken any for longest.
+    #[cfg(feature = "admin")]
+    pub(super) fn longest_awaited(&mut self) -> Option<(Instant, Arc<str>)> {
+        for (key, row) in &self.rows {
+            if matches!(&row.life, Life::Working { waiting, .. } if !waiting.is_empty()) {
+                self.awaited.entry(Arc::clone(key)).or_insert_with(now);
+            }
+        }
+        self.awaited.iter().map(|(key, since)| (*since, Arc::clone(key))).min()
     }
 
     pub(super) fn wake_all(&mut self, kind: &Arc<str>) -> Vec<(Entity, A)> {

@@ -40,7 +40,9 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         }
         let begun = catch_unwind(AssertUnwindSafe(|| (self.recipe.begin)(entity.clone())));
         let Ok(actor) = begun else {
-            tracing::error!(?entity, "the factory of an entity panicked");
+            if let Some(held_back) = core.log.admit() {
+                tracing::error!(?entity, held_back, "the factory of an entity panicked");
+            }
             return Err("the entity cannot begin: its factory panicked".to_owned());
         };
         // What it begins with need not be kept, but that it has begun.

@@ -202,12 +202,16 @@ impl Shared {
     /// wrong with writing, no read shows.
     fn note_read(&self, failure: Option<&Failure>) {
         match failure {
-            Some(Failure::Lost(why)) if self.health.trouble().is_none() => {
-                self.is_unread.store(true, Ordering::Relaxed);
-                self.health.note(Some(self.target.away(why)));
-            }
+            Some(Failure::Lost(why)) => self.note_away(why),
             None if self.is_unread.swap(false, Ordering::Relaxed) => self.health.note(None),
             _ => {}
+        }
+    }
+
+    fn note_away(&self, why: &str) {
+        if self.health.trouble().is_none() || self.is_unread.load(Ordering::Relaxed) {
+            self.is_unread.store(true, Ordering::Relaxed);
+            self.health.note(Some(self.target.away(why)));
         }
     }
 
@@ -215,7 +219,7 @@ impl Shared {
         let idle = self.idle.lock().pop().filter(|link| !link.is_closed());
         let link = match idle {
             Some(link) => link,
-            None => self.target.connect().await?,
+            None => self.target.connect().await.inspect_err(|it| self.note_away(it.why()))?,
         };
         let rows = link.rows_within(&self.target, time, call).await?;
         self.idle.lock().push(link);

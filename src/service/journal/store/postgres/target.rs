@@ -62,9 +62,15 @@ impl Target {
         let servers = one_for_each_host(&rest).into_iter().map(|url| parse(&url));
         let mut servers = servers.collect::<Result<Vec<_>, _>>()?;
         let name = name_of(&config);
+        if name.to_ascii_lowercase().contains("password=") {
+            return Err(refused("options follow a `?`, or without `postgres://` a space"));
+        }
         let refused = |why: String| StoreError::Away { store: name.clone(), why };
-        let is_far = config.get_hosts().iter().any(|host| !is_here(host));
+        let is_far = config.get_hosts().iter().any(|host| !is_here(host))
+            || config.get_hostaddrs().iter().any(|ip| !ip.is_loopback());
         let ssl_mode = match mode.as_deref() {
+            // Written as `host=… sslmode=…`.
+            None if config.get_ssl_mode() != SslMode::Prefer => config.get_ssl_mode(),
             None if is_far => SslMode::Require,
             None | Some("prefer" | "allow") => SslMode::Prefer,
             Some("disable") => SslMode::Disable,
@@ -254,6 +260,9 @@ mod tests {
         for (url, mode) in [
             ("postgres://shop:secret@db-1,db-2/shop", SslMode::Require),
             ("postgres://shop:secret@db-1/shop?sslmode=disable", SslMode::Disable),
+            ("postgres://shop:secret@localhost/shop?hostaddr=10.0.0.7", SslMode::Require),
+            ("hostaddr=10.0.0.7 user=shop password=secret", SslMode::Require),
+            ("host=localhost sslmode=require", SslMode::Require),
             ("postgres://shop:secret@localhost/shop", SslMode::Prefer),
             ("postgres://shop:secret@%2Frun%2Fpostgresql/shop?connect_timeout=3", SslMode::Prefer),
         ] {
@@ -286,6 +295,9 @@ mod tests {
             ("postgres://shop:secret@db:port/shop", "port"),
             ("postgres://shop:a@secret/b@db/shop", "%40"),
             ("postgres://db/shop?password=a&secret=1", "%26"),
+            ("postgres://shop@db/shop&password=secret", "`?`"),
+            ("postgres://shop@db&password=secret", "`?`"),
+            ("host=db;user=shop;Password=secret", "`?`"),
             ("mysql://shop:secret@db/shop", "postgres://"),
             ("shop:secret@db/shop", "postgres://"),
         ] {

@@ -39,6 +39,8 @@ pub(super) struct Writer {
     /// Whether anybody can still write.
     is_open: bool,
     link: Option<Link>,
+    /// Whether the last try to connect has failed.
+    is_shut_out: bool,
     /// Random, so that the server tells the calls of this store from all others.
     name: String,
     number: u64,
@@ -63,6 +65,7 @@ impl Writer {
             expected: (0, Instant::now()),
             is_open: true,
             link: Some(link),
+            is_shut_out: false,
             name,
             number: 0,
             given_up: None,
@@ -95,6 +98,9 @@ impl Writer {
             tokio::select! {
                 write = self.writes.recv() => self.take(write),
                 () = sleep(LONGEST_PAUSE), if !self.later.is_empty() => return true,
+                link = when_let_in(&self.shared), if self.is_shut_out => {
+                    (self.link, self.is_shut_out) = (Some(link), false);
+                }
             }
         }
         // Those whom the last call has answered are likely to come again. Without them, writers
@@ -212,17 +218,15 @@ impl Writer {
     async fn ready(&mut self, batch: &mut Batch) -> Result<Link, Failure> {
         let (shared, link) = (Arc::clone(&self.shared), self.link.take());
         let given_up = self.given_up.map(|it| [Arg::text(self.name.clone()), Arg::number(it)]);
-        let ready = async move {
-            let link = match link.filter(|link| !link.is_closed()) {
-                Some(link) => link,
-                None => shared.target.connect().await?,
-            };
-            if let Some(given_up) = given_up {
-                link.rows(&shared.target, CALL_OFF, &given_up).await?;
-            }
-            Ok(link)
+        let link = match link.filter(|link| !link.is_closed()) {
+            Some(link) => Ok(link),
+            None => self.meanwhile(batch, shared.target.connect()).await,
         };
-        let link = self.meanwhile(batch, ready).await?;
+        self.is_shut_out = link.is_err();
+        let link = link?;
+        if let Some(given_up) = given_up {
+            self.meanwhile(batch, link.rows(&shared.target, CALL_OFF, &given_up)).await?;
+        }
         self.given_up = None;
         Ok(link)
     }
@@ -261,6 +265,18 @@ impl Writer {
                     self.later.extend(steps);
                 }
             }
+        }
+    }
+}
+
+/// Connects again and again, so that what is said of the store holds though nobody writes.
+async fn when_let_in(shared: &Shared) -> Link {
+    loop {
+        sleep(LONGEST_PAUSE).await;
+        let link = shared.target.connect().await;
+        shared.health.note(link.as_ref().err().map(|it| shared.target.away(it.why())));
+        if let Ok(link) = link {
+            return link;
         }
     }
 }
