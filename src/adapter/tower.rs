@@ -53,14 +53,16 @@ where
             return cx.give_up();
         }
         let (response, asker) = (self.service.call(message), cx.take_reply());
-        let path = cx.path().clone();
+        let (path, core) = (cx.path().clone(), Arc::clone(cx.core()));
         cx.core().tasks.spawn(async move {
             match (response.await, asker) {
                 (Ok(response), Some(asker)) => answer(asker, &response),
                 (Ok(_), None) => {}
                 (Err(error), Some(asker)) => asker.fail_with(error),
                 (Err(error), None) => {
-                    tracing::warn!(%path, error = %OneLine(error), "a request has failed");
+                    if let Some(held_back) = core.log.admit() {
+tracing::warn!(%path, error = %OneLine(error), held_back, "a request has failed");
+}
                 }
             }
             drop(room);

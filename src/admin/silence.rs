@@ -62,7 +62,7 @@ impl Awaited {
         let patience = if core.peers.unanswered() > 0 { PATIENCE } else { LONG_PATIENCE };
         let silent = |path: &str, what: &str, since: Instant| SilentActor {
             path: format!("{}{path}", core.address()),
-            sign: format!("messages wait, and {what} for {} s", (now - since).as_secs()),
+            sign: format!("messages wait, and {what} for {} s at least", (now - since).as_secs()),
         };
         let actors = seen.actors.iter().filter(|(_, (_, since))| now >= *since + patience);
         let actors = actors.map(|(path, (_, since))| {

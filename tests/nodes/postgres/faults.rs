@@ -340,15 +340,20 @@ async fn a_server_that_lets_a_store_in_again_is_complained_of_no_more_though_nob
     let (node, store) = (node.start().await.unwrap(), Store::connect(&own).await.unwrap());
     let journal = node.journal::<u64>("numbers", &store).unwrap();
     // The first append begins with a read.
-    for _ in 0..2 {
-        run("ALTER ROLE locked_out NOLOGIN");
+    let login = ("ALTER ROLE locked_out NOLOGIN", "ALTER ROLE locked_out LOGIN");
+    let rights = (
+        "ALTER ROLE locked_out NOSUPERUSER; REVOKE INSERT ON tellwire.records FROM locked_out",
+        "GRANT INSERT ON tellwire.records TO locked_out",
+    );
+    for (harm, cure) in [login, login, rights] {
+        run(harm);
         run(
             "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = 'locked_out'",
         );
         journal.append(&1).await.unwrap_err();
         let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
         assert!(admin.problems().await.unwrap().concat().contains("cannot be written"));
-        run("ALTER ROLE locked_out LOGIN");
+        run(cure);
         within("the line to go", async {
             while !admin.problems().await.unwrap().is_empty() {
                 tokio::time::sleep(Duration::from_millis(200)).await;

@@ -79,7 +79,9 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
                 Ok(state) => *kept = state,
                 Err(why) => {
                     let why = self.not_kept(at.0, why);
-                    tracing::warn!(entity = ?at.1, why, "the state of an entity is not kept");
+                    if let Some(held_back) = cx.core().log.admit() {
+                        tracing::warn!(entity = ?at.1, why, held_back, "the state of an entity is not kept");
+                    }
                     cx.held().release(Err(why));
                     // The next one goes on from the last state that is.
                     return None;

@@ -62,8 +62,15 @@ impl Target {
         let servers = one_for_each_host(&rest).into_iter().map(|url| parse(&url));
         let mut servers = servers.collect::<Result<Vec<_>, _>>()?;
         let name = name_of(&config);
-        if name.to_ascii_lowercase().contains("password=") {
-            return Err(refused("options follow a `?`, or without `postgres://` a space"));
+        // These are shown, and a slip may have put the password there.
+        let shown = [Some(&name), mode.as_ref(), roots.as_ref()];
+        if shown.iter().flatten().any(|it| it.to_ascii_lowercase().contains("password=")) {
+            return Err(refused("the first option follows a `?`, and each further one a `&`"));
+        }
+        if config.get_password().is_none()
+            && config.get_user().is_some_and(|it| it.contains([':', ';']))
+        {
+            return Err(refused("a plain `:` stands between the user and the password"));
         }
         let refused = |why: String| StoreError::Away { store: name.clone(), why };
         let is_far = config.get_hosts().iter().any(|host| !is_here(host))
@@ -298,6 +305,10 @@ mod tests {
             ("postgres://shop@db/shop&password=secret", "`?`"),
             ("postgres://shop@db&password=secret", "`?`"),
             ("host=db;user=shop;Password=secret", "`?`"),
+            ("postgres://db/shop?sslmode=require?password=secret", "`&`"),
+            ("postgres://db/shop?sslrootcert=ca.pem?password=secret", "`&`"),
+            ("postgres://shop%3Asecret@db/shop", "`:`"),
+            ("postgres://shop;secret@db/shop", "`:`"),
             ("mysql://shop:secret@db/shop", "postgres://"),
             ("shop:secret@db/shop", "postgres://"),
         ] {

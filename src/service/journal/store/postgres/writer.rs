@@ -39,8 +39,6 @@ pub(super) struct Writer {
     /// Whether anybody can still write.
     is_open: bool,
     link: Option<Link>,
-    /// Whether the last try to connect has failed.
-    is_shut_out: bool,
     /// Random, so that the server tells the calls of this store from all others.
     name: String,
     number: u64,
@@ -65,7 +63,6 @@ impl Writer {
             expected: (0, Instant::now()),
             is_open: true,
             link: Some(link),
-            is_shut_out: false,
             name,
             number: 0,
             given_up: None,
@@ -98,9 +95,7 @@ impl Writer {
             tokio::select! {
                 write = self.writes.recv() => self.take(write),
                 () = sleep(LONGEST_PAUSE), if !self.later.is_empty() => return true,
-                link = when_let_in(&self.shared), if self.is_shut_out => {
-                    (self.link, self.is_shut_out) = (Some(link), false);
-                }
+                () = when_mended(&self.shared, &self.name, self.given_up) => self.given_up = None,
             }
         }
         // Those whom the last call has answered are likely to come again. Without them, writers
@@ -218,15 +213,17 @@ impl Writer {
     async fn ready(&mut self, batch: &mut Batch) -> Result<Link, Failure> {
         let (shared, link) = (Arc::clone(&self.shared), self.link.take());
         let given_up = self.given_up.map(|it| [Arg::text(self.name.clone()), Arg::number(it)]);
-        let link = match link.filter(|link| !link.is_closed()) {
-            Some(link) => Ok(link),
-            None => self.meanwhile(batch, shared.target.connect()).await,
+        let ready = async move {
+            let link = match link.filter(|link| !link.is_closed()) {
+                Some(link) => link,
+                None => shared.target.connect().await?,
+            };
+            if let Some(given_up) = given_up {
+                link.rows(&shared.target, CALL_OFF, &given_up).await?;
+            }
+            Ok(link)
         };
-        self.is_shut_out = link.is_err();
-        let link = link?;
-        if let Some(given_up) = given_up {
-            self.meanwhile(batch, link.rows(&shared.target, CALL_OFF, &given_up)).await?;
-        }
+        let link = self.meanwhile(batch, ready).await?;
         self.given_up = None;
         Ok(link)
     }
@@ -269,14 +266,22 @@ impl Writer {
     }
 }
 
-/// Connects again and again, so that what is said of the store holds though nobody writes.
-async fn when_let_in(shared: &Shared) -> Link {
+/// Calls off what was given up, again and again until the store can be written: so what is said of
+/// it holds though nobody writes.
+async fn when_mended(shared: &Shared, store: &str, given_up: Option<u64>) {
+    let Some(given_up) = given_up else { return std::future::pending().await };
+    let (target, call) = (&shared.target, [Arg::text(store.to_owned()), Arg::number(given_up)]);
     loop {
         sleep(LONGEST_PAUSE).await;
-        let link = shared.target.connect().await;
-        shared.health.note(link.as_ref().err().map(|it| shared.target.away(it.why())));
-        if let Ok(link) = link {
-            return link;
+        let rights = async {
+            let link = target.connect().await?;
+            link.rows(target, CALL_OFF, &call).await?;
+            link.rows(target, LACKING_RIGHTS, &[]).await
+        };
+        match rights.await {
+            Ok(lacking) if lacking.is_empty() => return shared.health.note(None),
+            Ok(_) => {}
+            Err(failure) => shared.health.note(Some(target.away(failure.why()))),
         }
     }
 }
@@ -297,6 +302,9 @@ fn in_doubt(mut error: StoreError) -> StoreError {
 /// Notes a call as done unless it is, which waits for one that is under way.
 const CALL_OFF: &str = "INSERT INTO tellwire.batches (store, number, outcome, time) \
     VALUES ($1, $2, '{}', now()) ON CONFLICT DO NOTHING";
+const LACKING_RIGHTS: &str = "SELECT 1 FROM pg_class, \
+    unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) it WHERE relkind = 'r' \
+    AND relnamespace = 'tellwire'::regnamespace AND NOT has_table_privilege(oid, it)";
 /// Bytes a second at which a large call still arrives in its time: 1 Mbit/s.
 const SLOWEST_LINE: usize = 125_000;
 /// The longest time that a call waits for those whom the one before has answered.
