@@ -1,10 +1,12 @@
 //! Clusters in trouble whose settings are not the usual ones.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tellwire::admin::Admin;
-use tellwire::membership::downing::{KeepMajority, StaticQuorum, Unstable};
+use tellwire::membership::downing::{DownAll, KeepMajority, StaticQuorum, Unstable};
 use tellwire::membership::settings::{ClusterSettings, Islands};
 use tellwire::node::{Context, Peers};
 use tellwire::testkit::Network;
@@ -272,4 +274,42 @@ async fn actors_and_entities_that_are_stuck_are_named_though_nobody_asks_them() 
     );
     sleep(LONG).await;
     assert_eq!(said(&network, 0).await, [""; 0]);
+}
+
+/// Starts nodes of which the first has another strategy once it is started again.
+async fn start_with_a_change(nodes: usize) -> Network {
+    let was_started = AtomicBool::new(false);
+    let each = move |number, node: NodeBuilder| match number == 0 && was_started.swap(true, Relaxed)
+    {
+        true => node.downing(DownAll),
+        false => node,
+    };
+    start(nodes, each).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_cluster_is_named_by_a_member_that_it_still_has() {
+    for (leaver, staying) in [(1, 2), (2, 1)] {
+        let network = start_with_a_change(3).await;
+        form_another(&network).await;
+        network.recover();
+        sleep(LONG).await;
+        network.node(leaver).unwrap().shutdown(LONG).await;
+        sleep(LONG).await;
+        let said = said(&network, 0).await.concat();
+        assert!(
+            said.contains(&format!("{} belongs to", network.address(staying).unwrap())),
+            "{said}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_is_not_let_in_is_named_so_before_its_former_run_is_removed() {
+    let network = start_with_a_change(5).await;
+    network.isolate(4).unwrap();
+    network.restart(0).await.unwrap();
+    sleep(Duration::from_secs(8)).await;
+    let said = said(&network, 1).await.concat();
+    assert!(said.contains("is not let in") && !said.contains("is not back"), "{said}");
 }

@@ -17,7 +17,7 @@ use crate::membership::profile::Label;
 pub(super) struct KnownIsland {
     met: Instant,
     heard: Instant,
-    /// A member of it.
+    /// The member of it that was heard last.
     member: UniqueAddress,
     /// What it has said of itself; members of the first version say nothing.
     card: Option<Card>,
@@ -35,7 +35,7 @@ impl Membership {
             return;
         }
         if let Some(known) = self.islands.get_mut(&cluster) {
-            (known.heard, known.is_passing) = (now, false);
+            (known.heard, known.is_passing, known.member) = (now, false, member.clone());
         } else if self.has_room_for_island(now) {
             let known = KnownIsland {
                 met: now,

@@ -10,6 +10,7 @@ use crate::address::Address;
 use crate::membership::downing::{View, ViewStatus};
 use crate::membership::event::JoinRefusal;
 use crate::membership::explain::Missing;
+use crate::membership::member::MemberStatus;
 use crate::membership::pdu::{Admission, MembershipPdu};
 use crate::membership::returning::Returning;
 use crate::membership::shared::SharedSettings;
@@ -75,7 +76,8 @@ impl Membership {
     /// Returns who asks in vain to be let in.
     pub(super) fn turned_away(&self, now: Instant) -> Vec<(Address, JoinRefusal)> {
         let still_asks = |joiner: &Address, at: Instant| {
-            now < at + ASKS_AGAIN_WITHIN && self.gossip.members_at(joiner).next().is_none()
+            let mut former = self.gossip.members_at(joiner);
+            now < at + ASKS_AGAIN_WITHIN && former.all(|it| it.status() == MemberStatus::Down)
         };
         let lately = self.turned_away.iter().filter(|(joiner, it)| still_asks(joiner, it.at));
         lately.map(|(joiner, it)| (joiner.clone(), it.why.clone())).collect()
