@@ -9,6 +9,7 @@ use tellwire::admin::Admin;
 use tellwire::membership::downing::{DownAll, KeepMajority, StaticQuorum, Unstable};
 use tellwire::membership::settings::{ClusterSettings, Islands};
 use tellwire::node::{Context, Peers};
+use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tellwire::{Node, NodeBuilder};
 use tokio::time::sleep;
@@ -281,8 +282,8 @@ async fn start_with_a_change(nodes: usize) -> Network {
     let was_started = AtomicBool::new(false);
     let each = move |number, node: NodeBuilder| match number == 0 && was_started.swap(true, Relaxed)
     {
-        true => node.downing(DownAll),
-        false => node,
+        true => node.preset(Preset::Lan).downing(DownAll),
+        false => node.preset(Preset::Lan),
     };
     start(nodes, each).await
 }
