@@ -314,3 +314,23 @@ async fn who_is_not_let_in_is_named_so_before_its_former_run_is_removed() {
     let said = said(&network, 1).await.concat();
     assert!(said.contains("is not let in") && !said.contains("is not back"), "{said}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn two_clusters_become_one_though_a_node_by_which_they_have_met_is_gone_before() {
+    for leaver in [1, 4] {
+        let network = Network::builder(6).each(|_, node| node.preset(Preset::Lan));
+        let network = network.invariants(Vec::new()).start().await.unwrap();
+        let nodes = network.nodes();
+        for (node, seed) in [(1, 0), (2, 0), (4, 3), (5, 3)] {
+            nodes[node].cluster().join([nodes[seed].address()]).await.unwrap();
+        }
+        sleep(LONG).await;
+        network.crash(5).await.unwrap();
+        sleep(LONG / 10).await;
+        nodes[1].cluster().join([nodes[4].address()]).await.unwrap();
+        sleep(LONG / 60).await;
+        nodes[leaver].shutdown(LONG).await;
+        sleep(2 * LONG).await;
+        assert_eq!(nodes[0].cluster().members().len(), 4, "{leaver}");
+    }
+}

@@ -118,8 +118,9 @@ impl Membership {
         lately.map(island).collect()
     }
 
-    /// Returns a member of each cluster that may become one with this one.
-    pub(super) fn other_members(&self, now: Instant) -> impl Iterator<Item = &Address> {
+    /// Returns some members of each cluster that may become one with this one: the one that was met
+    /// may be gone before both are ready, and so may this node.
+    pub(super) fn other_members(&self, now: Instant) -> Vec<&Address> {
         let own = self.card();
         let may_reunite = move |known: &&KnownIsland| {
             let outlook = known.outlook(own.as_ref());
@@ -131,7 +132,14 @@ impl Membership {
                         | IslandOutlook::OtherUnsettled
                 )
         };
-        self.islands.values().filter(may_reunite).map(|known| known.member.address())
+        let mut members = Vec::new();
+        for known in self.islands.values().filter(may_reunite) {
+            members.push(known.member.address());
+            if let Some(card) = &known.card {
+                members.extend(&card.contacts);
+            }
+        }
+        members
     }
 
     /// Makes room if there is none, at the cost of clusters that were not heard of for long.

@@ -330,8 +330,8 @@ impl Membership {
         let unknown: Vec<_> =
             known.into_iter().filter(|address| !is_member(address)).cloned().collect();
         // A member of another cluster may have become one of this one.
-        let met: Vec<_> =
-            self.other_members(now).filter(|address| !is_member(address)).cloned().collect();
+        let met = self.other_members(now).into_iter().filter(|address| !is_member(address));
+        let met: Vec<_> = met.cloned().collect();
         let mut asked = self.rng.choose_multiple(unknown, PROBED_AT_ONCE);
         asked.extend(self.rng.choose_multiple(met, PROBED_AT_ONCE));
         asked.into_iter().for_each(|stranger| self.ask_stranger(stranger));

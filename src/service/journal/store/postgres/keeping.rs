@@ -51,6 +51,7 @@ pub(super) async fn run(shared: Arc<Shared>, used: Weak<Journals>) {
             {}
         }
         drop(shared.rows(FORGET_BATCHES, vec![]).await);
+        shared.look_at_rights().await;
         tokio::select! {
             () = sleep(shared.keeping.pause()) => {}
             () = shared.keeping.changed.notified() => {}

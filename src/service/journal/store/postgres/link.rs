@@ -182,6 +182,11 @@ impl Drop for Link {
 }
 
 impl Failure {
+    /// Returns whether the user lacks a right, which other calls may not need.
+    pub(super) fn is_about_rights(&self) -> bool {
+        matches!(self, Self::Refused(why) if why.contains("needs `GRANT"))
+    }
+
     /// The server has not answered, or not to the end, within this time.
     pub(super) fn silence(time: Duration) -> Self {
         Self::Lost(format!("no answer within {time:?}"))

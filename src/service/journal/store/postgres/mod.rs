@@ -59,6 +59,8 @@ pub(super) struct Shared {
     turns: Semaphore,
     known: Known,
     health: Health,
+    /// Whether a call was refused for a right that has not been seen since.
+    lacks_right: AtomicBool,
     /// Whether it is by a read that the server is known to be away.
     is_unread: AtomicBool,
     keeping: Keeping,
@@ -153,6 +155,7 @@ impl Shared {
             turns: Semaphore::new(READERS),
             known: Known::default(),
             health: Health::default(),
+            lacks_right: AtomicBool::new(false),
             is_unread: AtomicBool::new(false),
             keeping: Keeping::default(),
             closed: Notify::new(),
@@ -203,13 +206,37 @@ impl Shared {
     fn note_read(&self, failure: Option<&Failure>) {
         match failure {
             Some(Failure::Lost(why)) => self.note_away(why),
-            None if self.is_unread.swap(false, Ordering::Relaxed) => self.health.note(None),
+            Some(failure) if failure.is_about_rights() => self.note(Some(failure)),
+            None if self.is_unread.swap(false, Ordering::Relaxed) => self.note(None),
             _ => {}
         }
     }
 
+    /// Notes how a call has ended. That one succeeds does not show that all rights are there.
+    fn note(&self, failure: Option<&Failure>) {
+        match failure {
+            Some(it) => self.lacks_right.store(it.is_about_rights(), Ordering::Relaxed),
+            None if self.lacks_right.load(Ordering::Relaxed) => return,
+            None => {}
+        }
+        self.health.note(failure.map(|it| self.target.away(it.why())));
+    }
+
+    /// Looks whether a right that was lacking is there by now.
+    async fn look_at_rights(&self) {
+        if self.lacks_right.load(Ordering::Relaxed)
+            && self.rows(LACKING_RIGHTS, vec![]).await.is_ok_and(|it| it.is_empty())
+            && self.lacks_right.swap(false, Ordering::Relaxed)
+        {
+            self.note(None);
+        }
+    }
+
     fn note_away(&self, why: &str) {
-        if self.health.trouble().is_none() || self.is_unread.load(Ordering::Relaxed) {
+        if self.lacks_right.swap(false, Ordering::Relaxed)
+            || self.health.trouble().is_none()
+            || self.is_unread.load(Ordering::Relaxed)
+        {
             self.is_unread.store(true, Ordering::Relaxed);
             self.health.note(Some(self.target.away(why)));
         }
@@ -244,6 +271,10 @@ impl fmt::Display for Shared {
     }
 }
 
+const LACKING_RIGHTS: &str = "SELECT 1 FROM pg_class, \
+    unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) it \
+    WHERE relkind = 'r' AND relnamespace = 'tellwire'::regnamespace \
+    AND NOT (has_table_privilege(oid, it) AND has_schema_privilege(relnamespace, 'USAGE'))";
 /// Connections that read at a time.
 const READERS: usize = 2;
 /// How long who closes the store waits for what is written then.

@@ -68,7 +68,7 @@ impl Target {
             return Err(refused("the first option follows a `?`, and each further one a `&`"));
         }
         if config.get_password().is_none()
-            && config.get_user().is_some_and(|it| it.contains([':', ';']))
+            && config.get_user().is_some_and(|it| it.contains([':', ';', '/']))
         {
             return Err(refused("a plain `:` stands between the user and the password"));
         }
@@ -309,6 +309,7 @@ mod tests {
             ("postgres://db/shop?sslrootcert=ca.pem?password=secret", "`&`"),
             ("postgres://shop%3Asecret@db/shop", "`:`"),
             ("postgres://shop;secret@db/shop", "`:`"),
+            ("postgres://shop/secret@db/shop", "`:`"),
             ("mysql://shop:secret@db/shop", "postgres://"),
             ("shop:secret@db/shop", "postgres://"),
         ] {

@@ -144,7 +144,7 @@ impl Writer {
         loop {
             let failure = match self.attempt(&mut batch, &call).await {
                 Ok(outcomes) => {
-                    self.shared.health.note(None);
+                    self.shared.note(None);
                     let (of_writes, lasts) = batch.number(&outcomes);
                     self.shared.known.note_lasts(&names, &lasts);
                     self.commits.send_modify(|count| *count += 1);
@@ -153,7 +153,7 @@ impl Writer {
                 Err(failure) => failure,
             };
             let error = self.shared.target.away(failure.why());
-            self.shared.health.note(Some(error.clone()));
+            self.shared.note(Some(&failure));
             let is_refused = matches!(failure, Failure::Refused(_));
             may_be_done |= !is_refused;
             let error = if may_be_done { in_doubt(error) } else { error };
@@ -273,15 +273,10 @@ async fn when_mended(shared: &Shared, store: &str, given_up: Option<u64>) {
     let (target, call) = (&shared.target, [Arg::text(store.to_owned()), Arg::number(given_up)]);
     loop {
         sleep(LONGEST_PAUSE).await;
-        let rights = async {
-            let link = target.connect().await?;
-            link.rows(target, CALL_OFF, &call).await?;
-            link.rows(target, LACKING_RIGHTS, &[]).await
-        };
-        match rights.await {
-            Ok(lacking) if lacking.is_empty() => return shared.health.note(None),
-            Ok(_) => {}
-            Err(failure) => shared.health.note(Some(target.away(failure.why()))),
+        let done = async { target.connect().await?.rows(target, CALL_OFF, &call).await }.await;
+        shared.note(done.as_ref().err());
+        if done.is_ok() {
+            return;
         }
     }
 }
@@ -302,9 +297,6 @@ fn in_doubt(mut error: StoreError) -> StoreError {
 /// Notes a call as done unless it is, which waits for one that is under way.
 const CALL_OFF: &str = "INSERT INTO tellwire.batches (store, number, outcome, time) \
     VALUES ($1, $2, '{}', now()) ON CONFLICT DO NOTHING";
-const LACKING_RIGHTS: &str = "SELECT 1 FROM pg_class, \
-    unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) it WHERE relkind = 'r' \
-    AND relnamespace = 'tellwire'::regnamespace AND NOT has_table_privilege(oid, it)";
 /// Bytes a second at which a large call still arrives in its time: 1 Mbit/s.
 const SLOWEST_LINE: usize = 125_000;
 /// The longest time that a call waits for those whom the one before has answered.
