@@ -317,7 +317,7 @@ async fn who_is_not_let_in_is_named_so_before_its_former_run_is_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn two_clusters_become_one_though_a_node_by_which_they_have_met_is_gone_before() {
-    for leaver in [1, 4] {
+    for (leaver, is_cut) in [(1, false), (4, false), (1, true)] {
         let network = Network::builder(6).each(|_, node| node.preset(Preset::Lan));
         let network = network.invariants(Vec::new()).start().await.unwrap();
         let nodes = network.nodes();
@@ -329,7 +329,13 @@ async fn two_clusters_become_one_though_a_node_by_which_they_have_met_is_gone_be
         sleep(LONG / 10).await;
         nodes[1].cluster().join([nodes[4].address()]).await.unwrap();
         sleep(LONG / 60).await;
+        if is_cut {
+            sleep(LONG / 15).await;
+            network.split(&[&[0, 1, 2], &[3, 4, 5]]).unwrap();
+        }
         nodes[leaver].shutdown(LONG).await;
+        sleep(2 * LONG).await;
+        network.recover();
         sleep(2 * LONG).await;
         assert_eq!(nodes[0].cluster().members().len(), 4, "{leaver}");
     }

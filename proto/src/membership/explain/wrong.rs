@@ -302,7 +302,7 @@ impl Waiting {
 /// What is said of singletons and entities that only wait for a member to come up.
 const NOT_UP: [&str; 2] = ["`: this node is not up yet", " until one of their hosts is Up"];
 /// Time that two clusters are about to become one until somebody should know.
-const LONG_ABOUT: Duration = Duration::from_secs(60);
+const LONG_ABOUT: Duration = Duration::from_secs(15);
 /// What is said of them then.
 const OVERDUE: &str =
     "the two should be one by now; all their members have to reach, and let in, each other";

@@ -11,6 +11,7 @@ use crate::membership::event::ClusterEvent;
 use crate::membership::explain::{Island, IslandOutlook};
 use crate::membership::pdu::Admission;
 use crate::membership::profile::Label;
+use crate::membership::settings::Islands;
 
 /// What is known of another cluster.
 #[derive(Debug)]
@@ -73,6 +74,10 @@ impl Membership {
         if let Some(known) = self.islands.get_mut(&card.cluster) {
             known.card = Some(card.clone());
             known.differs.clear();
+            if card.stance != Stance::Apart && self.settings.islands != Islands::KeepApart {
+                // A cut may last longer than the word of that cluster holds.
+                self.note_lost(card.speaker.address());
+            }
         }
     }
 
