@@ -142,8 +142,7 @@ pub fn merge_alike(all: &mut [&mut Vec<String>]) {
             lines.push(line);
         }
     }
-    for ((of, line), words, mut nodes) in alike.into_iter().filter(|(.., nodes)| nodes.len() > 1) {
-        nodes.sort_unstable();
+    for ((of, line), words, nodes) in alike.into_iter().filter(|(.., nodes)| nodes.len() > 1) {
         let words = match SILENCES.iter().find(|[one, _]| words.trim_start().starts_with(one)) {
             Some([one, several]) => words.replacen(one, several, 1),
             None => words.replacen("this node", "each of these nodes", 1),
