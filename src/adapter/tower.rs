@@ -61,8 +61,9 @@ where
                 (Err(error), Some(asker)) => asker.fail_with(error),
                 (Err(error), None) => {
                     if let Some(held_back) = core.log.admit() {
-tracing::warn!(%path, error = %OneLine(error), held_back, "a request has failed");
-}
+                        let error = OneLine(error);
+                        tracing::warn!(%path, %error, held_back, "a request has failed");
+                    }
                 }
             }
             drop(room);

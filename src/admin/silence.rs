@@ -22,6 +22,8 @@ pub(super) struct Awaited(Mutex<Seen>);
 #[derive(Default)]
 struct Seen {
     looks: u64,
+    /// Whether asks waited at the last look. While an operator asks, one always does.
+    has_asks: bool,
     /// How often each has taken some, and since when that is the same.
     actors: HashMap<Box<str>, (u64, Instant)>,
     /// Of each kind the path, and the key that has not taken any for longest.
@@ -41,12 +43,13 @@ impl Awaited {
     pub(super) fn look(&self, core: &Core) {
         let (now, mut seen) = (now(), self.0.lock());
         seen.looks += 1;
+        seen.has_asks = core.peers.unanswered() > 0;
         if seen.looks % THOROUGH_EVERY == 0 {
             #[cfg(feature = "entities")]
             {
                 seen.entities = crate::service::entity::figures::awaited(core);
             }
-        } else if core.peers.unanswered() == 0 {
+        } else if !seen.has_asks {
             return;
         }
         let before = std::mem::take(&mut seen.actors);
@@ -59,7 +62,7 @@ impl Awaited {
 
     fn stuck(&self, core: &Core) -> Vec<SilentActor> {
         let (now, seen) = (now(), self.0.lock());
-        let patience = if core.peers.unanswered() > 0 { PATIENCE } else { LONG_PATIENCE };
+        let patience = if seen.has_asks { PATIENCE } else { LONG_PATIENCE };
         let silent = |path: &str, what: &str, since: Instant| SilentActor {
             path: format!("{}{path}", core.address()),
             sign: format!("messages wait, and {what} for {} s at least", (now - since).as_secs()),

@@ -267,7 +267,9 @@ async fn actors_and_entities_that_are_stuck_are_named_though_nobody_asks_them() 
         node.resolve("/user/slow").unwrap().tell(&minutes).unwrap();
         node.entity("k", "ada").tell(&minutes).unwrap();
     }
-    sleep(LONG).await;
+    sleep(LONG / 4 + Duration::from_millis(500)).await;
+    assert_eq!(said(&network, 0).await, [""; 0], "this question is no ask that waits for them");
+    sleep(LONG * 3 / 4).await;
     let lines = said(&network, 0).await;
     assert!(
         matches!(&lines[..], [one, other] if one.contains("`ada`") && other.contains("/user/slow")),

@@ -334,11 +334,7 @@ async fn a_server_that_lets_a_store_in_again_is_complained_of_no_more_though_nob
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let run = |sql| server.run(&url, sql).unwrap();
-    let own = server.url("locked_out", &run("SELECT current_database()"));
-    run("CREATE ROLE locked_out SUPERUSER LOGIN");
-    let node = crate::common::Net::Tcp.builder().admin(tellwire::node::Peers::Any);
-    let (node, store) = (node.start().await.unwrap(), Store::connect(&own).await.unwrap());
-    let journal = node.journal::<u64>("numbers", &store).unwrap();
+    let (node, journal) = numbers_of(server, &url, "locked_out").await;
     // The first append begins with a read.
     let login = ("ALTER ROLE locked_out NOLOGIN", "ALTER ROLE locked_out LOGIN");
     let rights = (
@@ -370,15 +366,22 @@ async fn a_right_that_a_read_lacks_is_complained_of_though_writes_succeed() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let run = |sql| server.run(&url, sql).unwrap();
-    let own = server.url("blind", &run("SELECT current_database()"));
-    run("CREATE ROLE blind SUPERUSER LOGIN");
-    let node = crate::common::Net::Tcp.builder().admin(tellwire::node::Peers::Any);
-    let (node, store) = (node.start().await.unwrap(), Store::connect(&own).await.unwrap());
-    let journal = node.journal::<u64>("numbers", &store).unwrap();
+    let (node, journal) = numbers_of(server, &url, "blind").await;
     journal.append(&1).await.unwrap();
     run("ALTER ROLE blind NOSUPERUSER; REVOKE SELECT ON tellwire.aside FROM blind");
     journal.set_aside().await.unwrap_err();
     journal.append(&2).await.unwrap();
     let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
     assert!(admin.problems().await.unwrap().concat().contains("permission denied"));
+}
+
+/// Opens the journal `numbers` as a new user, on a node that takes questions.
+#[cfg(feature = "admin")]
+async fn numbers_of(server: &Postgres, url: &str, user: &str) -> (tellwire::Node, Journal<u64>) {
+    server.run(url, &format!("CREATE ROLE {user} SUPERUSER LOGIN")).unwrap();
+    let own = server.url(user, &server.run(url, "SELECT current_database()").unwrap());
+    let node = crate::common::Net::Tcp.builder().admin(tellwire::node::Peers::Any);
+    let (node, store) = (node.start().await.unwrap(), Store::connect(&own).await.unwrap());
+    let journal = node.journal("numbers", &store).unwrap();
+    (node, journal)
 }
