@@ -67,7 +67,7 @@ async fn a_setting_that_differs() {
     let shop = Shop::start(5, last(differs)).await;
     shop.when_up(4).await;
     let (first, missing) = (shop.address(0), shop.address(4));
-    explains(&["-n", &first, "explain"], &[&missing, "it has downing.unstable Wait, not DownAll"])
+    explains(&["-n", &first, "explain"], &[&missing, "it has downing.unstable wait, not down-all"])
         .await;
     page_says(&shop, 0, &["What is wrong", &missing, "differs in downing"]).await;
 }

@@ -150,6 +150,8 @@ pub struct Island {
     pub known_for: Duration,
     /// The members that it has named.
     pub contacts: Vec<Address>,
+    /// Who makes one of the two: a member of this cluster, and one of the other.
+    pub speakers: Option<(UniqueAddress, UniqueAddress)>,
 }
 
 /// Whether two clusters become one, and what keeps them apart.

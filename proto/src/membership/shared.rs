@@ -58,7 +58,7 @@ impl SharedSettings {
             said.push(match name.split_once(VALUE)? {
                 // The only setting with several values.
                 (setting @ "detector", value) => format!("{setting} {value} {this}, not {that}"),
-                (setting, _) => format!("{setting} {this}, not {that}"),
+                (setting, _) => format!("{setting} {}, not {}", as_typed(this), as_typed(that)),
             });
         }
         (!said.is_empty()).then(|| said.join("; "))
@@ -90,6 +90,15 @@ impl SharedSettings {
         };
         if names.is_empty() { Admission::Granted } else { Admission::Incompatible { names } }
     }
+}
+
+/// Returns a value as people set it; what travels has to stay as the first version wrote it.
+fn as_typed(value: &Label) -> String {
+    let mut text = value.as_str().to_owned();
+    for (sent, typed) in SPELLINGS {
+        text = text.replace(sent, typed);
+    }
+    text
 }
 
 impl TryFrom<BTreeMap<Label, Label>> for SharedSettings {
@@ -134,6 +143,20 @@ pub enum Admission {
     Full,
 }
 
+/// Parts of values as they travel, and as they are typed.
+const SPELLINGS: &[(&str, &str)] = &[
+    ("KeepMajority", "keep-majority"),
+    ("KeepOldest-alone-Down", "keep-oldest"),
+    ("KeepOldest-alone-Keep", "keep-oldest=alone"),
+    ("StaticQuorum-size-", "static-quorum="),
+    ("DownAll", "down-all"),
+    ("-role-None", ""),
+    ("-role-Some-", " role="),
+    ("-by-lease", " with a lease"),
+    ("Fixed-", ""),
+    ("Scaled", "scaled"),
+    ("Wait", "wait"),
+];
 /// Settings in an InitJoin.
 pub(super) const MAX_SETTINGS: usize = 32;
 /// The name in an InitJoin by which a node says which PDUs it knows; the first version looks only
@@ -145,6 +168,8 @@ pub(super) const VALUE: char = '+';
 #[cfg(test)]
 mod tests {
     use super::{Admission, BTreeMap, MAX_SETTINGS, SharedSettings};
+    use crate::membership::downing::{Alone, DowningStrategy, KeepMajority, KeepOldest};
+    use crate::membership::settings::ClusterSettings;
     use crate::membership::tests::label;
 
     fn settings(pairs: &[(&str, &str)]) -> SharedSettings {
@@ -171,6 +196,14 @@ mod tests {
         assert_eq!(differs.check(&required), Admission::Incompatible { names: vec![label("a")] });
         let old = settings(&[("a", "old-text")]);
         assert_eq!(old.check(&required), Admission::Granted);
+    }
+
+    #[test]
+    fn values_that_differ_are_named_as_they_are_typed() {
+        let of = |strategy: &dyn DowningStrategy| ClusterSettings::default().shared(strategy);
+        let oldest = of(&KeepOldest::new(Alone::Keep).with_role("db"));
+        let said = oldest.contrast(&of(&KeepMajority::default())).unwrap();
+        assert_eq!(said, "downing.strategy keep-oldest=alone role=db, not keep-majority");
     }
 
     #[test]

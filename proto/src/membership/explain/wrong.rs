@@ -277,9 +277,12 @@ impl Island {
     /// Says what is known of it, after the name of its member.
     pub(super) fn said(&self) -> String {
         let members = self.members.map_or_else(String::new, |it| format!(", members: {it}"));
-        let outlook: &dyn std::fmt::Display = match self.outlook {
-            IslandOutlook::Reuniting if self.known_for >= LONG_ABOUT => &OVERDUE,
-            _ => &self.outlook,
+        let outlook = match (&self.outlook, &self.speakers) {
+            (IslandOutlook::Reuniting, Some((own, other))) if self.lasts() => {
+                format!("{OVERDUE}, first of all {} and {}", own.address(), other.address())
+            }
+            (IslandOutlook::Reuniting, None) if self.lasts() => OVERDUE.to_owned(),
+            (outlook, _) => outlook.to_string(),
         };
         format!("belongs to another cluster, {}{members}: {outlook}", self.cluster)
     }

@@ -68,17 +68,19 @@ impl Membership {
         }
     }
 
-    /// Notes what a member of another cluster says of it.
-    pub(super) fn note_card(&mut self, now: Instant, from: &UniqueAddress, card: &Card) {
+    /// Notes what a member of another cluster says of it. Returns whether that is the first that is
+    /// heard of one that may become one with this one.
+    pub(super) fn note_card(&mut self, now: Instant, from: &UniqueAddress, card: &Card) -> bool {
         self.note_island(now, card.cluster, from);
-        if let Some(known) = self.islands.get_mut(&card.cluster) {
-            known.card = Some(card.clone());
-            known.differs.clear();
-            if card.stance != Stance::Apart && self.settings.islands != Islands::KeepApart {
-                // A cut may last longer than the word of that cluster holds.
-                self.note_lost(card.speaker.address());
-            }
+        let Some(known) = self.islands.get_mut(&card.cluster) else { return false };
+        let is_first = known.card.replace(card.clone()).is_none();
+        known.differs.clear();
+        let is_sought = card.stance != Stance::Apart && self.settings.islands != Islands::KeepApart;
+        if is_sought {
+            // A cut may last longer than the word of that cluster holds.
+            self.note_lost(card.speaker.address());
         }
+        is_sought && is_first
     }
 
     /// Notes whether the settings of another cluster fit.
@@ -117,6 +119,10 @@ impl Membership {
             member: known.member.clone(),
             members: known.card.as_ref().map(|card| card.size).filter(|size| *size > 0),
             contacts: known.card.as_ref().map(|card| card.contacts.clone()).unwrap_or_default(),
+            speakers: match (&own, &known.card) {
+                (Some(own), Some(other)) => Some((own.speaker.clone(), other.speaker.clone())),
+                _ => None,
+            },
             outlook: known.outlook(own.as_ref()),
             known_for: known.heard.saturating_duration_since(known.met),
         };

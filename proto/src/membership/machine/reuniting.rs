@@ -124,7 +124,7 @@ impl Membership {
         {
             return;
         }
-        self.note_card(now, from, &other);
+        let is_news = self.note_card(now, from, &other);
         if self.is_superseded_by(from, &other) {
             // The speakers of the two may not reach each other.
             self.give_up_cluster(now, other);
@@ -143,6 +143,23 @@ impl Membership {
         } else if own.cluster == other.cluster && own.is_lesser_than(&other) {
             // That side may take members of this one for its own, and wait for them for ever.
             self.meet_twin(now, UNSETTLED);
+        } else if is_news {
+            self.pass_on(&other);
+        }
+    }
+
+    /// Tells some members of a cluster that has to be waited for: this node may be gone by then,
+    /// and members of earlier versions look for nobody else.
+    fn pass_on(&mut self, other: &Card) {
+        let mut told = Vec::new();
+        for member in self.gossip.members() {
+            let (node, knows_how) = (member.node(), member.profile().is_marked());
+            if knows_how && *node != self.own && told.len() < MOST_CONTACTS {
+                told.push(node.clone());
+            }
+        }
+        for member in &told {
+            self.send_card(member, other.clone());
         }
     }
 

@@ -129,3 +129,24 @@ fn who_left_long_ago_and_talks_to_a_former_member_gives_its_own_cluster_up() {
     }
     assert_eq!(world.phase(3), Phase::Stopped(StopCause::Merged));
 }
+
+#[test]
+fn members_hear_from_each_other_of_a_cluster_that_is_not_ready_and_looks_for_nobody() {
+    let (mut world, card) = apart();
+    let (from, card) = (card.speaker.clone(), Card { stance: Stance::Unsettled, ..card });
+    world.cut.remove(&(3, 2));
+    world.cut.remove(&(2, 3));
+    world.with(1, |node, now| node.take_card(now, &from, card));
+    assert_eq!(world.islands(3), 1);
+}
+
+#[test]
+fn the_two_are_named_that_keep_their_clusters_apart_since_they_do_not_reach_each_other() {
+    let (mut world, _) = apart();
+    world.heal();
+    world.cut_off(&[1], &[2]);
+    world.with(3, |node, now| node.handle_seeds(now, vec![address(2)], Vec::new()));
+    world.run(40);
+    let said = world.nodes[&3].explain(world.now).problems().concat();
+    assert!(said.contains(&format!("first of all {} and {}", address(1), address(2))), "{said}");
+}
