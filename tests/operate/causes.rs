@@ -1113,7 +1113,7 @@ async fn the_words_with_which_an_actor_fails_are_recorded_only_with_payloads() {
 }
 
 #[tokio::test]
-async fn entities_that_panic_again_and_again_fill_no_log() {
+async fn entities_that_panic_again_and_again_fill_no_log_and_are_one_line() {
     let ((log, _guard), node) = (Log::start(), node().await);
     node.cluster().join([node.address()]).await.unwrap();
     let fail = async |it: u32, _: &mut Context| assert_eq!(it, u32::MAX);
@@ -1124,4 +1124,7 @@ async fn entities_that_panic_again_and_again_fill_no_log() {
     ada.ask::<u32, u32>(&0, LONG).await.unwrap_err();
     let lines = log.lines().iter().filter(|it| it.contains("an entity panicked")).count();
     assert!((1..250).contains(&lines), "{lines}");
+    let me = client().await;
+    let said = Admin::new(&me, &node.address()).unwrap().problems().await.unwrap();
+    assert!(matches!(&said[..], [it] if it.contains("one has panicked")), "{said:?}");
 }

@@ -105,7 +105,10 @@ fn obstacle(named: &str, seed: Option<NodeReport>, member: &NodeReport) -> Optio
     let known = member.problems.iter().find(|line| line.contains(name)).cloned();
     let unknown = || match seed {
         Some(_) => format!("{name} belongs to another cluster"),
-        None => format!("{name} does not tell this command in which cluster it is"),
+        None => format!(
+            "{name} does not tell this command in which cluster it is; if something keeps the two \
+             apart, `tellwire explain` says so within 20 s"
+        ),
     };
     Some(known.unwrap_or_else(unknown))
 }

@@ -156,7 +156,7 @@ impl Kind {
                 }
                 Err(error) => {
                     let why = format!("a shard stays here: a state cannot go to {to}: {error}");
-                    self.trouble.note(&core, &self.name, why);
+                    self.trouble.note(&core, &self.name, &why);
                     self.act(&core, |host, now, steps| host.cannot_go(now, &[*shard], steps));
                     false
                 }

@@ -376,7 +376,7 @@ impl Kind {
         let states = hosting.arriving.remove(&which)?.states;
         let read = running.unpack(states);
         if let Err(error) = &read {
-            self.trouble.note(core, &self.name, format!("states cannot move here: {error}"));
+            self.trouble.note(core, &self.name, &format!("states cannot move here: {error}"));
         }
         let sender = read.is_ok().then_some(from);
         let shards = &cargo.shards;

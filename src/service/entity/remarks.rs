@@ -18,25 +18,37 @@ use crate::node::door;
 use crate::service::group::service::OF_SERVICES;
 use crate::service::singleton::{NOWHERE, why_nowhere};
 
-/// What has gone wrong last with the states of a kind, and when.
+/// What has gone wrong lately with the entities of a kind: each cause, and when it was noted.
 #[derive(Debug, Default)]
-pub(super) struct Trouble(Mutex<Option<(String, Instant)>>);
+pub(super) struct Trouble(Mutex<Vec<(String, Instant)>>);
 
 impl Trouble {
     /// Notes it, and logs it unless that was done a moment ago.
-    pub(super) fn note(&self, core: &Core, kind: &str, why: String) {
-        let mut last = self.0.lock();
-        if last.as_ref().is_some_and(|(known, at)| *known == why && now() < *at + LASTS / 2) {
-            return;
+    pub(super) fn note(&self, core: &Core, kind: &str, why: &str) {
+        if self.is_news(why)
+            && let Some(held_back) = core.log.admit()
+        {
+            tracing::warn!(kind, held_back, "{}", OneLine(why));
         }
-        if let Some(held_back) = core.log.admit() {
-            tracing::warn!(kind, held_back, "{}", OneLine(&why));
-        }
-        *last = Some((why, now()));
     }
 
-    fn present(&self) -> Option<String> {
-        self.0.lock().clone().filter(|(_, at)| now() < *at + LASTS).map(|(why, _)| why)
+    /// Notes it, and returns whether that was not done a moment ago.
+    pub(super) fn is_news(&self, why: &str) -> bool {
+        let mut lately = self.0.lock();
+        if lately.iter().any(|(known, at)| known == why && now() < *at + LASTS / 2) {
+            return false;
+        }
+        // What follows a colon differs from one entity to the next.
+        lately.retain(|(known, _)| known.split(':').next() != why.split(':').next());
+        lately.truncate(MOST_TROUBLES - 1);
+        lately.insert(0, (why.to_owned(), now()));
+        true
+    }
+
+    fn present(&self) -> Vec<String> {
+        let lately = self.0.lock();
+        let present = lately.iter().filter(|(_, at)| now() < *at + LASTS);
+        present.map(|(why, _)| OneLine(why).to_string()).collect()
     }
 }
 
@@ -78,7 +90,7 @@ impl Kind {
             let among = if among.is_empty() { String::new() } else { format!(" with {among}") };
             remarks.push(format!("this node wants one, and no member{among} runs any"));
         }
-        remarks.extend(self.trouble.present().map(|why| OneLine(why).to_string()));
+        remarks.extend(self.trouble.present());
         if let Some(offer) = homes.offer() {
             for (node, other) in homes.misfits(offer) {
                 let why = if offer.of == other.of {
@@ -180,5 +192,7 @@ impl Kind {
     }
 }
 
+/// Causes that are kept: more than there are.
+const MOST_TROUBLES: usize = 8;
 /// How long a trouble is named that has not come again.
 const LASTS: Duration = Duration::from_secs(60);

@@ -62,6 +62,8 @@ pub(super) struct Running<T, A> {
     overtaken: Mutex<Vec<(u16, u64)>>,
     pulse: Arc<Pulse>,
     trouble: Arc<Trouble>,
+    /// Why states were not kept, for the log alone: `explain` has the line of the store.
+    unkept: Trouble,
     bounds: Bounds,
     /// One place for each shard, empty unless that is here.
     shards: Box<[Place<T, A>]>,
@@ -130,6 +132,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
             overtaken: Mutex::default(),
             pulse,
             trouble,
+            unkept: Trouble::default(),
             bounds,
             shards: (0..of).map(|_| Mutex::new(None)).collect(),
             idle,

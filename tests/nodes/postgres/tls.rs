@@ -53,6 +53,6 @@ async fn a_server_has_to_show_a_certificate_for_its_name_if_the_url_says_so() {
     }
     for url in [verified("127.0.0.1", &wrong), verified("localhost", &right)] {
         let refused = Store::connect(&url).await.unwrap_err().to_string();
-        assert!(refused.contains("certificate"), "{refused}");
+        assert!(refused.contains("certificate") && !refused.contains("Issuer"), "{refused}");
     }
 }

@@ -32,7 +32,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         if let Some((state, travel)) = state.as_ref().zip(travel) {
             let actor = (travel.unpack)(core, state).map_err(|error| {
                 let why = format!("a kept state cannot be read by this program: {error}");
-                self.trouble.note(core, &self.kind, why.clone());
+                self.trouble.note(core, &self.kind, &why);
                 why
             })?;
             *kept = self.state_of(&actor).unwrap_or_default();
@@ -40,7 +40,9 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         }
         let begun = catch_unwind(AssertUnwindSafe(|| (self.recipe.begin)(entity.clone())));
         let Ok(actor) = begun else {
-            if let Some(held_back) = core.log.admit() {
+            if self.trouble.is_news("their factory has panicked within the last minute")
+                && let Some(held_back) = core.log.admit()
+            {
                 tracing::error!(?entity, held_back, "the factory of an entity panicked");
             }
             return Err("the entity cannot begin: its factory panicked".to_owned());
@@ -60,7 +62,9 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         (actor, how): (A, Handled),
         kept: &mut Option<Encoded>,
     ) -> Option<A> {
-        if let Some(keep) = self.keep.as_ref().filter(|_| how != Handled::Failed) {
+        if how == Handled::Failed {
+            self.trouble.is_news("one has panicked within the last minute; the log says which");
+        } else if let Some(keep) = &self.keep {
             let forgets = how == Handled::Stops { forgets: true };
             let state = if forgets { Ok(None) } else { self.state_of(&actor) };
             let written = match state {
@@ -70,7 +74,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
                     self.trouble.note(
                         cx.core(),
                         &self.kind,
-                        format!("a state cannot be kept: {why}"),
+                        &format!("a state cannot be kept: {why}"),
                     );
                     Err(NotKept::Failed(format!("its state cannot be kept: {why}")))
                 }
@@ -79,7 +83,9 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
                 Ok(state) => *kept = state,
                 Err(why) => {
                     let why = self.not_kept(at.0, why);
-                    if let Some(held_back) = cx.core().log.admit() {
+                    if self.unkept.is_news(&why)
+                        && let Some(held_back) = cx.core().log.admit()
+                    {
                         tracing::warn!(entity = ?at.1, why, held_back, "the state of an entity is not kept");
                     }
                     cx.held().release(Err(why));

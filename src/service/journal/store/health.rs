@@ -32,15 +32,20 @@ impl Health {
         let (mut findings, now) = (self.0.lock(), now());
         let is_known = findings.trouble == trouble;
         findings.trouble.clone_from(&trouble);
+        findings.said.retain(|(_, at)| now < *at + REPEATED_WITHIN);
+        let is_often = findings.said.len() >= MOST_REPEATED;
         let Some(error) = trouble else {
-            if std::mem::take(&mut findings.is_said) {
-                tracing::info!("a store can be written again");
+            match std::mem::take(&mut findings.is_said) {
+                true if is_often => tracing::warn!("{COMES_AND_GOES}"),
+                true => tracing::info!("a store can be written again"),
+                false => {}
             }
             return;
         };
-        findings.said.retain(|(_, at)| now < *at + REPEATED_WITHIN);
-        let is_said = is_known && findings.is_said;
-        if !is_said && findings.said.iter().all(|(said, _)| *said != error) {
+        let is_new = findings.said.iter().all(|(said, _)| *said != error);
+        // The last word must not be that all is well.
+        let is_due = if findings.is_said { is_new && !is_known } else { is_new || !is_often };
+        if is_due {
             tracing::warn!(%error, "a store cannot be written");
             findings.said.push((error, now));
             findings.is_said = true;
@@ -48,7 +53,10 @@ impl Health {
     }
 }
 
-/// Time within which the log does not say the same again.
+const COMES_AND_GOES: &str = "a store can be written again, but its trouble comes and goes: \
+    for a minute only `explain` says if it is back";
+/// Troubles after which one that comes back is not said any more, and the time in which they count.
+const MOST_REPEATED: usize = 3;
 const REPEATED_WITHIN: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
@@ -88,8 +96,11 @@ pub(super) mod tests {
         assert_eq!([lines(&gone), lines(&full), lines(&gone)], [warning.clone(), vec![], vec![]]);
         pass(2 * REPEATED_WITHIN);
         assert_eq!([lines(&gone), lines(&None), lines(&None)], [vec![], news.clone(), vec![]]);
-        // What comes again soon, as on a disk that others fill, is said only if it stays.
-        assert_eq!([lines(&full), lines(&None), lines(&full)], [warning.clone(), news, vec![]]);
+        // What comes again and again, as on a disk that others fill, is said only if it stays.
+        for end in [&news, &news, &warning] {
+            assert_eq!([&lines(&full), &lines(&None)], [&warning, end]);
+        }
+        assert!([lines(&full), lines(&None), lines(&full)].concat().is_empty());
         pass(2 * REPEATED_WITHIN);
         assert_eq!([lines(&full), lines(&full)], [warning, vec![]]);
     }

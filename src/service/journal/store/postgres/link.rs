@@ -79,6 +79,9 @@ impl Target {
                 "server does not support TLS" => {
                     "it does not speak TLS; `sslmode=disable` talks to it in the clear".to_owned()
                 }
+                text if text.ends_with("UnknownIssuer") => {
+                    "its certificate is not signed by an authority of `sslrootcert`".to_owned()
+                }
                 _ => why,
             });
         };
@@ -99,7 +102,8 @@ fn refusal(code: &SqlState, message: &str, user: &str) -> Option<String> {
     match *code {
         SqlState::INVALID_PASSWORD => Some(format!("it refuses the password of the user `{user}`")),
         SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
-            Some(format!("it does not let the user `{user}` in (`pg_hba.conf`): {message}"))
+            // The server names `pg_hba.conf` itself, if that is why.
+            Some(format!("it does not let the user `{user}` in: {message}"))
         }
         SqlState::INSUFFICIENT_PRIVILEGE if message.contains("database") => Some(format!(
             "{message}: the user `{user}` needs `GRANT CREATE ON DATABASE`, or a schema `tellwire` \

@@ -23,7 +23,6 @@ mod watching;
 mod writer;
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -59,13 +58,22 @@ pub(super) struct Shared {
     turns: Semaphore,
     known: Known,
     health: Health,
-    /// Whether a call was refused for a right that has not been seen since.
-    lacks_right: AtomicBool,
-    /// Whether it is by a read that the server is known to be away.
-    is_unread: AtomicBool,
+    /// What ends the trouble that `health` has, if it has any.
+    cure: Mutex<Cure>,
     keeping: Keeping,
     /// Nobody can write any more.
     closed: Notify,
+}
+
+/// What shows that the trouble of a database is over.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cure {
+    /// Any answer: the server was away.
+    Read,
+    /// What else is wrong with writing, no read shows.
+    Write,
+    /// That one call succeeds does not show that all rights are there.
+    Rights,
 }
 
 /// With what is to be said of the settings of the server.
@@ -155,8 +163,7 @@ impl Shared {
             turns: Semaphore::new(READERS),
             known: Known::default(),
             health: Health::default(),
-            lacks_right: AtomicBool::new(false),
-            is_unread: AtomicBool::new(false),
+            cure: Mutex::new(Cure::Read),
             keeping: Keeping::default(),
             closed: Notify::new(),
         }
@@ -201,44 +208,46 @@ impl Shared {
         }
     }
 
-    /// Notes that the server is away, also if nobody writes, and that it is back. What else is
-    /// wrong with writing, no read shows.
+    /// Notes that the server is away, also if nobody writes, and that it is back.
     fn note_read(&self, failure: Option<&Failure>) {
         match failure {
             Some(Failure::Lost(why)) => self.note_away(why),
             Some(failure) if failure.is_about_rights() => self.note(Some(failure)),
-            None if self.is_unread.swap(false, Ordering::Relaxed) => self.note(None),
-            _ => {}
+            Some(_) => {}
+            None => self.note_cured(Cure::Read),
         }
     }
 
-    /// Notes how a call has ended. That one succeeds does not show that all rights are there.
+    /// Notes how a write has ended.
     fn note(&self, failure: Option<&Failure>) {
-        match failure {
-            Some(it) => self.lacks_right.store(it.is_about_rights(), Ordering::Relaxed),
-            None if self.lacks_right.load(Ordering::Relaxed) => return,
-            None => {}
-        }
-        self.health.note(failure.map(|it| self.target.away(it.why())));
+        let Some(failure) = failure else { return self.note_cured(Cure::Write) };
+        let mut cure = self.cure.lock();
+        *cure = if failure.is_about_rights() { Cure::Rights } else { Cure::Write };
+        self.health.note(Some(self.target.away(failure.why())));
     }
 
     /// Looks whether a right that was lacking is there by now.
     async fn look_at_rights(&self) {
-        if self.lacks_right.load(Ordering::Relaxed)
-            && self.rows(LACKING_RIGHTS, vec![]).await.is_ok_and(|it| it.is_empty())
-            && self.lacks_right.swap(false, Ordering::Relaxed)
-        {
-            self.note(None);
+        let is_lacking = *self.cure.lock() == Cure::Rights;
+        if is_lacking && self.rows(LACKING_RIGHTS, vec![]).await.is_ok_and(|it| it.is_empty()) {
+            self.note_cured(Cure::Rights);
         }
     }
 
+    /// Notes why a read has failed, unless the writer goes on trying, and says why itself.
     fn note_away(&self, why: &str) {
-        if self.lacks_right.swap(false, Ordering::Relaxed)
-            || self.health.trouble().is_none()
-            || self.is_unread.load(Ordering::Relaxed)
-        {
-            self.is_unread.store(true, Ordering::Relaxed);
+        let mut cure = self.cure.lock();
+        if *cure != Cure::Write {
+            *cure = Cure::Read;
             self.health.note(Some(self.target.away(why)));
+        }
+    }
+
+    fn note_cured(&self, by: Cure) {
+        let mut cure = self.cure.lock();
+        if *cure == by || *cure == Cure::Read {
+            *cure = Cure::Read;
+            self.health.note(None);
         }
     }
 
