@@ -533,3 +533,18 @@ async fn what_several_members_say_of_themselves_is_one_line() {
         page.sees(&[&both[2..]]).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_order_to_join_a_cluster_that_is_kept_apart_is_refused_whatever_its_member_is_called() {
+    let mut settings = tellwire::membership::settings::ClusterSettings::default();
+    settings.islands = tellwire::membership::settings::Islands::KeepApart;
+    let builder = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
+    let first = builder().admin(Peers::Trusted).start().await.unwrap();
+    let second = builder().cluster_settings(settings).start().await.unwrap();
+    for node in [&first, &second] {
+        node.cluster().join([node.address()]).await.unwrap();
+    }
+    let by_name = format!("localhost:{}", second.address().port());
+    let (code, why) = fails(&["-n", &first.address().to_string(), "join", &by_name]).await;
+    assert!(code == 4 && why.contains("KeepApart") && !why.contains('#'), "{code}: {why}");
+}

@@ -548,6 +548,11 @@ impl Joiner {
         self.seeds.iter().filter(|seed| **seed != self.own)
     }
 
+    /// Returns whether an address is that of a seed.
+    pub(super) fn has_seed(&self, address: &Address) -> bool {
+        self.seeds.contains(address)
+    }
+
     /// Returns whether nothing but an order has named a seed: it may be mistyped.
     pub(super) fn is_only_told(&self, seed: &Address) -> bool {
         self.is_begun_by_order || self.only_told.contains(seed)

@@ -131,6 +131,18 @@ impl Profile {
         self
     }
 
+    /// Says that the node keeps its cluster apart from others, if there is room for one more role.
+    pub(super) fn mark_apart(&mut self) {
+        if self.roles.len() < MAX_ROLES {
+            self.roles.insert(Label(APART_MARK.into()));
+        }
+    }
+
+    /// Returns whether the node keeps its cluster apart from others.
+    pub(super) fn keeps_apart(&self) -> bool {
+        self.has_role(APART_MARK)
+    }
+
     /// Returns whether the node knows the rules that came after the first version.
     pub(super) fn is_marked(&self) -> bool {
         self.has_role(MARK)
@@ -220,6 +232,8 @@ const MARKS: &str = "tellwire.";
 const MARK: &str = "tellwire.2";
 /// It decides about partitions by who counted before the last changes, too.
 const VOTES_MARK: &str = "tellwire.3";
+/// It is set to keep clusters apart, which then holds for all members.
+const APART_MARK: &str = "tellwire.0";
 const DEFAULT_VERSION: &str = "0.0.0";
 const DEFAULT_DATA_CENTRE: &str = "default";
 

@@ -74,45 +74,71 @@ async fn apart(
     member: &NodeReport,
 ) -> Result<Vec<String>, Trouble> {
     let mut obstacles = Vec::new();
+    let explained = connection.admin.explain().await.unwrap_or_default();
     let is_between = |letter: char| letter.is_whitespace() || matches!(letter, ',' | ';');
     for seed in seeds.iter().flat_map(|text| text.split(is_between)).filter(|it| !it.is_empty()) {
         let asked = async {
             connection.to(seed, &member.members).await?.node().await.map_err(Trouble::from)
         };
         let asked = timeout(JOINING, asked).await;
-        obstacles.extend(obstacle(seed, asked.ok().and_then(Result::ok), member));
+        for why in between(seed, asked.ok().and_then(Result::ok), member, &explained) {
+            if !obstacles.contains(&why) {
+                obstacles.push(why);
+            }
+        }
     }
     if obstacles.is_empty() {
         let why =
             format!("{} and {} are in one cluster already", member.address(), seeds.join(", "));
         return Err(Trouble::Refused(why));
     }
+    if obstacles.iter().all(|why| why.ends_with(KEPT_APART)) {
+        return Err(Trouble::Refused(obstacles.join("; ")));
+    }
     Ok(obstacles)
 }
 
 /// Says what is between a member and a seed, which has told how it is if this command may ask it;
 /// nothing if they are in one cluster.
-fn obstacle(named: &str, seed: Option<NodeReport>, member: &NodeReport) -> Option<String> {
+fn between(
+    named: &str,
+    seed: Option<NodeReport>,
+    member: &NodeReport,
+    explained: &str,
+) -> Vec<String> {
     let name = seed.as_ref().map_or(named, NodeReport::address);
     if let Some(seed) = &seed {
         if member.members.iter().any(|it| it.node == seed.node) {
-            return None;
+            return Vec::new();
         }
         if seed.members.is_empty() {
-            return Some(format!("{name} is in no cluster; it says: {}", seed.phase));
+            return vec![format!("{name} is in no cluster; it says: {}", seed.phase)];
         }
     }
-    let known = member.problems.iter().find(|line| line.contains(name)).cloned();
-    let unknown = || match seed {
-        Some(_) => format!("{name} belongs to another cluster"),
-        None => format!(
-            "{name} does not tell this command in which cluster it is; if something keeps the two \
-             apart, `tellwire explain` says so within 20 s"
-        ),
-    };
-    Some(known.unwrap_or_else(unknown))
+    // The member may know that cluster by another one of its nodes.
+    let others = Vec::from_iter(explained.lines().filter(|line| line.contains(OTHER_CLUSTER)));
+    let known = member.problems.iter().find(|line| line.contains(name));
+    match (known, &seed) {
+        (Some(line), _) => vec![line.clone()],
+        _ if !others.is_empty() => others.into_iter().map(as_answer).collect(),
+        (_, Some(_)) => vec![format!("{name}{OTHER_CLUSTER}")],
+        (_, None) => vec![format!("{name} has told neither it nor this command of a cluster")],
+    }
 }
 
+/// Returns a line of an explanation as the answer to an order: without the incarnation of its node,
+/// and without a promise.
+fn as_answer(line: &str) -> String {
+    let (node, rest) = line.split_once(' ').unwrap_or((line, ""));
+    let rest =
+        rest.replace(ABOUT_TO, "both are ready; if they stay two, `tellwire explain` says why");
+    format!("{} {rest}", node.split('#').next().unwrap_or(node))
+}
+
+/// What a node says of another cluster.
+const OTHER_CLUSTER: &str = " belongs to another cluster";
+const ABOUT_TO: &str = "the two are about to become one";
+const KEPT_APART: &str = "`Islands::KeepApart`";
 /// The time in which a node gets in that nothing keeps out.
 const JOINING: Duration = Duration::from_secs(3);
 /// The time between two looks at whether it is in.

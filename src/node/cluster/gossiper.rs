@@ -530,6 +530,9 @@ impl Gossiper {
         while let Some(transmit) = self.machine.poll_transmit() {
             self.transmit(&transmit);
         }
+        if self.machine.poll_futile_order() {
+            self.ends.given.send_if_modified(|list| !std::mem::take(&mut list.told).is_empty());
+        }
         if let Some(decided) = self.machine.poll_decided() {
             warn(&decided);
         }

@@ -142,6 +142,7 @@ pub(crate) struct HandleEnds {
     pub(crate) generation: Arc<AtomicU64>,
     pub(crate) events: broadcast::Sender<NumberedEvent>,
     pub(crate) inbox: Arc<GossipInbox>,
+    pub(crate) given: watch::Sender<SeedList>,
 }
 
 /// Says that the task which keeps the membership is gone, with its node; nothing was changed.
@@ -226,14 +227,15 @@ impl Cluster {
         let generation = Arc::<AtomicU64>::default();
         let inbox = Arc::new(GossipInbox::new(settings.cluster.clone()));
         let events = broadcast::Sender::new(settings.observe.stream_capacity);
+        let (given, file_fault) = (watch::Sender::default(), watch::Sender::default());
         let ends = HandleEnds {
+            given: given.clone(),
             commands: receiver,
             view: sender,
             generation: Arc::clone(&generation),
             events: events.clone(),
             inbox: Arc::clone(&inbox),
         };
-        let (given, file_fault) = (watch::Sender::default(), watch::Sender::default());
         let source_fault = watch::Sender::default();
         let events = events.downgrade();
         let shared = HandleShared {
@@ -356,7 +358,8 @@ impl Cluster {
     /// member would let it in within `join.seed_timeout`, or one of these seeds refuses it. Then it
     /// waits as before, and forms none later because of this call. However it was told, it joins
     /// only where it reaches all members that the cluster names; [`explain`](Self::explain) says
-    /// whom it misses.
+    /// whom it misses. A member forgets these seeds if one is in a cluster that is kept apart from
+    /// its own.
     ///
     /// Returns when the node has begun to ask; [`when_up`](Self::when_up) waits for the rest.
     /// Cancel safe: dropped half way, the node joins or does not.

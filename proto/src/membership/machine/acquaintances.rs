@@ -21,7 +21,6 @@ use super::Membership;
 use crate::address::{Address, UniqueAddress};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::pdu::{Admission, Beat, FIRST_PROOF, MembershipPdu};
-use crate::membership::settings::Islands;
 
 /// Who talks to this node and is no member, as far as is known here.
 #[derive(Debug, Default)]
@@ -56,10 +55,8 @@ impl Acquaintances {
 impl Membership {
     /// Notes that a node which is no member has said something to this one.
     pub(super) fn meet(&mut self, now: Instant, node: &UniqueAddress) {
-        let is_of_interest = self.is_member()
-            && self.settings.islands != Islands::KeepApart
-            && !node.address().is_nowhere()
-            && !self.gossip.has_tombstone(node);
+        let is_of_interest =
+            self.is_member() && !node.address().is_nowhere() && !self.gossip.has_tombstone(node);
         if is_of_interest {
             self.acquaintances.handle_traffic(now, node, self.settings.join.probe_interval);
         }
@@ -69,7 +66,9 @@ impl Membership {
     pub(super) fn greet_if_due(&mut self, now: Instant) {
         let Some(cluster) = self.cluster.filter(|_| self.is_member()) else { return };
         let next = self.acquaintances.next(now, self.settings.join.probe_interval);
-        if let Some(node) = next.filter(|node| !self.looks_for(node.address())) {
+        if let Some(node) =
+            next.filter(|node| !self.looks_for(node.address()) && !self.keeps_apart())
+        {
             let beat = Beat { from: self.own.clone(), cluster, sequence: FIRST_PROOF };
             self.send(&node, MembershipPdu::Heartbeat(beat));
         }

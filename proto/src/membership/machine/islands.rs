@@ -61,7 +61,12 @@ impl Membership {
         cluster: ClusterId,
         member: &UniqueAddress,
     ) {
-        let is_passing = self.islands.get(&cluster).is_none_or(|known| known.is_passing);
+        let is_passing = match self.islands.get(&cluster) {
+            // They are meant to be two.
+            Some(KnownIsland { card: Some(Card { stance: Stance::Apart, .. }), .. }) => return,
+            Some(known) => known.is_passing,
+            None => true,
+        };
         self.note_island(now, cluster, member);
         if let Some(known) = self.islands.get_mut(&cluster) {
             known.is_passing = is_passing;
@@ -75,12 +80,32 @@ impl Membership {
         let Some(known) = self.islands.get_mut(&card.cluster) else { return false };
         let is_first = known.card.replace(card.clone()).is_none();
         known.differs.clear();
-        let is_sought = card.stance != Stance::Apart && self.settings.islands != Islands::KeepApart;
+        let is_sought = card.stance != Stance::Apart && !self.keeps_apart();
         if is_sought {
             // A cut may last longer than the word of that cluster holds.
             self.note_lost(card.speaker.address());
+        } else {
+            self.is_order_futile |= self.joiner.has_seed(from.address());
         }
         is_sought && is_first
+    }
+
+    /// Returns, once, that a seed is in a cluster which stays apart from this one. Seeds that only
+    /// an order has named are to be taken back then: whoever is declared dead on either side would
+    /// join the other one through them.
+    #[doc(hidden)]
+    pub fn poll_futile_order(&mut self) -> bool {
+        std::mem::take(&mut self.is_order_futile)
+    }
+
+    /// Returns whether this node, or any member, is set to keep clusters apart.
+    pub(super) fn keeps_apart(&self) -> bool {
+        for member in self.gossip.members() {
+            if member.profile().keeps_apart() {
+                return true;
+            }
+        }
+        self.settings.islands == Islands::KeepApart
     }
 
     /// Notes whether the settings of another cluster fit.

@@ -110,7 +110,10 @@ impl Membership {
             _ => self.send_nack(from),
         }
         if theirs.is_some() && self.phase == Phase::Joining {
-            self.joiner.handle_contact(from.address());
+            let former = self.joiner.former_cluster();
+            if !self.keeps_apart() || former.is_none() || former == theirs {
+                self.joiner.handle_contact(from.address());
+            }
         } else if self.joiner.misses_answer(now, from.address()) && self.may_warn(now, from) {
             // It may form a cluster with this answer, and so may this node before its next round
             // of questions is answered.

@@ -193,6 +193,8 @@ pub struct Membership {
     may_be_removed: bool,
     /// The last decision of downing here, until it is told.
     decided: Option<String>,
+    /// Whether a seed was found in a cluster that stays apart, and the driver has yet to hear it.
+    is_order_futile: bool,
     probation: probation::Probation,
     /// Whether it forms its first cluster only when it is told that it may.
     asks_first: bool,
@@ -231,8 +233,12 @@ impl Membership {
         settings.check()?;
         let heartbeat = settings.heartbeat.clone();
         let detector = settings.detector.detector(heartbeat.interval);
+        let mut profile = profile.marked();
+        if settings.islands == super::settings::Islands::KeepApart {
+            profile.mark_apart();
+        }
         Ok(Self {
-            profile: Arc::new(profile.marked()),
+            profile: Arc::new(profile),
             shared: settings.shared(&*strategy),
             started,
             rng: fastrand::Rng::with_seed(seed),
@@ -276,6 +282,7 @@ impl Membership {
             claim: None,
             may_be_removed: false,
             decided: None,
+            is_order_futile: false,
             probation: probation::Probation::default(),
             asks_first: false,
             forming: None,

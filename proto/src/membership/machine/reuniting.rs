@@ -28,7 +28,6 @@ use crate::membership::gossip::RemovalTime;
 use crate::membership::member::Member;
 use crate::membership::pdu::MembershipPdu;
 use crate::membership::refusals::RefusedPdu;
-use crate::membership::settings::Islands;
 
 /// What this node has said to speakers of other clusters.
 #[derive(Debug, Default)]
@@ -90,7 +89,7 @@ impl Membership {
         let (view, missing) = (self.view(), self.view().unreachable());
         let is_anybody_missing = view.neighbours().any(|member| missing.contains(member.node()));
         let knows_how = |member: &Member| member.profile().is_marked();
-        let stance = if self.settings.islands == Islands::KeepApart {
+        let stance = if self.keeps_apart() {
             Stance::Apart
         } else if is_anybody_missing || !view.is_converged() {
             // Another data centre may be lost for long, and each settles its own affairs.

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::membership::card::{Card, Stance};
 use crate::membership::gossip::{Gossip, OwnMark};
+use crate::membership::settings::Islands;
 
 /// Returns two nodes that have formed clusters apart from each other, and the card of the one that
 /// gives its cluster up.
@@ -149,4 +150,19 @@ fn the_two_are_named_that_keep_their_clusters_apart_since_they_do_not_reach_each
     world.run(40);
     let said = world.nodes[&3].explain(world.now).problems().concat();
     assert!(said.contains(&format!("first of all {} and {}", address(1), address(2))), "{said}");
+}
+
+#[test]
+fn who_keeps_clusters_apart_does_not_return_to_one_that_has_it_as_a_seed() {
+    let mut world = World::formed(&[1, 2]);
+    let apart = super::ClusterSettings { islands: Islands::KeepApart, ..super::settings() };
+    world.start_with(3, &[1], apart, super::Profile::default());
+    world.start(4, &[4]);
+    world.run(20);
+    world.with(4, |node, now| node.handle_seeds(now, super::seeds(&[4, 3]), Vec::new()));
+    world.cut_off(&[1, 2], &[3]);
+    world.run(40);
+    super::restarting::renew(&mut world, 0);
+    world.run(40);
+    assert_eq!(world.phase(3), Phase::Joining);
 }
