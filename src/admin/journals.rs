@@ -24,7 +24,8 @@ pub(super) async fn problems(node: &Node) -> Vec<String> {
     let others = others.chain(all.iter().flat_map(|outflow| outflow.failing_members()));
     let others = others.chain(slow_actors(node.core()));
     let others = others.chain(unfed(node.core()).into_iter().filter_map(|it| it.problem()));
-    let line = |why| format!("a store of {} cannot be written: {why}", node.address());
+    let line =
+        |why| format!("{}{} cannot be written: {why}", super::problems::STORE_OF, node.address());
     let mut problems: Vec<_> = stores.iter().map(line).chain(others).collect();
     let aside = async {
         for shelf in Shelf::all(node.core()) {

@@ -147,7 +147,8 @@ pub fn merge_alike(all: &mut [&mut Vec<String>]) {
             Some([one, several]) => words.replacen(one, several, 1),
             None => words.replacen("this node", "each of these nodes", 1),
         };
-        all[of][line] = list(&nodes) + &words;
+        let begin = if all[of][line].starts_with(STORE_OF) { STORE_OF } else { "" };
+        all[of][line] = format!("{begin}{}{words}", list(&nodes));
     }
 }
 
@@ -159,6 +160,9 @@ fn gist(words: &str) -> &str {
 /// Returns the node and the rest of a line that it says of itself, or that says why it cannot be
 /// asked.
 fn of_one_node(line: &str) -> Option<(&str, &str)> {
+    if let Some(line) = line.strip_prefix(STORE_OF) {
+        return line.find(' ').map(|end| line.split_at(end));
+    }
     let (first, rest) = line.split_once(' ')?;
     let is_silence = SILENCES.iter().any(|[one, _]| rest.starts_with(one));
     let node = first.strip_suffix(':').or(Some(first).filter(|_| is_silence))?;
@@ -309,6 +313,8 @@ const SILENCES: [[&str; 2]; 2] = [
     [UNASKED, "are members, but this command cannot ask them: "],
     ["does not answer: ", "do not answer: "],
 ];
+/// What stands before a node whose store cannot be written.
+pub(super) const STORE_OF: &str = "a store of ";
 /// Digits of an incarnation.
 const UID: usize = 16;
 /// Lines of one kind, and names in a line.
@@ -549,6 +555,22 @@ mod tests {
         assert!(said[0].contains(": z (") && said[0].contains("10.0.0.9"), "{said:?}");
         assert!(said[0].ends_with(", and 13 more at least)"), "{said:?}");
         assert!(said[MOST_LISTED].ends_with("other reasons too (13; see the log)"), "{said:?}");
+    }
+
+    #[test]
+    fn a_database_that_several_members_miss_is_one_line() {
+        let line =
+            |nodes| format!("a store of {nodes} cannot be written: the store db: it is away");
+        let [mut one, mut other] = ["tcp://A@a:1", "tcp://A@b:1"].map(|node| vec![line(node)]);
+        merge_alike(&mut [&mut one, &mut other]);
+        assert_eq!((one, other), (vec![line("tcp://A@a:1, tcp://A@b:1")], vec![]));
+    }
+
+    #[test]
+    fn the_line_with_the_key_of_a_stuck_entity_stands_for_those_of_its_askers() {
+        let line = |sign| format!("tcp://A@a:1/entity/cart does not answer ({sign})");
+        let (asked, keyed) = (line("asks of this node: 17"), line("`ada` has been busy"));
+        assert!(covers(&keyed, &asked) && !covers(&asked, &keyed));
     }
 
     #[test]

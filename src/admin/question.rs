@@ -187,7 +187,7 @@ pub(super) fn path_at(address: &Address) -> Result<ActorPath, PathError> {
 }
 
 /// Where a node takes questions.
-pub(super) const PATH: &str = "/system/admin";
+pub(super) const PATH: &str = crate::node::losses::QUESTIONS;
 /// The version of this node, which says so where it does not know a question.
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Bytes of a question: more than as many seeds as there may be.

@@ -94,7 +94,9 @@ pub(super) fn silent_actors(node: &Node, awaited: &Awaited) -> Vec<SilentActor> 
             sign: format!("asks of this node that it has let go by: {}", actor.asks),
         })
     });
-    let mut all: Vec<_> = of_peer.chain(awaited.stuck(core)).collect();
+    // Of two signs the first one stays, and that may have a key.
+    let mut all = awaited.stuck(core);
+    all.extend(of_peer);
     all.sort_by(|one, other| one.path.cmp(&other.path));
     all.dedup_by(|one, other| one.path == other.path);
     all

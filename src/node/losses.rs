@@ -16,6 +16,10 @@ pub(crate) struct Losses {
     services: Arc<Services>,
 }
 
+/// Where nodes take the questions of operators. Who asks is told if one is lost, and it is no
+/// message of the program, so it is no dead letter.
+pub(crate) const QUESTIONS: &str = "/system/admin";
+
 impl Losses {
     pub(crate) fn new(observers: &Arc<Observers>, services: &Arc<Services>) -> Self {
         Self { observers: Arc::clone(observers), services: Arc::clone(services) }
@@ -118,6 +122,7 @@ impl Losses {
         let (Undelivered::Tell { manifest, .. } | Undelivered::Reply { manifest, .. }) =
             undelivered;
         self.services.say(manifest)
+            || matches!(undelivered, Undelivered::Tell { target: QUESTIONS, ask: Some(_), .. })
     }
 
     /// Records dead letters that were on their way to a peer, and how many of them somebody may

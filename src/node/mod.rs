@@ -15,7 +15,7 @@ pub(crate) mod errands;
 mod error;
 mod inbound;
 mod link;
-mod losses;
+pub(crate) mod losses;
 pub(crate) mod mailbox;
 pub(crate) mod observers;
 mod opening;

@@ -469,6 +469,9 @@ impl RemoteRef {
         let Some(position) = position else { return Ok(()) };
         if let Some(ask) = ask {
             self.peer.note_asks([(ask.correlation, position)]);
+            if outgoing.target == super::losses::QUESTIONS && self.peer.inputs.is_some() {
+                self.peer.outbox.note_of_service(position);
+            }
         }
         Ok(())
     }

@@ -201,3 +201,20 @@ async fn a_member_that_takes_no_questions_is_named_and_not_wrong() {
     let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
     browser.sees(&["Nothing is wrong with those that answer", "take no questions"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_page_that_hears_nothing_any_more_says_so() {
+    use tellwire::testkit::proxy::{Direction, FaultProxy};
+    if !browser::is_there() {
+        return;
+    }
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
+    let node = node.start().await.unwrap();
+    let tunnel = FaultProxy::to(node.page_address().unwrap()).await.unwrap();
+    let browser = Browser::open(tunnel.address()).await;
+    browser.sees(&["Nothing is wrong"]).await;
+    tunnel.handle().stall(Direction::FromTarget);
+    browser.sees(&["The node does not answer"]).await;
+    tunnel.handle().pass();
+    browser.sees(&["Nothing is wrong"]).await;
+}

@@ -342,3 +342,60 @@ async fn two_clusters_become_one_though_a_node_by_which_they_have_met_is_gone_be
         assert_eq!(nodes[0].cluster().members().len(), 4, "{leaver}");
     }
 }
+
+/// Starts the clusters {0, 1, 2} and {3, 4, 5}, of which these nodes keep clusters apart.
+async fn two_clusters(apart: &'static [usize]) -> Network {
+    let each = |number, node: NodeBuilder| {
+        let mut settings = ClusterSettings::default();
+        if apart.contains(&number) {
+            settings.islands = Islands::KeepApart;
+        }
+        node.cluster_settings(settings).admin(Peers::Any)
+    };
+    let network = Network::builder(6).each(each).invariants(Vec::new()).start().await.unwrap();
+    let nodes = network.nodes();
+    for (node, seed) in [(1, 0), (2, 0), (4, 3), (5, 3)] {
+        nodes[node].cluster().join([nodes[seed].address()]).await.unwrap();
+    }
+    sleep(LONG).await;
+    network
+}
+
+/// Cuts a node off from its own cluster, but not from the other, and checks that all is as before
+/// when that is over.
+async fn comes_home(network: &Network, node: usize) {
+    for other in (0..6).filter(|other| *other != node && other / 3 == node / 3) {
+        network.cut(node, other).unwrap();
+    }
+    sleep(2 * LONG).await;
+    network.recover();
+    sleep(LONG).await;
+    let sizes = Vec::from_iter(network.nodes().iter().map(|it| it.cluster().members().len()));
+    assert_eq!(sizes, [3; 6], "{node}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_order_to_join_leads_nobody_into_a_cluster_that_any_member_keeps_apart() {
+    for apart in [&[0, 1, 2, 3, 4, 5][..], &[2], &[5]] {
+        let network = two_clusters(apart).await;
+        network.node(1).unwrap().cluster().join([network.address(4).unwrap()]).await.unwrap();
+        sleep(LONG).await;
+        let said = [said(&network, 1).await, said(&network, 4).await].concat();
+        comes_home(&network, 4).await;
+        comes_home(&network, 1).await;
+        assert_eq!(said, [""; 0], "{apart:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn questions_of_operators_to_a_member_that_has_crashed_are_no_dead_letters() {
+    let network = start(3, |_, node| node).await;
+    let node = network.node(0).unwrap();
+    let other = Admin::new(&node, &network.address(2).unwrap()).unwrap();
+    network.isolate(2).unwrap();
+    for _ in 0..20 {
+        other.ping().await.unwrap_err();
+    }
+    sleep(5 * LONG).await;
+    assert_eq!(node.stats().dead_letters_total(), 0);
+}

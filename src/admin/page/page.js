@@ -187,12 +187,27 @@ function show(now) {
   at("explanation").textContent = now.explanation;
 }
 
-const live = new EventSource("live");
-live.onmessage = (message) => show(JSON.parse(message.data));
-live.onerror = () => {
+function showSilence() {
   document.title = "no answer";
   at("state").textContent = "What follows is the last that this node has said.";
   at("problems").className = "";
   at("problems-title").textContent = "The node does not answer";
   at("problem-list").replaceChildren();
+}
+
+// The connection to a node that hangs, or is cut off, does not end. A round takes longer with each
+// member that the node asks in vain.
+let silence;
+function expectNews(members) {
+  clearTimeout(silence);
+  silence = setTimeout(showSilence, 20000 + 500 * Math.max(0, members - 16));
+}
+
+const live = new EventSource("live");
+live.onmessage = (message) => {
+  const now = JSON.parse(message.data);
+  expectNews(now.node.members.length);
+  show(now);
 };
+live.onerror = showSilence;
+expectNews(0);

@@ -25,8 +25,8 @@ pub(super) enum Cause<'a> {
     Outside(&'a str, &'a str),
     /// The command line does not get to a member, for the reason in these words.
     Unasked(&'a str, &'a str),
-    /// An actor does not answer.
-    Silent(&'a str),
+    /// An actor does not answer; with whether the line names the key of an entity.
+    Silent(&'a str, bool),
     /// The certificate of a node has this fault, as it says itself.
     Certificate(&'a str, &'a str),
     /// Peers at these addresses were refused for this reason, or for this fault of their
@@ -83,7 +83,7 @@ impl<'a> Cause<'a> {
             return Self::Island(other.split([',', ':']).next().unwrap_or(other));
         }
         match line.split_once(" does not answer") {
-            Some((actor, _)) if !actor.contains(' ') => Self::Silent(actor),
+            Some((actor, sign)) if !actor.contains(' ') => Self::Silent(actor, sign.contains('`')),
             _ => Self::Other(line.split_once(" (").map_or(line, |(words, _)| words)),
         }
     }
@@ -107,9 +107,11 @@ impl<'a> Cause<'a> {
                     || matches!(it, Cause::Away(..)) && it.names(node) && !it.lacks_reason_of(why)
             }),
             // Of a node that is away no actor answers.
-            Self::Silent(actor) => {
+            Self::Silent(actor, _) => {
                 let node = actor.match_indices('/').nth(2).map(|(end, _)| &actor[..end]);
-                known.contains(self) || node.is_some_and(is_away)
+                known.contains(self)
+                    || known.contains(&Cause::Silent(actor, true))
+                    || node.is_some_and(is_away)
             }
             Self::Refused(peers, fault) => {
                 let says_so = |peer: &&str| known.iter().any(|it| it.explains(peer, fault));
@@ -124,7 +126,7 @@ impl<'a> Cause<'a> {
                         .iter()
                         .any(|it| matches!(it, Cause::Refused(_, known) if known == fault))
             }
-Self::Named(this) => this.names.iter().all(|name| is_said(this, name, known)),
+            Self::Named(this) => this.names.iter().all(|name| is_said(this, name, known)),
             Self::Outside(..) | Self::Certificate(..) | Self::Island(_) | Self::Other(_) => {
                 known.contains(self)
             }
@@ -154,7 +156,7 @@ Self::Named(this) => this.names.iter().all(|name| is_said(this, name, known)),
                 nodes.contains(&node)
             }
             Self::Outside(outside, _) => *outside == node,
-            Self::Silent(_)
+            Self::Silent(..)
             | Self::LostCentre(..)
             | Self::Unasked(..)
             | Self::Certificate(..)
