@@ -16,6 +16,7 @@ mod journals;
 mod leases;
 mod leaving;
 mod members;
+mod merges;
 mod network;
 #[cfg(all(feature = "admin", feature = "entities"))]
 mod orders;

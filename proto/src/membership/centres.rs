@@ -18,7 +18,7 @@ use litemap::LiteMap;
 
 use super::convergence::Perspective;
 use super::gossip::Gossip;
-use super::member::Member;
+use super::member::{Member, MemberStatus};
 use super::profile::Label;
 use super::reachability::ReachabilityStatus;
 use crate::address::UniqueAddress;
@@ -28,13 +28,19 @@ pub(super) fn speakers<'a>(
     gossip: &'a Gossip,
     centre: &Label,
 ) -> impl Iterator<Item = &'a Member> + use<'a> {
-    let there = gossip.members().filter(|member| member.profile().data_centre() == centre);
+    oldest(gossip, centre, None).into_iter()
+}
+
+/// Returns the oldest few members of a data centre, but for those that have a status.
+fn oldest<'a>(gossip: &'a Gossip, centre: &Label, but: Option<MemberStatus>) -> Vec<&'a Member> {
     let mut oldest: Vec<&Member> = Vec::new();
-    for member in there {
-        oldest.insert(oldest.partition_point(|it| it.age_order(member).is_lt()), member);
-        oldest.truncate(SPEAKERS);
+    for member in gossip.members() {
+        if member.profile().data_centre() == centre && Some(member.status()) != but {
+            oldest.insert(oldest.partition_point(|it| it.age_order(member).is_lt()), member);
+            oldest.truncate(SPEAKERS);
+        }
     }
-    oldest.into_iter()
+    oldest
 }
 
 /// The data centres that cannot be reached from the own one, each with those who say so.
@@ -86,7 +92,10 @@ fn watchers<'a>(view: &Perspective<'a>) -> Vec<&'a Member> {
 pub(super) fn watched<'a>(gossip: &'a Gossip, from: &Label) -> BTreeSet<&'a UniqueAddress> {
     let mut watched = BTreeSet::new();
     for centre in others(gossip, from) {
-        watched.extend(speakers(gossip, centre).map(Member::node));
+        // Nobody may be left there to remove those that are Down, and to watch the others.
+        for but in [None, Some(MemberStatus::Down)] {
+            watched.extend(oldest(gossip, centre, but).into_iter().map(Member::node));
+        }
     }
     watched
 }

@@ -1,0 +1,104 @@
+//! Several clusters are told to join each other while members crash and the network is cut. Once
+//! that is over they are one.
+//!
+//! `TELLWIRE_SEEDS` runs more stories, and `TELLWIRE_SEED` one of them again.
+#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
+use std::time::Duration;
+
+use fastrand::Rng;
+use tellwire::NodeBuilder;
+use tellwire::membership::machine::JoinError::BeginsAnew;
+use tellwire::node::cluster::JoinError;
+use tellwire::settings::Preset;
+use tellwire::testkit::Network;
+use tellwire::testkit::cluster::Seeds;
+use tokio::runtime::Builder;
+use tokio::time::sleep;
+
+#[test]
+fn however_clusters_are_told_to_join_each_other_they_are_one_in_the_end() {
+    Seeds::from_environment(3).run("merges", |seed| {
+        let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
+        runtime.unwrap().block_on(play(seed));
+        Ok(())
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_joins_a_data_centre_of_six_at_its_end_does_not_wait_for_the_youngest_for_ever() {
+    play(837).await;
+}
+
+/// Starts clusters of three, which are dealt out to data centres.
+async fn start(seed: u64, clusters: usize, centres: usize) -> Network {
+    let each = move |number: usize, node: NodeBuilder| {
+        node.preset(Preset::Lan).data_centre(format!("c{}", number / 3 % centres))
+    };
+    let network = Network::builder(3 * clusters).seed(seed).each(each).invariants(Vec::new());
+    let network = network.trace_lines(0).start().await.unwrap();
+    for (number, node) in network.nodes().iter().enumerate() {
+        node.cluster().join([network.address(number - number % 3).unwrap()]).await.unwrap();
+    }
+    sleep(LONG / 4).await;
+    network
+}
+
+async fn play(seed: u64) {
+    let mut rng = Rng::with_seed(seed);
+    let (clusters, centres) = (rng.usize(2..=4), rng.usize(1..=2));
+    let (network, size) = (start(seed, clusters, centres).await, 3 * clusters);
+    let mut told = vec![format!("TELLWIRE_SEED={seed}: {clusters} clusters in {centres}")];
+    let mut later = Vec::from_iter(1..clusters);
+    rng.shuffle(&mut later);
+    for cluster in later {
+        // The third of each cluster may crash; the others meet.
+        let (one, other) =
+            (3 * cluster + rng.usize(..2), 3 * rng.usize(..cluster) + rng.usize(..2));
+        let (node, seed) = (network.node(one).unwrap(), network.address(other).unwrap());
+        for is_order in [false, true, false] {
+            let (here, there): (Vec<_>, Vec<_>) = (0..size).partition(|_| rng.bool());
+            let third = 3 * rng.usize(..clusters) + 2;
+            told.push(match rng.u8(0..4) {
+                _ if is_order => {
+                    while let Err(JoinError::Refused(BeginsAnew(_))) =
+                        node.cluster().join([&seed]).await
+                    {
+                        sleep(Duration::from_secs(1)).await;
+                    }
+                    format!("{one} joins {other}")
+                }
+                0 => network.crash(third).await.map(|_| format!("crash {third}")).unwrap(),
+                1 => network.split(&[&here, &there]).map(|()| format!("split {here:?}")).unwrap(),
+                _ => {
+                    network.recover();
+                    "recover".to_owned()
+                }
+            });
+            let longest = rng.choice([300, 3_000, 20_000]).unwrap();
+            let wait = Duration::from_millis(rng.u64(..longest));
+            told.push(format!("wait {wait:?}"));
+            sleep(wait).await;
+        }
+    }
+    network.recover();
+    sleep(LONG).await;
+    let nodes = network.nodes();
+    if centres > 1 {
+        // A data centre without a full member waits for that.
+        for gone in (0..size).filter(|node| network.node(*node).is_err()) {
+            for node in &nodes {
+                drop(node.cluster().down(&network.address(gone).unwrap()).await);
+            }
+        }
+        sleep(LONG).await;
+    }
+    for node in &nodes {
+        let explanation = node.cluster().explain().await.unwrap().to_string();
+        let is_one = node.cluster().members().len() == nodes.len();
+        assert!(is_one, "{}\ninstead: {explanation:?}", told.join("; "));
+    }
+}
+
+/// Time in which all is decided.
+const LONG: Duration = Duration::from_secs(150);
