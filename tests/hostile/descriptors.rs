@@ -49,6 +49,24 @@ async fn silent_links_leave_a_node_its_descriptors() {
     child.end();
 }
 
+#[cfg(all(target_os = "linux", feature = "page"))]
+#[tokio::test]
+async fn open_pages_leave_room_to_an_orchestrator_however_few_descriptors_there_are() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    let (mut child, mut page, mut open) = (Starved::start(64), String::new(), Vec::new());
+    child.out.read_line(&mut page).expect("where the page is");
+    for path in ["/live"; 20].into_iter().chain(["/healthz"]) {
+        let mut stream = soon(TcpStream::connect(page.trim())).await.expect("a dial");
+        let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.expect("a request");
+        let mut status = [0; 12];
+        soon(stream.read_exact(&mut status)).await.expect("an answer");
+        assert_eq!(&status, b"HTTP/1.1 200");
+        open.push(stream);
+    }
+    child.end();
+}
+
 /// A node in a process of its own that may open 64 descriptors.
 struct Starved {
     process: Child,
@@ -92,7 +110,10 @@ impl Starved {
 #[ignore = "runs in a process of its own, started by its parent"]
 async fn starved_node() {
     let Ok(left) = std::env::var(CHILD) else { return };
-    let target = Target::start().await;
+    let builder = crate::raw::builder();
+    #[cfg(feature = "page")]
+    let builder = builder.page("127.0.0.1:0");
+    let target = Target::start_as(builder, |_| {}).await;
     let mut taken: Vec<_> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
     taken.truncate(taken.len().saturating_sub(left.parse().expect("a number")));
     announce(&target.node);
@@ -102,7 +123,10 @@ async fn starved_node() {
 
 fn announce(node: &Node) {
     let mut out = std::io::stdout();
-    writeln!(out, "{MARK}{}", node.address()).and_then(|()| out.flush()).expect("a pipe");
+    writeln!(out, "{MARK}{}", node.address()).expect("a pipe");
+    #[cfg(feature = "page")]
+    writeln!(out, "{}", node.page_address().expect("a page")).expect("a pipe");
+    out.flush().expect("a pipe");
 }
 
 const MARK: &str = "node at ";

@@ -188,6 +188,9 @@ async fn other_sites_see_nothing_of_the_page() {
     for path in ["/", "/live", "/page.js"] {
         assert!(get(page, path, "evil.example").await.contains("403"), "{path}");
     }
+    assert!(
+        get(page, "/page.js", "localhost\r\nSec-Fetch-Site: cross-site").await.contains(" 403 ")
+    );
     let home = get(page, "/", "localhost:8558").await;
     assert!(home.contains("200 OK") && home.contains("default-src 'self'"), "{home}");
 }
@@ -213,8 +216,30 @@ async fn a_page_that_hears_nothing_any_more_says_so() {
     let tunnel = FaultProxy::to(node.page_address().unwrap()).await.unwrap();
     let browser = Browser::open(tunnel.address()).await;
     browser.sees(&["Nothing is wrong"]).await;
+    let watch = "new MutationObserver(() => window.said ||= document.title === 'no answer')\
+        .observe(document.head, { childList: true, subtree: true }); \
+        live.onopen = () => document.body.append('connected anew'); 0";
+    browser.evaluate(watch).await;
+    tunnel.handle().reset();
+    browser.sees(&["connected anew"]).await;
+    assert_ne!(browser.evaluate("window.said").await, true, "as when it gives way to another page");
     tunnel.handle().stall(Direction::FromTarget);
     browser.sees(&["The node does not answer"]).await;
     tunnel.handle().pass();
     browser.sees(&["Nothing is wrong"]).await;
+}
+
+#[tokio::test]
+async fn other_work_has_its_turn_between_requests_that_come_in_a_row() {
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
+    let node = node.start().await.unwrap();
+    let mut stream = TcpStream::connect(node.page_address().unwrap()).await.unwrap();
+    let requests = "GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n".repeat(100);
+    stream.write_all(requests.as_bytes()).await.unwrap();
+    let (mut answers, mut turns) = (Vec::with_capacity(1 << 16), 0);
+    while crate::text(&answers).matches("200 OK").count() < 100 {
+        tokio::task::yield_now().await;
+        turns += usize::from(stream.try_read_buf(&mut answers).is_ok());
+    }
+    assert!(turns >= 50, "{turns}");
 }

@@ -15,7 +15,6 @@ use axum::response::sse::{Event, KeepAlive};
 use futures_core::Stream;
 use tokio_util::sync::ReusableBoxFuture;
 
-use super::MOST_OPEN;
 use super::overview::Shown;
 use crate::node::seats::{Seat, Seats};
 
@@ -32,8 +31,9 @@ pub(super) struct Live {
 }
 
 impl OpenPages {
-    pub(super) fn new(log_lines: u32) -> Self {
-        Self(Seats::new("the page", MOST_OPEN, "open pages", log_lines))
+    /// Takes half of the connections: the others are for who opens the page, and for orchestrators.
+    pub(super) fn new(connections: usize, log_lines: u32) -> Self {
+        Self(Seats::new("the page", connections / 2, "open pages", log_lines))
     }
 }
 

@@ -120,17 +120,22 @@ fn serve(node: &Node, at: &str) -> std::io::Result<()> {
         .layer(from_fn(keep_seat))
         .with_state(Arc::new(shown));
     let log_lines = node.core().settings.observe.log_lines_per_second;
-    let router = router.layer(Extension(OpenPages::new(log_lines)));
-    let weak = node.downgrade();
-    node.core().tasks.spawn(async move { accept(&weak, &listener, &router, log_lines).await });
+    let (most, limit) = within_open_files((MOST_BROWSERS, "connections to the page"));
+    let router = router.layer(Extension(OpenPages::new(most, log_lines)));
+    let seats = Seats::new("the page", most, limit, log_lines);
+    let (weak, log) = (node.downgrade(), LogLimit::each_minute(log_lines));
+    node.core().tasks.spawn(async move { accept(&weak, &listener, &router, &seats, &log).await });
     Ok(())
 }
 
 /// Serves each browser in a task of the node, which ends with it.
-async fn accept(node: &WeakNode, listener: &TcpListener, router: &Router, log_lines: u32) {
-    let (most, limit) = within_open_files((MOST_BROWSERS, "connections to the page"));
-    let seats = Seats::new("the page", most, limit, log_lines);
-    let log = LogLimit::each_minute(log_lines);
+async fn accept(
+    node: &WeakNode,
+    listener: &TcpListener,
+    router: &Router,
+    seats: &Arc<Seats>,
+    log: &LogLimit,
+) {
     let Ok(page) = listener.local_addr() else { return };
     loop {
         let accepted = listener.accept().await;
@@ -173,6 +178,8 @@ async fn keep_seat(
     request: Request,
     next: Next,
 ) -> Response {
+    // Requests that come in a row would be answered in a row, while the node's own work waits.
+    tokio::task::yield_now().await;
     seat.keep();
     let response = next.run(request).await;
     if response.body().size_hint().exact().is_some() {
@@ -202,6 +209,11 @@ async fn only_here(
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     if !visitor.is_here || !is_of_this_machine(host) {
         return (StatusCode::FORBIDDEN, visitor.advice()).into_response();
+    }
+    // Another site can read nothing, but would take a seat. It may link to the page.
+    let is_foreign = headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site");
+    if is_foreign && request.uri().path() != "/" {
+        return StatusCode::FORBIDDEN.into_response();
     }
     let mut response = next.run(request).await;
     let headers = response.headers_mut();
@@ -243,8 +255,6 @@ const POLICY: &str =
     "default-src 'self'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'";
 /// Connections at a time.
 const MOST_BROWSERS: usize = 256;
-/// Those of them that follow the page: the others are for who opens it, and for orchestrators.
-const MOST_OPEN: usize = MOST_BROWSERS / 2;
 /// How long an answer waits for the shared states: orchestrators expect one within a second.
 const STATES_WITHIN: Duration = Duration::from_millis(500);
 /// How long a connection may be silent before its next request.

@@ -198,16 +198,22 @@ function showSilence() {
 // The connection to a node that hangs, or is cut off, does not end. A round takes longer with each
 // member that the node asks in vain.
 let silence;
-function expectNews(members) {
+let isBroken = false;
+function expectNews(within) {
   clearTimeout(silence);
-  silence = setTimeout(showSilence, 20000 + 500 * Math.max(0, members - 16));
+  silence = setTimeout(showSilence, within);
 }
 
 const live = new EventSource("live");
 live.onmessage = (message) => {
   const now = JSON.parse(message.data);
-  expectNews(now.node.members.length);
+  isBroken = false;
+  expectNews(20000 + 500 * Math.max(0, now.node.members.length - 16));
   show(now);
 };
-live.onerror = showSilence;
-expectNews(0);
+// At first the page may only have given way to another one: the browser connects anew.
+live.onerror = () => {
+  if (isBroken || live.readyState === EventSource.CLOSED) showSilence();
+  isBroken = true;
+};
+expectNews(20000);
