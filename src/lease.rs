@@ -41,6 +41,12 @@ pub trait Lease: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// [`LeaseError`]: it may be given back all the same, and else is when its time is over.
     async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError>;
+
+    /// Returns what tells this engine from others, by whichever way it is reached. Nodes whose
+    /// engines differ do not become members of one cluster; without an id nobody checks that.
+    fn id(&self) -> Option<String> {
+        None
+    }
 }
 
 /// Who has a lease.

@@ -179,3 +179,20 @@ async fn wrong_settings_are_named_and_passwords_are_not() {
     let newer = Store::connect(&url).await.unwrap_err();
     assert!(matches!(newer, StoreError::Newer { version: 99, .. }), "{newer}");
 }
+
+#[tokio::test]
+async fn a_node_whose_leases_are_in_another_database_is_not_let_in() {
+    let (Some(url), Some(other)) = (database(), database()) else { return };
+    let start = async |url: &str| {
+        let leases = Store::connect(url).await.unwrap().leases();
+        Net::Tcp.builder().lease(leases).start().await.unwrap()
+    };
+    let nodes = [start(&url).await, start(&url).await, start(&other).await];
+    let mut outcomes = Vec::new();
+    for node in &nodes {
+        node.cluster().join([nodes[0].address()]).await.unwrap();
+        let outcome = within("an answer", node.cluster().when_up()).await;
+        outcomes.push(outcome.err().map(|why| why.to_string().contains("lease.store")));
+    }
+    assert_eq!(outcomes, [None, None, Some(true)]);
+}

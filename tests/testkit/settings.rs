@@ -379,12 +379,33 @@ async fn an_order_to_join_leads_nobody_into_a_cluster_that_any_member_keeps_apar
     for apart in [&[0, 1, 2, 3, 4, 5][..], &[2], &[5]] {
         let network = two_clusters(apart).await;
         network.node(1).unwrap().cluster().join([network.address(4).unwrap()]).await.unwrap();
-        sleep(LONG).await;
+        sleep(LONG / 6).await;
         let said = [said(&network, 1).await, said(&network, 4).await].concat();
         comes_home(&network, 4).await;
         comes_home(&network, 1).await;
         assert_eq!(said, [""; 0], "{apart:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_order_to_join_is_not_carried_out_when_nobody_keeps_the_clusters_apart() {
+    for (apart, wait) in [(&[5], LONG / 60), (&[5], 2 * LONG), (&[2], LONG / 60)] {
+        let network = two_clusters(apart).await;
+        network.node(1).unwrap().cluster().join([network.address(4).unwrap()]).await.unwrap();
+        sleep(wait).await;
+        network.node(apart[0]).unwrap().shutdown(LONG).await;
+        sleep(2 * LONG).await;
+        assert!(network.node(0).unwrap().cluster().members().len() <= 3, "{apart:?} {wait:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_only_talks_to_a_cluster_that_is_kept_apart_does_not_name_it() {
+    let network = two_clusters(&[5]).await;
+    let other = Admin::new(&network.node(1).unwrap(), &network.address(4).unwrap()).unwrap();
+    other.ping().await.unwrap();
+    sleep(LONG / 2).await;
+    assert_eq!([said(&network, 1).await, said(&network, 4).await].concat(), [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]

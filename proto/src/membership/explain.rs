@@ -385,7 +385,7 @@ impl fmt::Display for JoinProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Asking { seeds, forms_in: None, .. } if seeds.is_empty() => f.write_str(
-                "has no seeds to ask, and waits until its seeds file or `seeds_from` names some",
+                "has no seeds to ask, unless a seeds file or `seeds_from` names some later",
             ),
             Self::Asking { seeds, refused, attempt, forms_in } => {
                 write!(f, "asks the seeds {} (attempt {attempt}); ", list(seeds))?;

@@ -220,6 +220,10 @@ impl ClusterSettings {
         let label = |(name, text): (&str, String)| (label(name), label(&text));
         let mut shared = BTreeMap::new();
         shared.extend(texts.into_iter().chain(values).map(label));
+        if let Some(id) = strategy.lease_id() {
+            let (name, id) = label(("lease.store+id", id.to_owned()));
+            shared.insert(name, id);
+        }
         shared.try_into().unwrap_or_else(|TooManySettings { .. }| SharedSettings::default())
     }
 }

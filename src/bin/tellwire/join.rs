@@ -17,7 +17,12 @@ pub(crate) async fn join(
 ) -> Result<(), Trouble> {
     let admin = &connection.admin;
     let before = admin.node().await?;
-    admin.join(seeds).await?;
+    admin.join(seeds).await.map_err(|error| match Trouble::from(error) {
+        Trouble::Refused(why) if why.ends_with(REPEATED) && !before.problems.is_empty() => {
+            Trouble::Refused(format!("{why}; {}", before.problems.join("; ")))
+        }
+        trouble => trouble,
+    })?;
     if as_json {
         return json(&true);
     }
@@ -135,6 +140,8 @@ fn as_answer(line: &str) -> String {
     format!("{} {rest}", node.split('#').next().unwrap_or(node))
 }
 
+/// How a node refuses an order that changes nothing.
+const REPEATED: &str = "through these seeds already";
 /// What a node says of another cluster.
 const OTHER_CLUSTER: &str = " belongs to another cluster";
 const ABOUT_TO: &str = "the two are about to become one";

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::address::{Address, UniqueAddress};
+use crate::lease::Lease;
 use crate::membership::downing::{ByLease, DowningStrategy, KeepMajority};
 use crate::membership::gossip::RemovalTime;
 use crate::membership::machine::{MAX_SEEDS, Membership, Setup};
@@ -37,8 +38,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) data_centre: Option<String>,
     pub(crate) settings: ClusterSettings,
     pub(crate) strategy: Option<Box<dyn DowningStrategy>>,
-    /// Whether a lease decides which of two halves goes on.
-    pub(crate) has_lease: bool,
+    /// What decides which of two halves goes on.
+    pub(crate) lease: Option<Arc<dyn Lease>>,
     /// Whether the address of the node was given to it, and so may be that of another one.
     pub(crate) advertises: bool,
     /// Takes the place of the membership.
@@ -90,7 +91,10 @@ impl ClusterPlan {
             own: own.clone(),
             profile: profile.clone(),
             settings: self.settings,
-            strategy: if self.has_lease { Box::new(ByLease(strategy)) } else { strategy },
+            strategy: match &self.lease {
+                Some(lease) => Box::new(ByLease(strategy, lease.id())),
+                None => strategy,
+            },
             seed,
             started: (begun.instant, RemovalTime::since_1970(begun.since_1970)),
         })?;

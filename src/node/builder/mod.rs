@@ -454,7 +454,7 @@ impl NodeBuilder {
                 .map_err(|error| StartError::Lease { why: error.to_string() })?;
             drop(holder.give_back().await);
         }
-        self.cluster.has_lease = lease.is_some();
+        self.cluster.lease.clone_from(&lease);
         self.cluster.advertises = self.place.advertise.is_some();
         let node = self.bind(services).await?;
         lease.into_iter().for_each(|lease| node.core().slots.put(Arc::new(OfNode(lease))));

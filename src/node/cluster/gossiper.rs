@@ -530,8 +530,10 @@ impl Gossiper {
         while let Some(transmit) = self.machine.poll_transmit() {
             self.transmit(&transmit);
         }
-        if self.machine.poll_futile_order() {
-            self.ends.given.send_if_modified(|list| !std::mem::take(&mut list.told).is_empty());
+        if self.machine.poll_futile_order()
+            && self.ends.given.send_if_modified(|list| !std::mem::take(&mut list.told).is_empty())
+        {
+            warn(&"an order to join was refused, and is forgotten: the clusters are kept apart");
         }
         if let Some(decided) = self.machine.poll_decided() {
             warn(&decided);

@@ -15,10 +15,11 @@ use super::{Decision, DowningStrategy, View};
 use crate::address::UniqueAddress;
 use crate::hash;
 
-/// The strategy that another one is where a lease decides between halves.
+/// The strategy that another one is where a lease decides between halves; with the id of the
+/// lease's engine, if that has one.
 #[derive(Debug)]
 #[doc(hidden)]
-pub struct ByLease(pub Box<dyn DowningStrategy>);
+pub struct ByLease(pub Box<dyn DowningStrategy>, pub Option<String>);
 
 impl DowningStrategy for ByLease {
     fn decide(&self, view: &View) -> Decision {
@@ -31,6 +32,10 @@ impl DowningStrategy for ByLease {
 
     fn has_lease(&self) -> bool {
         true
+    }
+
+    fn lease_id(&self) -> Option<&str> {
+        self.1.as_deref()
     }
 
     fn counted_role(&self) -> Option<&str> {

@@ -105,6 +105,12 @@ pub trait DowningStrategy: fmt::Debug + Send {
     fn has_lease(&self) -> bool {
         false
     }
+
+    /// Returns what tells the engine of that lease from others.
+    #[doc(hidden)]
+    fn lease_id(&self) -> Option<&str> {
+        None
+    }
 }
 
 /// What is to be done; exhaustive on purpose, because a decision that somebody ignores splits the

@@ -263,10 +263,15 @@ impl Missing {
 }
 
 impl Island {
-    /// Returns whether it is not just about to become one with this cluster.
+    /// Returns whether it is neither just about to become one with this cluster, nor was met only
+    /// by an order that is forgotten.
     #[inline]
     fn lasts(&self) -> bool {
-        self.outlook != IslandOutlook::Reuniting || self.known_for >= LONG_ABOUT
+        match self.outlook {
+            IslandOutlook::Reuniting => self.known_for >= LONG_ABOUT,
+            IslandOutlook::KeptApart => self.known_for >= LONGER_THAN_AN_ORDER,
+            _ => true,
+        }
     }
 
     #[inline]
@@ -304,6 +309,8 @@ impl Waiting {
 
 /// What is said of singletons and entities that only wait for a member to come up.
 const NOT_UP: [&str; 2] = ["`: this node is not up yet", " until one of their hosts is Up"];
+/// Time in which a member learns that an order to join is in vain.
+const LONGER_THAN_AN_ORDER: Duration = Duration::from_secs(3);
 /// Time that two clusters are about to become one until somebody should know.
 const LONG_ABOUT: Duration = Duration::from_secs(15);
 /// What is said of them then.

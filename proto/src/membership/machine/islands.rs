@@ -26,6 +26,9 @@ pub(super) struct KnownIsland {
     differs: Vec<Label>,
     /// Whether all that is known of it comes from a node that talks to this one.
     is_passing: bool,
+    /// Whether one of the two kept clusters apart when they last met. It is not looked for then,
+    /// also when the member that said so has gone.
+    is_apart: bool,
 }
 
 impl Membership {
@@ -35,8 +38,13 @@ impl Membership {
         if self.cluster == Some(cluster) {
             return;
         }
+        let (is_apart, is_recent) = (self.keeps_apart(), self.hears_of(now, cluster));
         if let Some(known) = self.islands.get_mut(&cluster) {
             (known.heard, known.is_passing, known.member) = (now, false, member.clone());
+            known.is_apart = is_apart;
+            if !is_recent {
+                known.met = now;
+            }
         } else if self.has_room_for_island(now) {
             let known = KnownIsland {
                 met: now,
@@ -45,6 +53,7 @@ impl Membership {
                 card: None,
                 differs: Vec::new(),
                 is_passing: false,
+                is_apart,
             };
             self.islands.insert(cluster, known);
             self.events.push_back(ClusterEvent::Island { cluster, member: member.clone() });
@@ -63,8 +72,8 @@ impl Membership {
     ) {
         let is_passing = match self.islands.get(&cluster) {
             // They are meant to be two.
-            Some(KnownIsland { card: Some(Card { stance: Stance::Apart, .. }), .. }) => return,
-            Some(known) => known.is_passing,
+            Some(known) if known.stays_apart() => return,
+            Some(known) => known.is_passing || !self.is_recent(now, known),
             None => true,
         };
         self.note_island(now, cluster, member);
@@ -80,7 +89,7 @@ impl Membership {
         let Some(known) = self.islands.get_mut(&card.cluster) else { return false };
         let is_first = known.card.replace(card.clone()).is_none();
         known.differs.clear();
-        let is_sought = card.stance != Stance::Apart && !self.keeps_apart();
+        let is_sought = !known.stays_apart();
         if is_sought {
             // A cut may last longer than the word of that cluster holds.
             self.note_lost(card.speaker.address());
@@ -135,10 +144,15 @@ impl Membership {
     /// Returns the other clusters that were heard of lately.
     pub(super) fn other_clusters(&self, now: Instant) -> Vec<Island> {
         let own = self.card();
-        // A former member of one that has given itself up may be a member of this one by now.
-        let is_here =
-            |known: &KnownIsland| self.gossip.members_at(known.member.address()).next().is_some();
-        let lately = self.islands.iter().filter(|(_, it)| self.is_recent(now, it) && !is_here(it));
+        // A former member of one that has given itself up may be in this one by now, or in a third.
+        let is_over = |known: &KnownIsland| {
+            let mut is_over = self.gossip.members_at(known.member.address()).next().is_some();
+            for other in self.islands.values() {
+                is_over |= known.has_moved_to(other);
+            }
+            is_over
+        };
+        let lately = self.islands.iter().filter(|(_, it)| self.is_recent(now, it) && !is_over(it));
         let island = |(cluster, known): (&ClusterId, &KnownIsland)| Island {
             cluster: *cluster,
             member: known.member.clone(),
@@ -194,9 +208,23 @@ impl Membership {
 }
 
 impl KnownIsland {
+    fn stays_apart(&self) -> bool {
+        self.is_apart || matches!(self.card, Some(Card { stance: Stance::Apart, .. }))
+    }
+
+    /// Returns whether its member was heard of in another cluster since.
+    fn has_moved_to(&self, other: &Self) -> bool {
+        let member = self.member.address();
+        let is_named = matches!(&other.card, Some(card) if card.contacts.contains(member));
+        other.heard > self.heard && (is_named || other.member.address() == member)
+    }
+
     fn outlook(&self, own: Option<&Card>) -> IslandOutlook {
         if !self.differs.is_empty() {
             return IslandOutlook::Settings { names: self.differs.clone() };
+        }
+        if self.stays_apart() {
+            return IslandOutlook::KeptApart;
         }
         if self.is_passing {
             return IslandOutlook::Unsought;

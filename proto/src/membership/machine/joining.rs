@@ -12,7 +12,7 @@ use crate::membership::event::{ClusterEvent, JoinRefusal, StopCause};
 use crate::membership::gossip::{AddError, Gossip, GossipForm, MAX_MEMBERS};
 use crate::membership::join::JoinStep;
 use crate::membership::member::{Member, MemberStatus};
-use crate::membership::pdu::{Admission, MembershipPdu, SharedSettings};
+use crate::membership::pdu::{Admission, FIRST_PROOF, MembershipPdu, SharedSettings};
 use crate::membership::profile::Profile;
 use crate::membership::refusals::RefusedPdu;
 use crate::membership::send_queue::PendingSend;
@@ -309,7 +309,9 @@ impl Membership {
         if matches!(pdu, MembershipPdu::Join { .. }) {
             return self.send_nack(from);
         }
-        if self.may_warn(now, from) {
+        // Who greets has no need to hear of a cluster that is meant to be another one.
+        let greets = matches!(pdu, MembershipPdu::Heartbeat(beat) if beat.sequence == FIRST_PROOF);
+        if !(greets && self.keeps_apart()) && self.may_warn(now, from) {
             // Not Granted, which would be the answer to a question.
             self.send_ack(now, from, own, Admission::Full);
         }

@@ -306,6 +306,10 @@ impl Lease for Leases {
     async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError> {
         self.shared()?.give_back(name, holder).await
     }
+
+    fn id(&self) -> Option<String> {
+        self.shared().ok()?.id()
+    }
 }
 
 debug_by!(Leases, |it| it.0);

@@ -166,3 +166,15 @@ fn who_keeps_clusters_apart_does_not_return_to_one_that_has_it_as_a_seed() {
     world.run(40);
     assert_eq!(world.phase(3), Phase::Joining);
 }
+
+#[test]
+fn a_node_belongs_to_the_cluster_in_which_it_was_heard_of_last() {
+    let (mut world, card) = apart();
+    let next = ClusterId::formed_at(RemovalTime::since_1970(Duration::from_secs(7)), 7);
+    for cluster in [card.cluster, next] {
+        world.with(1, |node, now| node.note_island(now, cluster, &card.speaker));
+        world.run(1);
+    }
+    let islands = world.nodes[&1].explain(world.now).islands;
+    assert!(matches!(&islands[..], [it] if it.cluster == next), "{islands:?}");
+}

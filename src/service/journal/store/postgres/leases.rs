@@ -89,6 +89,10 @@ impl Shared {
 
 #[async_trait]
 impl Lease for Arc<Shared> {
+    fn id(&self) -> Option<String> {
+        Some(format!("{:032x}", self.id))
+    }
+
     async fn take(&self, name: &str, holder: &str, time: Duration) -> Result<Taken, LeaseError> {
         let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX).min(LONGEST);
         for _ in 0..MOST_TRIES {
