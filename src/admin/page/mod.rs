@@ -156,7 +156,7 @@ async fn accept(
         let visitor = Visitor::new(from.ip(), to, page);
         let router = router.clone().layer(Extension(visitor)).layer(Extension(Arc::clone(&seat)));
         let mut server = http1::Builder::new();
-        server.timer(TokioTimer::new()).header_read_timeout(PATIENCE);
+        server.timer(TokioTimer::new()).header_read_timeout(PATIENCE).max_buf_size(LONGEST_HEAD);
         let serving =
             server.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
         node.core().tasks.spawn(async move {
@@ -255,6 +255,8 @@ const POLICY: &str =
     "default-src 'self'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'";
 /// Connections at a time.
 const MOST_BROWSERS: usize = 256;
+/// Bytes of the head of a request: all that runs on `localhost` shares its cookies.
+const LONGEST_HEAD: usize = 64 * 1024;
 /// How long an answer waits for the shared states: orchestrators expect one within a second.
 const STATES_WITHIN: Duration = Duration::from_millis(500);
 /// How long a connection may be silent before its next request.

@@ -7,7 +7,7 @@ use x509_cert::Certificate;
 use x509_cert::der::asn1::{ObjectIdentifier, UintRef};
 use x509_cert::der::{DateTime, Decode, Encode, Reader, SliceReader};
 use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, SubjectAltName};
+use x509_cert::ext::pkix::{BasicConstraints, KeyUsage, SubjectAltName};
 use x509_cert::name::Name;
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 
@@ -36,8 +36,8 @@ pub(crate) fn read(der: &[u8]) -> Option<Facts> {
     };
     let is_leaf = match certificate.get::<BasicConstraints>() {
         Ok(Some((_, constraints))) => !constraints.ca,
-        // Authorities of old say nothing at all.
-        _ => !names.is_empty() || matches!(certificate.get::<ExtendedKeyUsage>(), Ok(Some(_))),
+        // Authorities of old say nothing at all, but have signed for themselves.
+        _ => !matches!(certificate.get::<KeyUsage>(), Ok(Some((_, it))) if it.key_cert_sign()),
     };
     Some(Facts {
         is_issued_leaf: is_leaf && certificate.subject != certificate.issuer,

@@ -174,6 +174,10 @@ const RARE: &[(&str, &str)] = &[
         "is signed by an authority with a kind of key that nodes do not take: they take RSA, P-256, P-384, \
          P-521 and Ed25519",
     ),
+    (
+        "UnprovenKey",
+        "has an RSA key of fewer than 2048 bits or more than 8192, or another key than the peer",
+    ),
     (SHA1_WITH_RSA, SHA1),
     (SHA1_WITH_ECDSA, SHA1),
     (
@@ -206,8 +210,7 @@ const OF_OTHER_USE: &str = "is not for this use: it needs serverAuth and clientA
 const UNREADABLE: &str = "cannot be read";
 /// The most characters of a fault that has no words here.
 const LONGEST_EXCERPT: usize = 100;
-const LOST: &str =
-    "the peer has waited for the TLS handshake in vain; large packets may be lost on the way (MTU)";
+const LOST: &str = "the peer has waited for the TLS handshake in vain; one of the two has stood still, or large packets may be lost on the way (MTU)";
 /// The time within which a peer ends a handshake that it does not understand.
 const AT_ONCE: Duration = Duration::from_secs(1);
 

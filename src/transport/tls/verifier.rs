@@ -1,6 +1,5 @@
 //! The checks of the certificates that peers show.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -107,16 +106,22 @@ impl Authorities {
 }
 
 /// Says that an authority has signed with a key that is too short, or too long.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{self:?}")]
 struct WeakKey;
 
-impl fmt::Display for WeakKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
+/// Says that a peer has not proved to have the key of its certificate.
+#[derive(Debug, thiserror::Error)]
+#[error("{self:?}")]
+struct UnprovenKey;
+
+/// Tells a bad signature of the peer itself from one of its authority.
+fn of_own_key(error: Error) -> Error {
+    match error == CertificateError::BadSignature.into() {
+        true => CertificateError::Other(OtherError(Arc::new(UnprovenKey))).into(),
+        false => error,
     }
 }
-
-impl std::error::Error for WeakKey {}
 
 impl ServerCertVerifier for OfServers {
     fn verify_server_cert(
@@ -143,7 +148,7 @@ impl ServerCertVerifier for OfServers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, cert, dss)
+        self.0.verify_tls12_signature(message, cert, dss).map_err(of_own_key)
     }
 
     fn verify_tls13_signature(
@@ -152,7 +157,7 @@ impl ServerCertVerifier for OfServers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, cert, dss)
+        self.0.verify_tls13_signature(message, cert, dss).map_err(of_own_key)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -181,7 +186,7 @@ impl ClientCertVerifier for OfClients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, cert, dss)
+        self.0.verify_tls12_signature(message, cert, dss).map_err(of_own_key)
     }
 
     fn verify_tls13_signature(
@@ -190,7 +195,7 @@ impl ClientCertVerifier for OfClients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, cert, dss)
+        self.0.verify_tls13_signature(message, cert, dss).map_err(of_own_key)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

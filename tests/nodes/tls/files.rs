@@ -569,3 +569,37 @@ async fn a_running_client_takes_a_certificate_for_clients_of_an_authority_of_the
     crate::common::until("the new one to be taken", || identity.reload().is_ok()).await;
     assert!(format!("{identity:?}").contains("new.shop"), "{identity:?}");
 }
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_certificate_that_says_nothing_is_no_authority_and_a_short_key_is_no_fault_of_one() {
+    let folder = Folder::new();
+    folder.openssl("req -x509 -newkey rsa:2048 -nodes -subj /CN=shop -keyout ca.key -out ca.pem");
+    folder.write("names", "subjectAltName=IP:127.0.0.1");
+    let issue = |name: &str, bits: u32, by: &str, more: &str| {
+        let request = format!("req -newkey rsa:{bits} -nodes -subj /CN={name} -out it.csr");
+        folder.openssl(&format!("{request} -keyout {name}.key"));
+        let sign = format!("x509 -req -in it.csr -set_serial 7 -CA {by}.pem -CAkey {by}.key");
+        folder.openssl(&format!("{sign} -out {name}.pem{more}"));
+    };
+    issue("bare", 2048, "ca", "");
+    for (name, bits, by) in [("node", 2048, "ca"), ("made", 2048, "bare"), ("short", 1024, "ca")] {
+        issue(name, bits, by, " -extfile names");
+    }
+    let read = |name| fs::read(folder.0.join(name)).unwrap();
+    folder.write("ca.pem", [read("ca.pem"), read("bare.pem")].concat());
+    let tls = tellwire::transport::Tls::new(folder.identity().unwrap());
+    let node = tellwire::Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
+    let node = node.start().await.unwrap();
+    for (name, why) in [("made", "no authority that this node knows"), ("short", "has an RSA key")]
+    {
+        let (mut events, port) = (node.events(), node.address().port());
+        let dial = format!(
+            "s_client -connect 127.0.0.1:{port} -cert {name}.pem -key {name}.key -ign_eof \
+             -cipher DEFAULT@SECLEVEL=0"
+        );
+        Command::new("openssl").args(dial.split(' ')).current_dir(&folder.0).output().unwrap();
+        let said = format!("{:?}", crate::common::within("a refusal", events.next()).await);
+        assert!(said.contains(why), "{said}");
+    }
+}
