@@ -562,6 +562,12 @@ mod tests {
         let line =
             |nodes| format!("a store of {nodes} cannot be written: the store db: it is away");
         let [mut one, mut other] = ["tcp://A@a:1", "tcp://A@b:1"].map(|node| vec![line(node)]);
+        let is_said =
+            |actor| covers(&one[0], &format!("tcp://A@{actor} does not answer (asks: 4)"));
+        assert_eq!(
+            ["a:1/entity/k", "a:10/entity/k", "a:1/user/k"].map(is_said),
+            [true, false, false]
+        );
         merge_alike(&mut [&mut one, &mut other]);
         assert_eq!((one, other), (vec![line("tcp://A@a:1, tcp://A@b:1")], vec![]));
     }

@@ -378,8 +378,10 @@ async fn comes_home(network: &Network, node: usize) {
 async fn an_order_to_join_leads_nobody_into_a_cluster_that_any_member_keeps_apart() {
     for apart in [&[0, 1, 2, 3, 4, 5][..], &[2], &[5]] {
         let network = two_clusters(apart).await;
-        network.node(1).unwrap().cluster().join([network.address(4).unwrap()]).await.unwrap();
-        sleep(LONG / 6).await;
+        for _ in 0..2 {
+            network.node(1).unwrap().cluster().join([network.address(4).unwrap()]).await.unwrap();
+            sleep(LONG / 6).await;
+        }
         let said = [said(&network, 1).await, said(&network, 4).await].concat();
         comes_home(&network, 4).await;
         comes_home(&network, 1).await;

@@ -150,6 +150,8 @@ pub struct Island {
     pub known_for: Duration,
     /// The members that it has named.
     pub contacts: Vec<Address>,
+    /// Whether this node has a seed or a lost member in it.
+    pub is_sought: bool,
     /// Who makes one of the two: a member of this cluster, and one of the other.
     pub speakers: Option<(UniqueAddress, UniqueAddress)>,
 }

@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use super::STORE_OF;
 use super::named::Named;
 use crate::address::Address;
 use crate::event::cause;
@@ -106,12 +107,17 @@ impl<'a> Cause<'a> {
                 it == self
                     || matches!(it, Cause::Away(..)) && it.names(node) && !it.lacks_reason_of(why)
             }),
-            // Of a node that is away no actor answers.
+            // Of a node that is away no actor answers, and no entity without its store.
             Self::Silent(actor, _) => {
                 let node = actor.match_indices('/').nth(2).map(|(end, _)| &actor[..end]);
+                let waits_for_store = |node: &str| {
+                    let begin = format!("{STORE_OF}{node} ");
+                    let says_so = |it: &Cause<'_>| matches!(it, Cause::Other(it) if it.starts_with(&begin));
+                    actor[node.len()..].starts_with("/entity/") && known.iter().any(says_so)
+                };
                 known.contains(self)
                     || known.contains(&Cause::Silent(actor, true))
-                    || node.is_some_and(is_away)
+                    || node.is_some_and(|node| is_away(node) || waits_for_store(node))
             }
             Self::Refused(peers, fault) => {
                 let says_so = |peer: &&str| known.iter().any(|it| it.explains(peer, fault));

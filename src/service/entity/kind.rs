@@ -49,6 +49,8 @@ pub(super) struct Kind {
     /// Where this node has said that they run, if not everywhere.
     pub(super) among: Mutex<String>,
     pub(super) trouble: Arc<Trouble>,
+    /// Whether they have run with the file of this node, also in an earlier process.
+    pub(super) has_used_file: AtomicBool,
     /// The members whose answers the coordinator waits for, if it runs here.
     pub(super) missing: Mutex<Vec<UniqueAddress>>,
     pub(super) hosting: Mutex<Hosting>,
@@ -86,6 +88,8 @@ pub(super) struct Hosted {
     pub(super) offer: Offer,
     /// Whether the states are in a file that this node alone has.
     pub(super) has_file: bool,
+    /// Whether that file has states, and another store was found to count.
+    is_passed_over: bool,
     pub(super) is_leaving: bool,
     pub(super) running: Arc<dyn Runs>,
 }
@@ -132,6 +136,7 @@ impl Kind {
             is_wanted: AtomicBool::new(false),
             among: Mutex::default(),
             trouble: Arc::default(),
+            has_used_file: AtomicBool::new(false),
             missing: Mutex::default(),
             hosting: Mutex::new(hosting),
         }
@@ -151,7 +156,8 @@ impl Kind {
         if !has_file {
             hosting.machine.offer(offer);
         }
-        hosting.hosted = Some(Hosted { offer, has_file, is_leaving: false, running });
+        hosting.hosted =
+            Some(Hosted { offer, has_file, is_passed_over: false, is_leaving: false, running });
         self.say(core, &mut hosting);
         true
     }

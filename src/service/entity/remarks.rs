@@ -79,10 +79,13 @@ impl Kind {
     }
 
     /// Says which nodes run none, or cannot use their states.
-    pub(super) fn of_hosts(&self) -> Vec<String> {
+    pub(super) fn of_hosts(&self, core: &Core) -> Vec<String> {
+        let is_passed_over = self.is_file_passed_over();
         let (lacks_store, homes) = (self.lacks_store(), self.homes.read());
         let mut remarks = Vec::new();
-        if homes.database.is_some() && lacks_store {
+        if is_passed_over {
+            remarks.push(format!("the states in the file of {} {UNUSED}", core.address()));
+        } else if homes.database.is_some() && lacks_store {
             let why = "their states are in a database that it does not keep them in";
             remarks.push(format!("this node runs none, since {why}"));
         } else if !homes.has_hosts() && self.is_wanted.load(Ordering::Relaxed) {
@@ -117,7 +120,7 @@ impl Kind {
 
     /// Says which shards get no messages.
     pub(super) fn of_shards(&self, why_homeless: Option<String>) -> Vec<String> {
-        let is_host = self.running().is_some();
+        let (is_host, lacks_store) = (self.running().is_some(), self.lacks_store());
         let (homes, mut remarks) = (self.homes.read(), Vec::new());
         let (homeless, all) = homes.homeless();
         let overtaken = homes.overtaken().len();
@@ -134,7 +137,13 @@ impl Kind {
                  and what is for them waits: {hosts}"
             ));
         }
+        let misses_store = match &homes.file {
+            Some(file) => homes.host(&file.node).is_none(),
+            None => homes.database.is_some() && lacks_store,
+        };
         match why_homeless {
+            // That has a line of its own.
+            None if misses_store => {}
             _ if !homes.has_homeless() || !homes.has_hosts() && !is_host => {}
             // Nobody has had any yet, as is usual for a moment.
             why if all == 0 => remarks.extend(why.map(|why| format!("shards run nowhere {why}"))),
@@ -192,6 +201,9 @@ impl Kind {
     }
 }
 
+/// What is said of states in a file, if another store counts.
+pub(super) const UNUSED: &str = "are not used: the entities have begun with another store. To go \
+    back to them, stop all nodes, and have only that one keep them";
 /// Causes that are kept: more than there are.
 const MOST_TROUBLES: usize = 8;
 /// How long a trouble is named that has not come again.

@@ -127,7 +127,7 @@ impl Kinds {
         let mut lines = Vec::new();
         for kind in self.all() {
             let why = kind.why_homeless(&core, &self.cluster, &members);
-            let remarks = kind.of_hosts().into_iter().chain(kind.of_shards(why));
+            let remarks = kind.of_hosts(&core).into_iter().chain(kind.of_shards(why));
             lines.extend(remarks.map(|remark| format!("entities `{}`: {remark}", kind.name)));
         }
         lines

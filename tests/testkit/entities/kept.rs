@@ -391,3 +391,26 @@ async fn a_reply_before_a_panic_never_leaves() {
     assert_eq!(failed, Err(AskError::Failed(Reason::Panicked).into()));
     assert_eq!(add(&node, 1, 0).await, 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_says_if_the_states_in_its_file_are_passed_over_for_an_empty_one() {
+    let (store, (before, _hosts)) = (Store::in_memory(), start(1).await);
+    let _host = host(&before.node(0).unwrap(), &store);
+    assert_eq!(add(&before.node(0).unwrap(), 1, 5).await, 5);
+    before.crash(0).await.unwrap();
+
+    let (network, _hosts) = start(3).await;
+    let nodes = network.nodes();
+    let first = [host(&nodes[0], &Store::in_memory())];
+    settle(&first, &[64]).await;
+    let _others = [host(&nodes[1], &store), host(&nodes[2], &Store::in_memory())];
+    sleep(Duration::from_secs(10)).await;
+    let said = async |node: usize| nodes[node].cluster().explain().await.unwrap().problems();
+    let is_unused = async |node| said(node).await.concat().contains("are not used");
+    assert_eq!([is_unused(1).await, is_unused(2).await], [true, false]);
+
+    nodes[0].shutdown(Duration::from_secs(10)).await;
+    sleep(Duration::from_secs(60)).await;
+    let said = said(2).await;
+    assert!(matches!(&said[..], [it] if it.ends_with("which is away")), "{said:?}");
+}

@@ -269,7 +269,7 @@ impl Island {
     fn lasts(&self) -> bool {
         match self.outlook {
             IslandOutlook::Reuniting => self.known_for >= LONG_ABOUT,
-            IslandOutlook::KeptApart => self.known_for >= LONGER_THAN_AN_ORDER,
+            IslandOutlook::KeptApart => self.is_sought,
             _ => true,
         }
     }
@@ -309,8 +309,6 @@ impl Waiting {
 
 /// What is said of singletons and entities that only wait for a member to come up.
 const NOT_UP: [&str; 2] = ["`: this node is not up yet", " until one of their hosts is Up"];
-/// Time in which a member learns that an order to join is in vain.
-const LONGER_THAN_AN_ORDER: Duration = Duration::from_secs(3);
 /// Time that two clusters are about to become one until somebody should know.
 const LONG_ABOUT: Duration = Duration::from_secs(15);
 /// What is said of them then.

@@ -94,7 +94,7 @@ impl Membership {
     }
 
     /// Returns whether a member is at an address, or this node asks there for another cluster.
-    fn looks_for(&self, address: &Address) -> bool {
+    pub(super) fn looks_for(&self, address: &Address) -> bool {
         self.joiner.other_seeds().any(|seed| seed == address)
             || self.lost.contains(address)
             || self.gossip.members_at(address).next().is_some()

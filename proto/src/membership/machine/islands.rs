@@ -158,6 +158,7 @@ impl Membership {
             member: known.member.clone(),
             members: known.card.as_ref().map(|card| card.size).filter(|size| *size > 0),
             contacts: known.card.as_ref().map(|card| card.contacts.clone()).unwrap_or_default(),
+            is_sought: self.is_sought(known),
             speakers: match (&own, &known.card) {
                 (Some(own), Some(other)) => Some((own.speaker.clone(), other.speaker.clone())),
                 _ => None,
@@ -190,6 +191,16 @@ impl Membership {
             }
         }
         members
+    }
+
+    fn is_sought(&self, known: &KnownIsland) -> bool {
+        let mut is_sought = self.looks_for(known.member.address());
+        if let Some(card) = &known.card {
+            for contact in &card.contacts {
+                is_sought |= self.looks_for(contact);
+            }
+        }
+        is_sought
     }
 
     /// Makes room if there is none, at the cost of clusters that were not heard of for long.

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use super::{Hosting, Kind};
 use crate::node::core::Core;
 use crate::service::entity::homes::{Database, OwnFile};
+use crate::service::entity::remarks::UNUSED;
 
 impl Kind {
     /// Offers to run entities, unless their states are in a store that this node lacks.
@@ -17,10 +18,12 @@ impl Kind {
             return;
         }
         let (own, has_shards) = (hosted.offer.store, !hosting.machine.stays().is_empty());
+        self.has_used_file.fetch_or(has_shards && hosted.has_file, Ordering::Relaxed);
         let file = self.fact::<OwnFile>().map(|it| it.store);
         match file.or_else(|| Some(self.fact::<Database>()?.0)) {
             Some(store) if store != own && (hosted.has_file || !has_shards) => {
                 hosting.machine.withdraw();
+                self.warn_of_unused_file(hosting);
             }
             None if has_shards && hosted.has_file => {
                 self.announce(core, &OwnFile { store: own, node: core.address().clone() });
@@ -28,6 +31,20 @@ impl Kind {
             None if has_shards && own != 0 => self.announce(core, &Database(own)),
             _ if !hosted.is_leaving => hosting.machine.offer(hosted.offer),
             _ => {}
+        }
+    }
+
+    /// Returns whether the file of this node has states, and another store counts.
+    pub(in crate::service::entity) fn is_file_passed_over(&self) -> bool {
+        let hosting = self.hosting.lock();
+        hosting.hosted.as_ref().is_some_and(|it| it.is_passed_over) && !hosting.machine.is_host()
+    }
+
+    fn warn_of_unused_file(&self, hosting: &mut Hosting) {
+        let Some(hosted) = &mut hosting.hosted else { return };
+        if self.has_used_file.load(Ordering::Relaxed) && !hosted.is_passed_over {
+            hosted.is_passed_over = true;
+            tracing::warn!(kind = %self.name, "states of entities in the file of this node {UNUSED}");
         }
     }
 

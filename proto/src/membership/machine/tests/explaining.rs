@@ -269,6 +269,7 @@ fn clusters_that_are_about_to_become_one_for_long_are_no_secret() {
     let mut explained = world.nodes[&1].explain(world.now);
     let island = |known_for| Island {
         contacts: Vec::new(),
+        is_sought: true,
         speakers: None,
         cluster: other,
         member: unique(3),
