@@ -344,7 +344,8 @@ pub(crate) fn hopeless(core: &Core, progress: Option<&JoinProgress>) -> Option<(
 pub(crate) const UNPROVEN: &str = "it forms no cluster, as its seeds may be in one: mend the \
     certificates or secrets, or tell it to `join` with its own address";
 /// What is said of a node that has no say in whether there is a cluster.
-const MUTE: &str = "there is a link, and no answer, as from a node that was told to leave";
+const MUTE: &str = "there is a link, and no answer, as from a node that was told to leave, or \
+    that takes this one for a client";
 /// Time from the begin of a link until an answer is missed.
 const TO_ANSWER: Duration = Duration::from_secs(3);
 /// What the transports call the certificate that they show.

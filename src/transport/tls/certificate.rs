@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, SystemTime};
 
+use rustls::crypto::CryptoProvider;
 use x509_cert::Certificate;
 use x509_cert::der::asn1::{ObjectIdentifier, UintRef};
 use x509_cert::der::{DateTime, Decode, Encode, Reader, SliceReader};
@@ -20,8 +21,8 @@ pub(crate) struct Facts {
     /// The encoded name of the subject, and of who has signed.
     pub(super) subject: Vec<u8>,
     pub(super) issuer: Vec<u8>,
-    /// Whether somebody else has signed it for a node or a client, and not for an authority.
-    pub(super) is_issued_leaf: bool,
+    /// Whether it does not say that it may sign others.
+    is_leaf: bool,
     /// The length of its key, if that is one of RSA.
     rsa_bits: Option<usize>,
 }
@@ -40,7 +41,7 @@ pub(crate) fn read(der: &[u8]) -> Option<Facts> {
         _ => !matches!(certificate.get::<KeyUsage>(), Ok(Some((_, it))) if it.key_cert_sign()),
     };
     Some(Facts {
-        is_issued_leaf: is_leaf && certificate.subject != certificate.issuer,
+        is_leaf,
         names,
         from: certificate.validity.not_before.to_date_time(),
         until: certificate.validity.not_after.to_date_time(),
@@ -82,6 +83,27 @@ fn name(name: &GeneralName) -> Option<String> {
         }
         _ => None,
     }
+}
+
+/// Returns whether somebody else has signed a certificate for a node or a client. That one may have
+/// the same name.
+pub(super) fn is_issued_leaf(der: &[u8], provider: &CryptoProvider) -> bool {
+    read(der).is_some_and(|it| {
+        let is_of_namesake = || !it.has_weak_key() && is_self_signed(der, provider) == Some(false);
+        it.is_leaf && (it.subject != it.issuer || is_of_namesake())
+    })
+}
+
+/// Returns whether its own key has signed a certificate; nothing if it is signed in a way that nodes
+/// do not check, as old authorities are.
+fn is_self_signed(der: &[u8], provider: &CryptoProvider) -> Option<bool> {
+    let Certificate { tbs_certificate: signed, signature_algorithm, signature } =
+        Certificate::from_der(der).ok()?;
+    let (way, bytes) = (signature_algorithm.to_der().ok()?, signed.to_der().ok()?);
+    let key = signed.subject_public_key_info.subject_public_key.raw_bytes();
+    let ways = provider.signature_verification_algorithms.all.iter();
+    let fitting = ways.filter(|it| way.ends_with(&it.signature_alg_id()));
+    fitting.map(|it| it.verify_signature(key, &bytes, signature.raw_bytes()).is_ok()).max()
 }
 
 fn is_uri(name: &str) -> bool {

@@ -188,7 +188,11 @@ const RARE: &[(&str, &str)] = &[
     ("EndEntityUsedAsCa", "is signed with a certificate that is none of an authority (CA:TRUE)"),
     ("PathLenConstraint", "is signed by an authority that another one has not allowed (pathlen)"),
     ("Maximum", "has more authorities above it than nodes look at"),
-    ("NameConstraint", "has a name for which its authority may not sign (name constraints)"),
+    (
+        "NameConstraint",
+        "has a name for which its authority may not sign (name constraints), or a URI and an \
+         authority with any constraint on URIs, which nodes cannot check",
+    ),
     ("UnsupportedCertVersion", "is none of version 3: it has to be signed with extensions"),
     ("CriticalExtension", "has an extension that is critical, and that nodes do not know"),
     ("EmptyEkuExtension", "is for no use at all: its extended key usage is empty"),

@@ -61,11 +61,10 @@ impl Keys {
     /// the certificates between the own one and its authority may be in any of the files.
     pub(super) fn new(sources: &Sources<Contents>) -> Result<Self, IdentityError> {
         let trusted = Blocks::read(&sources.authorities)?;
+        let provider = Arc::new(aws_lc_rs::default_provider());
         let mut roots = RootCertStore::empty();
         // Whoever has the key of one of these must not be able to sign others.
-        let is_leaf = |der: &CertificateDer<'_>| {
-            certificates::read(der).is_some_and(|facts| facts.is_issued_leaf)
-        };
+        let is_leaf = |der: &CertificateDer<'_>| certificates::is_issued_leaf(der, &provider);
         let (leaves, signers): (Vec<_>, Vec<_>) =
             trusted.certificates.iter().cloned().partition(is_leaf);
         for authority in &signers {
@@ -79,17 +78,19 @@ impl Keys {
         if roots.is_empty() {
             return Err(trusted.missing(&sources.authorities, AUTHORITY));
         }
-        let provider = Arc::new(aws_lc_rs::default_provider());
         let authorities = Authorities::new(roots, &signers, Arc::clone(&provider));
         let own = match &sources.own {
             Some(own) => Some(Own::new(own, trusted.certificates, &provider)?),
             None => None,
         };
         // One file may have all that a node needs.
-        let is_own = |der| own.as_ref().is_some_and(|own| own.key.cert.first() == Some(der));
-        if !leaves.iter().all(is_own) {
+        let is_own = |der: &CertificateDer<'_>| {
+            own.as_ref().is_some_and(|own| own.key.cert.first() == Some(der))
+        };
+        if let Some(leaf) = leaves.iter().find(|der| !is_own(der)) {
             let file = &sources.authorities.name;
-            tracing::warn!(file, "{LEAVES} are no authorities, and are left out");
+            let such_as = certificates::read(leaf).map(|it| it.title());
+            tracing::warn!(file, such_as, "{LEAVES} are no authorities, and are left out");
         }
         Ok(Self { own, authorities, provider, is_of_client: OnceLock::new() })
     }

@@ -583,16 +583,21 @@ async fn a_certificate_that_says_nothing_is_no_authority_and_a_short_key_is_no_f
         folder.openssl(&format!("{sign} -out {name}.pem{more}"));
     };
     issue("bare", 2048, "ca", "");
+    issue("shop", 2048, "ca", "");
+    issue("namesake", 2048, "shop", " -extfile names");
     for (name, bits, by) in [("node", 2048, "ca"), ("made", 2048, "bare"), ("short", 1024, "ca")] {
         issue(name, bits, by, " -extfile names");
     }
     let read = |name| fs::read(folder.0.join(name)).unwrap();
-    folder.write("ca.pem", [read("ca.pem"), read("bare.pem")].concat());
+    folder.write("ca.pem", [read("ca.pem"), read("bare.pem"), read("shop.pem")].concat());
     let tls = tellwire::transport::Tls::new(folder.identity().unwrap());
     let node = tellwire::Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
     let node = node.start().await.unwrap();
-    for (name, why) in [("made", "no authority that this node knows"), ("short", "has an RSA key")]
-    {
+    for (name, why) in [
+        ("made", "no authority that this node knows"),
+        ("namesake", "of the same name"),
+        ("short", "has an RSA key"),
+    ] {
         let (mut events, port) = (node.events(), node.address().port());
         let dial = format!(
             "s_client -connect 127.0.0.1:{port} -cert {name}.pem -key {name}.key -ign_eof \
@@ -601,5 +606,17 @@ async fn a_certificate_that_says_nothing_is_no_authority_and_a_short_key_is_no_f
         Command::new("openssl").args(dial.split(' ')).current_dir(&folder.0).output().unwrap();
         let said = format!("{:?}", crate::common::within("a refusal", events.next()).await);
         assert!(said.contains(why), "{said}");
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn an_old_authority_that_has_signed_for_itself_need_not_say_that_it_is_one() {
+    let (folder, _) = folder();
+    let curve = "ec -pkeyopt ec_paramgen_curve:P-384";
+    for (key, hash) in [("rsa:2048", "-sha1"), ("rsa:2048", "-sha256"), (curve, "-sha256")] {
+        folder.openssl(&format!("req -newkey {key} -nodes -subj /CN=old -keyout ca.key -out csr"));
+        folder.openssl(&format!("x509 -req -in csr -signkey ca.key {hash} -out ca.pem"));
+        folder.identity().unwrap();
     }
 }
