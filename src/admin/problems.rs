@@ -558,6 +558,16 @@ mod tests {
     }
 
     #[test]
+    fn what_waits_for_the_lease_of_halves_has_no_lines_of_its_own() {
+        let lines = [
+            "the cluster is in halves, and the lease that decides cannot be asked for: it is away",
+            "singleton `a`: it does not start here: its lease cannot be asked for: it is away",
+            "singleton `b`: this node may have to go, so it does not start it",
+        ];
+        assert_eq!(distinct(lines.map(str::to_owned).into()), lines[..1]);
+    }
+
+    #[test]
     fn a_database_that_several_members_miss_is_one_line() {
         let line =
             |nodes| format!("a store of {nodes} cannot be written: the store db: it is away");

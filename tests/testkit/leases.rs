@@ -301,3 +301,21 @@ async fn numbers_of_leases_grow_from_holder_to_holder() {
         sleep(time).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_order_to_form_a_cluster_outlasts_the_lease_of_a_dead_one_and_no_more() {
+    for is_dead in [false, true] {
+        let cluster = Leased::start(3, 1).await;
+        cluster.network.isolate(2).unwrap();
+        sleep(Duration::from_secs(60)).await;
+        for node in (0..2).filter(|_| is_dead) {
+            cluster.network.crash(node).await.unwrap();
+        }
+        let node = cluster.network.node(2).unwrap();
+        node.cluster().join([node.address()]).await.unwrap();
+        sleep(Duration::from_secs(60)).await;
+        cluster.ways[..2].iter().for_each(|way| way.set_away(true));
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(node.cluster().members().len(), usize::from(is_dead));
+    }
+}

@@ -87,7 +87,7 @@ pub(super) struct Joiner {
     contacts: VecDeque<Address>,
     /// Whether this node was told to form a cluster: those that wait for their former members count
     /// as in none.
-    goes_ahead: bool,
+    pub(super) goes_ahead: bool,
     /// Whether such an order is spent, and the membership machine has yet to hear of that.
     has_spent_order: bool,
     /// Whether one of them keeps this node waiting.

@@ -132,11 +132,18 @@ impl<'a> Cause<'a> {
                         .iter()
                         .any(|it| matches!(it, Cause::Refused(_, known) if known == fault))
             }
+            Self::Named(this) if this.waits_for_decision() && known.iter().any(Cause::is_halves) => {
+                true
+            }
             Self::Named(this) => this.names.iter().all(|name| is_said(this, name, known)),
             Self::Outside(..) | Self::Certificate(..) | Self::Island(_) | Self::Other(_) => {
                 known.contains(self)
             }
         }
+    }
+
+    fn is_halves(&self) -> bool {
+        matches!(self, Self::Other(words) if words.starts_with("the cluster is in halves"))
     }
 
     /// Returns whether its line says already why a peer is refused. One about nodes that are away

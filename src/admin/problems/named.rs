@@ -27,6 +27,13 @@ impl<'a> Named<'a> {
         self.said.split_once(" (").map_or(self.said, |(cause, _)| cause)
     }
 
+    /// Returns whether it says no more than that nothing runs until halves have their lease.
+    pub(super) fn waits_for_decision(&self) -> bool {
+        ["this node may have to go", "its lease cannot be asked for"]
+            .iter()
+            .any(|it| self.said.contains(it))
+    }
+
     /// Returns whether this is about one that another line names.
     pub(super) fn is_about(&self, other: &Self, name: &str) -> bool {
         self.noun == other.noun && self.names.contains(&name)

@@ -120,9 +120,9 @@ async fn down(admin: &Admin, member: &str, as_json: bool) -> Result<(), Trouble>
 fn may_leave(named: &str, report: &NodeReport) -> Result<(), Trouble> {
     let member = report.members.iter().find(|it| is_named(named, &it.node));
     match member.map(|it| &*it.status) {
-        Some(status @ ("Exiting" | "Down")) => {
-            Err(Trouble::Refused(format!("{named} is {status} already; see `tellwire members`")))
-        }
+        Some(status @ ("Exiting" | "Down")) => Err(Trouble::Refused(format!(
+            "{named} is {status} already; see `tellwire members`. A new process there takes the order itself, with `--node`"
+        ))),
         // The node at hand may still look for its cluster.
         None if !is_named(named, &report.node) => Err(no_member(named, report)),
         _ => Ok(()),

@@ -46,7 +46,8 @@ pub(crate) async fn join(
 }
 
 const FORMS: &str = "unless a member would let it in, it forms a cluster of its own within \
-    seconds, also beside one that refuses it; `tellwire join` with another node takes that back";
+    seconds, also beside one that refuses it; if it has a lease, only if it gets that within 20 s, \
+    and its log says if not; `tellwire join` with another node takes that back";
 
 /// Returns whether a node was in its cluster before all others, which may have joined at once.
 fn is_founder(node: &NodeReport) -> bool {

@@ -122,7 +122,7 @@ impl Gossiper {
         loop {
             self.carry_out();
             self.halves.look(&core, &mut self.machine);
-            self.one_cluster.look(&core, &self.machine);
+            self.one_cluster.look(&core, &mut self.machine);
             self.one_way.look(&core, &self.machine);
             let timer = self.timer();
             // Biased: the node's end goes first; that an incarnation is gone comes before the

@@ -37,6 +37,8 @@ pub(crate) struct OneCluster {
     obstacle: Option<String>,
     /// Since when it hears, as a member, that another cluster has the lease.
     refused_since: Option<Instant>,
+    /// Since when an order to form a cluster is held up.
+    held_up_since: Option<Instant>,
     /// What is wrong with the lease of the cluster that it is in.
     trouble: Option<String>,
 }
@@ -74,7 +76,8 @@ impl OneCluster {
     }
 
     /// Asks, if it is time: for the cluster that this node would form, or that it is in.
-    pub(crate) fn look(&mut self, core: &Arc<Core>, machine: &Membership) {
+    pub(crate) fn look(&mut self, core: &Arc<Core>, machine: &mut Membership) {
+        self.look_at_order(machine);
         if self.poll_timeout(machine).is_none_or(|at| at > now()) {
             return;
         }
@@ -99,6 +102,22 @@ impl OneCluster {
             Answer { id, is_member, other, taken }
         };
         self.asked.spawn_on(ask, &core.tasks.runtime);
+    }
+
+    /// Ends an order to form a cluster that is held up for longer than the lease of a dead one
+    /// lasts. It must not make a second one when the members lose the engine some day.
+    fn look_at_order(&mut self, machine: &mut Membership) {
+        let since = self.held_up_since.take();
+        if !machine.is_order_held_up() {
+            return;
+        }
+        let since = since.unwrap_or_else(now);
+        if now() <= since + ORDER_HOLDS {
+            self.held_up_since = Some(since);
+        } else if let Some(why) = self.other.as_ref().or(self.obstacle.as_ref()) {
+            warn(&format!("the order to form a cluster has ended in vain: {why}"));
+            machine.handle_order_lapsed(now());
+        }
     }
 
     /// Waits for the next answer; returns the cluster that may be formed. Cancel safe.
@@ -164,7 +183,12 @@ impl OneCluster {
             return other.cloned();
         }
         let why = other.or(self.obstacle.as_ref())?;
-        Some(format!("this node forms no cluster: {why}"))
+        Some(match machine.is_order_held_up() {
+            true => {
+                format!("this node forms no cluster: {why}; its order ends within {ORDER_HOLDS:?}")
+            }
+            false => format!("this node forms no cluster: {why}"),
+        })
     }
 }
 
@@ -196,6 +220,8 @@ fn words(core: &Core, other: &str) -> String {
 /// After a crash of all members, no cluster is formed for so long.
 const FOR: Duration = Duration::from_secs(15);
 const RENEW_EVERY: Duration = Duration::from_secs(5);
+/// How long an order to form a cluster waits for the lease.
+const ORDER_HOLDS: Duration = FOR.saturating_add(RENEW_EVERY);
 /// Renewals of all members within that time.
 const MOST_RENEWALS: usize = 64;
 const ASK_EVERY: Duration = Duration::from_secs(1);

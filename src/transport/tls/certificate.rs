@@ -94,8 +94,8 @@ pub(super) fn is_issued_leaf(der: &[u8], provider: &CryptoProvider) -> bool {
     })
 }
 
-/// Returns whether its own key has signed a certificate; nothing if it is signed in a way that nodes
-/// do not check, as old authorities are.
+/// Returns whether its own key has signed a certificate; nothing if it is signed in a way that
+/// nodes do not check, as old authorities are.
 fn is_self_signed(der: &[u8], provider: &CryptoProvider) -> Option<bool> {
     let Certificate { tbs_certificate: signed, signature_algorithm, signature } =
         Certificate::from_der(der).ok()?;

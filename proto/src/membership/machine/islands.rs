@@ -38,6 +38,8 @@ impl Membership {
         if self.cluster == Some(cluster) {
             return;
         }
+        // It wants in no more.
+        self.turned_away.remove(member.address());
         let (is_apart, is_recent) = (self.keeps_apart(), self.hears_of(now, cluster));
         if let Some(known) = self.islands.get_mut(&cluster) {
             (known.heard, known.is_passing, known.member) = (now, false, member.clone());

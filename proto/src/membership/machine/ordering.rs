@@ -96,6 +96,20 @@ impl Membership {
         Ok(())
     }
 
+    /// Returns whether this node would form a cluster because it was told to, and may not yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_order_held_up(&self) -> bool {
+        self.joiner.goes_ahead && self.poll_forming().is_some()
+    }
+
+    /// Ends an order to form a cluster: this node waits for whom it did before.
+    #[doc(hidden)]
+    pub fn handle_order_lapsed(&mut self, now: Instant) {
+        self.joiner.spend_order();
+        self.settle(now);
+    }
+
     /// Returns whether an order to join through these seeds would change nothing. Whoever repeats
     /// it to a node that waits for former members, or for a cluster that refuses it, knows better.
     fn is_doing_so(&self, seeds: &[Address]) -> bool {
