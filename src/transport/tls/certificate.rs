@@ -8,7 +8,7 @@ use x509_cert::Certificate;
 use x509_cert::der::asn1::{ObjectIdentifier, UintRef};
 use x509_cert::der::{DateTime, Decode, Encode, Reader, SliceReader};
 use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{BasicConstraints, KeyUsage, SubjectAltName};
+use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage, SubjectAltName};
 use x509_cert::name::Name;
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 
@@ -21,8 +21,8 @@ pub(crate) struct Facts {
     /// The encoded name of the subject, and of who has signed.
     pub(super) subject: Vec<u8>,
     pub(super) issuer: Vec<u8>,
-    /// Whether it does not say that it may sign others.
-    is_leaf: bool,
+    /// Whether it is of an authority; nothing if it does not say what it is for, as old ones do.
+    pub(super) may_sign: Option<bool>,
     /// The length of its key, if that is one of RSA.
     rsa_bits: Option<usize>,
 }
@@ -35,13 +35,15 @@ pub(crate) fn read(der: &[u8]) -> Option<Facts> {
         Ok(None) => Vec::new(),
         Err(_) => return None,
     };
-    let is_leaf = match certificate.get::<BasicConstraints>() {
-        Ok(Some((_, constraints))) => !constraints.ca,
-        // Authorities of old say nothing at all, but have signed for themselves.
-        _ => !matches!(certificate.get::<KeyUsage>(), Ok(Some((_, it))) if it.key_cert_sign()),
+    let is_used = !names.is_empty() || matches!(certificate.get::<ExtendedKeyUsage>(), Ok(Some(_)));
+    let may_sign = match (certificate.get::<BasicConstraints>(), certificate.get::<KeyUsage>()) {
+        (Ok(Some((_, constraints))), _) => Some(constraints.ca),
+        _ if is_used => Some(false),
+        (_, Ok(Some((_, usage)))) => Some(usage.key_cert_sign()),
+        _ => None,
     };
     Some(Facts {
-        is_leaf,
+        may_sign,
         names,
         from: certificate.validity.not_before.to_date_time(),
         until: certificate.validity.not_after.to_date_time(),
@@ -89,14 +91,15 @@ fn name(name: &GeneralName) -> Option<String> {
 /// the same name.
 pub(super) fn is_issued_leaf(der: &[u8], provider: &CryptoProvider) -> bool {
     read(der).is_some_and(|it| {
-        let is_of_namesake = || !it.has_weak_key() && is_self_signed(der, provider) == Some(false);
-        it.is_leaf && (it.subject != it.issuer || is_of_namesake())
+        let is_root = || is_self_signed(der, provider).unwrap_or(it.may_sign.is_none());
+        let is_root = it.subject == it.issuer && (it.has_weak_key() || is_root());
+        it.may_sign != Some(true) && !is_root
     })
 }
 
 /// Returns whether its own key has signed a certificate; nothing if it is signed in a way that
 /// nodes do not check, as old authorities are.
-fn is_self_signed(der: &[u8], provider: &CryptoProvider) -> Option<bool> {
+pub(super) fn is_self_signed(der: &[u8], provider: &CryptoProvider) -> Option<bool> {
     let Certificate { tbs_certificate: signed, signature_algorithm, signature } =
         Certificate::from_der(der).ok()?;
     let (way, bytes) = (signature_algorithm.to_der().ok()?, signed.to_der().ok()?);

@@ -144,7 +144,7 @@ fn refused(alert: AlertDescription, own: &Identity) -> String {
         }
         AlertDescription::DecryptError => {
             "the peer knows another authority of the same name as the one that has signed the \
-             certificate of this node"
+             certificate of this node, or does not take the way in which that is signed"
                 .to_owned()
         }
         AlertDescription::CertificateRequired => {
@@ -172,7 +172,7 @@ const RARE: &[(&str, &str)] = &[
     (
         "AlgorithmForPublicKey",
         "is signed by an authority with a kind of key that nodes do not take: they take RSA, P-256, P-384, \
-         P-521 and Ed25519",
+         P-521 and Ed25519; or by another authority of the same name as one that this node knows",
     ),
     (
         "UnprovenKey",
@@ -182,7 +182,8 @@ const RARE: &[(&str, &str)] = &[
     (SHA1_WITH_ECDSA, SHA1),
     (
         "UnsupportedSignatureAlgorithm",
-        "is signed in a way that nodes do not take: it has to be signed anew, with SHA-256",
+        "is signed in a way that nodes do not take: it has to be signed anew, with SHA-256, and \
+         for PSS with `rsa_pss_saltlen:digest`",
     ),
     ("CaUsedAsEndEntity", "is one of an authority (CA:TRUE), which a node cannot have"),
     ("EndEntityUsedAsCa", "is signed with a certificate that is none of an authority (CA:TRUE)"),

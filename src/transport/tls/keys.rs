@@ -282,7 +282,7 @@ impl Own {
         let facts = certificates::read(own);
         let facts =
             facts.ok_or_else(|| certificate.damaged(&"it cannot be read as a certificate"))?;
-        let chain = chain(own, &facts, &known);
+        let chain = chain(own, &facts, &known, provider);
         Ok(Self { key: Arc::new(CertifiedKey::new(chain, signing)), facts })
     }
 
@@ -313,13 +313,21 @@ fn chain(
     own: &CertificateDer<'static>,
     facts: &Facts,
     known: &[CertificateDer<'static>],
+    provider: &CryptoProvider,
 ) -> Vec<CertificateDer<'static>> {
     let known: Vec<_> =
         known.iter().filter_map(|der| Some((der, certificates::read(der)?))).collect();
     let (mut chain, mut last, now) = (vec![own.clone()], facts, SystemTime::now());
     while chain.len() < LONGEST_CHAIN {
-        let is_next = |(_, facts): &&(_, Facts)| {
-            facts.subject == last.issuer && facts.subject != facts.issuer
+        let is_next = |(der, facts): &&(&CertificateDer<'static>, Facts)| {
+            // An authority may have signed its next key under the same name.
+            let is_next_key = || {
+                facts.may_sign == Some(true)
+                    && certificates::is_self_signed(der, provider) == Some(false)
+            };
+            facts.subject == last.issuer
+                && !chain.contains(der)
+                && (facts.subject != facts.issuer || is_next_key())
         };
         // A renewed one may have been put beside the former one.
         let next = known.iter().filter(is_next).min_by_key(|(_, it)| it.rank(now));

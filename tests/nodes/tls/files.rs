@@ -620,3 +620,29 @@ fn an_old_authority_that_has_signed_for_itself_need_not_say_that_it_is_one() {
         folder.identity().unwrap();
     }
 }
+
+#[cfg(unix)]
+#[test]
+fn what_an_authority_signs_under_its_own_name_is_an_authority_only_if_it_says_so() {
+    let folder = Folder::new();
+    folder.openssl("req -x509 -newkey rsa:2048 -nodes -subj /CN=shop -keyout ca.key -out ca.pem");
+    let read = |name| fs::read(folder.0.join(name)).unwrap();
+    let issue = |name: &str, by: &str, hash: &str, extension: &str| {
+        folder.write("ext", extension);
+        folder.openssl(&format!(
+            "req -newkey rsa:2048 -nodes -subj /CN=shop -out csr -keyout {name}.key"
+        ));
+        let sign = format!("x509 -req -in csr -set_serial 7 -CA {by}.pem -CAkey {by}.key");
+        folder.openssl(&format!("{sign} {hash} -extfile ext -out {name}.pem"));
+    };
+    issue("node", "ca", "-sha256", "subjectAltName=IP:127.0.0.1");
+    let identity = folder.identity().unwrap();
+    issue("next", "ca", "-sha256", "basicConstraints=CA:TRUE");
+    issue("node", "next", "-sha256", "subjectAltName=IP:127.0.0.1");
+    folder.write("node.pem", [read("node.pem"), read("next.pem")].concat());
+    let is_renewed = identity.reload().is_ok();
+
+    issue("client", "ca", "-sha1", "basicConstraints=CA:FALSE");
+    folder.write("ca.pem", read("client.pem"));
+    assert_eq!((is_renewed, folder.identity().is_ok()), (true, false));
+}
