@@ -319,3 +319,17 @@ async fn an_order_to_form_a_cluster_outlasts_the_lease_of_a_dead_one_and_no_more
         assert_eq!(node.cluster().members().len(), usize::from(is_dead));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_order_that_has_ended_makes_no_first_seed_of_a_node_whose_seeds_file_is_empty() {
+    let (leases, file) = (Leases::new(), tempfile::NamedTempFile::new().unwrap());
+    leases.take("cluster/Test", "another", Duration::from_secs(60)).await.unwrap();
+    let each = move |_, node: NodeBuilder| node.lease(leases.clone()).seeds_file(file.path());
+    let network = Network::builder(1).each(each).start().await.unwrap();
+    let node = network.node(0).unwrap();
+    for members in [0, 1] {
+        node.cluster().join([node.address()]).await.unwrap();
+        sleep(Duration::from_secs(90)).await;
+        assert_eq!(node.cluster().members().len(), members);
+    }
+}

@@ -371,9 +371,14 @@ impl Cluster {
         seeds: impl IntoIterator<Item = S>,
     ) -> Result<(), JoinError> {
         let seeds = self.shared.rules.read(seeds)?;
-        let (given, begins) = (seeds.clone(), self.phase() == Phase::Idle);
+        let (mut given, begins) = (seeds.clone(), self.phase() == Phase::Idle);
         self.ask(|done| ClusterCommand::Join { seeds, done }).await??;
         self.shared.given.send_modify(|list| {
+            if !begins && list.begun.is_empty() && given.first() == Some(self.shared.own.address())
+            {
+                // An order makes no first seed of a node that waits for its seeds.
+                given.remove(0);
+            }
             let part = if begins { &mut list.begun } else { &mut list.told };
             *part = given;
         });

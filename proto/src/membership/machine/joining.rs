@@ -38,8 +38,17 @@ impl Membership {
         }
     }
 
+    /// Begins the search anew if this process has stood still: nobody was silent in that time.
+    pub(super) fn ask_anew_after_stall(&mut self, now: Instant) {
+        if matches!(self.joiner.poll_timeout(), Some(due) if now > due + STALL) {
+            self.can_form_since = None;
+            self.joiner.handle_open(now);
+        }
+    }
+
     /// Takes a PDU while this node is no member.
     pub(super) fn take_as_non_member(&mut self, now: Instant, pdu: MembershipPdu) {
+        self.ask_anew_after_stall(now);
         if !self.is_awaited(&pdu) {
             return self.refusals.note(RefusedPdu::Unasked);
         }
@@ -572,6 +581,8 @@ fn refusal(admission: Admission) -> Option<JoinRefusal> {
 
 /// Refused nodes that are remembered, so that each is reported once.
 pub(super) const MOST_REFUSED: usize = 256;
+/// A search that is driven so much too late has stood still.
+const STALL: Duration = Duration::from_secs(2);
 /// Strangers that are asked in one round.
 const PROBED_AT_ONCE: usize = 3;
 /// How many times as often as `probe_interval` a member of a small cluster asks.

@@ -688,3 +688,15 @@ fn nodes_that_were_stopped_one_after_the_other_form_one_cluster_whoever_answers_
     world.run(20);
     world.assert_agreed(&[1, 2, 3]);
 }
+
+#[test]
+fn a_first_seed_that_has_stood_still_asks_again_before_it_forms_a_cluster() {
+    let mut world = World::formed(&[2, 3]);
+    world.cut_off(&[1], &[2, 3]);
+    world.start(1, &[1, 2]);
+    world.paused.insert(1);
+    world.heal();
+    world.run(25);
+    world.resume(1);
+    assert_eq!(world.nodes[&1].cluster(), world.nodes[&2].cluster());
+}
