@@ -242,12 +242,8 @@ fn is_abandoned(path: &Path) -> bool {
 }
 
 fn link(stream: UnixStream) -> Link {
-    // The process stands where others have a port: all of one user count as one caller.
-    let remote = match stream.peer_cred().map(|peer| (peer.uid(), peer.pid())) {
-        Ok((user, Some(process))) => format!("user {user}:process {process}"),
-        Ok((user, None)) => format!("user {user}"),
-        Err(_) => "a process".to_owned(),
-    };
+    let process = stream.peer_cred().ok().and_then(|peer| peer.pid());
+    let remote = process.map_or_else(|| "a process".to_owned(), |pid| format!("process {pid}"));
     let (reader, writer) = stream.into_split();
     Link::new(reader, writer, remote).at_host(Ipv4Addr::LOCALHOST.into())
 }
@@ -273,15 +269,6 @@ mod tests {
         let path = folder.path().join("web-1.sock");
         let _listener = listen(&path, 0o600).unwrap();
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-    }
-
-    #[cfg(target_os = "linux")]
-    #[tokio::test]
-    async fn the_processes_of_a_user_differ_as_the_ports_of_a_host_do() {
-        let link = link(UnixStream::pair().unwrap().0);
-        let (caller, process) = link.remote().rsplit_once(':').unwrap();
-        assert!(caller.starts_with("user "), "{caller}");
-        assert_eq!(process, format!("process {}", std::process::id()));
     }
 
     #[test]

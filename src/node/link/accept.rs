@@ -216,8 +216,12 @@ fn alarm(core: &Core, remote: &str, why: &dyn Display) {
     core.observers.alarm(NodeEvent::HandshakeRefused { peer: None, uid: None, why });
 }
 
-/// Leaves the port out, so that a dialler who tries again and again is logged once a minute.
+/// Leaves the port out, or the number of a process at a Unix socket, so that a dialler who tries
+/// again and again is logged once a minute.
 fn host_of(remote: &str) -> &str {
+    if remote.starts_with("process ") {
+        return "a process";
+    }
     remote.rsplit_once(':').map_or(remote, |(host, _)| host)
 }
 
@@ -456,3 +460,14 @@ const UNKNOWN_PROTOCOL: &str = "the peer speaks another protocol than that of no
 const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
 /// The longest wait after an accept error.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::host_of;
+
+    #[test]
+    fn the_processes_at_a_unix_socket_are_one_caller_as_the_ports_of_a_host_are() {
+        assert_eq!(host_of("process 359"), host_of("process 366"));
+        assert_eq!(["10.0.0.1:7", "[::1]:7"].map(host_of), ["10.0.0.1", "[::1]"]);
+    }
+}
