@@ -25,11 +25,14 @@ pub(super) struct Trouble(Mutex<Vec<(String, Instant)>>);
 impl Trouble {
     /// Notes it, and logs it unless that was done a moment ago.
     pub(super) fn note(&self, core: &Core, kind: &str, why: &str) {
-        if self.is_news(why)
-            && let Some(held_back) = core.log.admit()
-        {
+        if let Some(held_back) = self.admit(core, why) {
             tracing::warn!(kind, held_back, "{}", OneLine(why));
         }
+    }
+
+    /// Notes it; if it is to be logged, returns what the log says of lines that it has held back.
+    pub(super) fn admit(&self, core: &Core, why: &str) -> Option<Option<u64>> {
+        self.is_news(why).then(|| core.log.admit())?
     }
 
     /// Notes it, and returns whether that was not done a moment ago.

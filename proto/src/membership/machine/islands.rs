@@ -26,7 +26,7 @@ pub(super) struct KnownIsland {
     differs: Vec<Label>,
     /// Whether all that is known of it comes from a node that talks to this one.
     is_passing: bool,
-    /// Whether one of the two kept clusters apart when they last met. It is not looked for then,
+    /// Whether this cluster kept others apart when the two last met. It is not looked for then,
     /// also when the member that said so has gone.
     is_apart: bool,
 }
@@ -91,14 +91,14 @@ impl Membership {
         let Some(known) = self.islands.get_mut(&card.cluster) else { return false };
         let is_first = known.card.replace(card.clone()).is_none();
         known.differs.clear();
-        let is_sought = !known.stays_apart();
-        if is_sought {
+        let may_reunite = !known.stays_apart();
+        if may_reunite {
             // A cut may last longer than the word of that cluster holds.
             self.note_lost(card.speaker.address());
         } else {
             self.is_order_futile |= self.joiner.has_seed(from.address());
         }
-        is_sought && is_first
+        may_reunite && is_first
     }
 
     /// Returns, once, that a seed is in a cluster which stays apart from this one. Seeds that only

@@ -40,9 +40,8 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         }
         let begun = catch_unwind(AssertUnwindSafe(|| (self.recipe.begin)(entity.clone())));
         let Ok(actor) = begun else {
-            if self.trouble.is_news("their factory has panicked within the last minute")
-                && let Some(held_back) = core.log.admit()
-            {
+            let why = "their factory has panicked within the last minute";
+            if let Some(held_back) = self.trouble.admit(core, why) {
                 tracing::error!(?entity, held_back, "the factory of an entity panicked");
             }
             return Err("the entity cannot begin: its factory panicked".to_owned());
@@ -83,9 +82,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
                 Ok(state) => *kept = state,
                 Err(why) => {
                     let why = self.not_kept(at.0, why);
-                    if self.unkept.is_news(&why)
-                        && let Some(held_back) = cx.core().log.admit()
-                    {
+                    if let Some(held_back) = self.unkept.admit(cx.core(), &why) {
                         tracing::warn!(entity = ?at.1, why, held_back, "the state of an entity is not kept");
                     }
                     cx.held().release(Err(why));

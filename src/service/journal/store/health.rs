@@ -33,7 +33,8 @@ impl Health {
         let is_known = findings.trouble == trouble;
         findings.trouble.clone_from(&trouble);
         findings.said.retain(|(_, at)| now < *at + REPEATED_WITHIN);
-        let is_often = findings.said.len() >= MOST_REPEATED;
+        let times = |error| findings.said.iter().filter(|(said, _)| said == error).count();
+        let is_often = findings.said.iter().any(|(said, _)| times(said) >= MOST_REPEATED);
         let Some(error) = trouble else {
             match std::mem::take(&mut findings.is_said) {
                 true if is_often => tracing::warn!("{COMES_AND_GOES}"),
@@ -55,7 +56,7 @@ impl Health {
 
 const COMES_AND_GOES: &str = "a store can be written again, but its trouble comes and goes: \
     for a minute only `explain` says if it is back";
-/// Troubles after which one that comes back is not said any more, and the time in which they count.
+/// How often the same trouble is said, and within what time.
 const MOST_REPEATED: usize = 3;
 const REPEATED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -103,5 +104,9 @@ pub(super) mod tests {
         assert!([lines(&full), lines(&None), lines(&full)].concat().is_empty());
         pass(2 * REPEATED_WITHIN);
         assert_eq!([lines(&full), lines(&full)], [warning, vec![]]);
+        // One trouble whose cause changes, as while a server restarts, has not come and gone.
+        lines(&gone);
+        lines(&Some(StoreError::Full { path: "b".into() }));
+        assert_eq!(lines(&None), news);
     }
 }
