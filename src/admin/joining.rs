@@ -23,7 +23,7 @@ pub(super) async fn join(node: &WeakNode, seeds: Vec<String>) -> Result<(), Stri
         return Err(why);
     }
     let cluster = here()?.cluster();
-    cluster.join(seeds).await.map_err(|error| error.to_string())
+    cluster.join_by_order(&seeds).await.map_err(|error| error.to_string())
 }
 
 /// Says why a node may become no member through any of these seeds, if so. It may form a cluster

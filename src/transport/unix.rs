@@ -115,7 +115,7 @@ impl Transport for UnixSockets {
                 let why = format!("there is no {}", path.display());
                 io::Error::new(ErrorKind::ConnectionRefused, why)
             }
-            _ => error,
+            kind => io::Error::new(kind, format!("{}: {error}", path.display())),
         });
         let checked = dialled.and_then(|dialled| {
             // The system tells a process who it is only as it tells others.

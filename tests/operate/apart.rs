@@ -547,15 +547,18 @@ async fn an_order_to_join_a_cluster_that_is_kept_apart_is_refused_whatever_its_m
     let by_name = format!("localhost:{}", second.address().port());
     let (code, why) = fails(&["-n", &first.address().to_string(), "join", &by_name]).await;
     assert!(code == 4 && why.contains("KeepApart") && !why.contains('#'), "{code}: {why}");
+    let (code, why) =
+        fails(&["-n", &first.address().to_string(), "--json", "join", &by_name]).await;
+    assert_eq!(code, 4, "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_makes_a_first_seed_of_a_node_without_seeds_hears_that_no_order_takes_it_back() {
+async fn who_tells_a_node_without_seeds_to_form_a_cluster_hears_how_to_take_it_back() {
     let (mut patient, nobody) = (undecided(), Net::Tcp.nobody());
     patient.join.seed_timeout = Duration::from_secs(600);
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").cluster_settings(patient);
     let node = node.admin(Peers::Trusted).start().await.unwrap();
     let (own, other) = (node.address().to_string(), nobody.address.endpoint().to_string());
     let said = prints(&["-n", &own, "join", &own, &other]).await;
-    assert!(said.contains("the first seed from now on"), "{said}");
+    assert!(said.contains("with another node takes that back"), "{said}");
 }

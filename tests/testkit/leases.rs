@@ -333,3 +333,19 @@ async fn an_order_that_has_ended_makes_no_first_seed_of_a_node_whose_seeds_file_
         assert_eq!(node.cluster().members().len(), members);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_order_that_is_repeated_has_its_own_time() {
+    let cluster = Leased::start(3, 1).await;
+    cluster.network.isolate(2).unwrap();
+    sleep(Duration::from_secs(60)).await;
+    let node = cluster.network.node(2).unwrap();
+    node.cluster().join([node.address()]).await.unwrap();
+    sleep(Duration::from_secs(17)).await;
+    for node in 0..2 {
+        cluster.network.crash(node).await.unwrap();
+    }
+    node.cluster().join([node.address()]).await.unwrap();
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(node.cluster().members().len(), 1);
+}

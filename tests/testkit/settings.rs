@@ -422,3 +422,45 @@ async fn questions_of_operators_to_a_member_that_has_crashed_are_no_dead_letters
     sleep(5 * LONG).await;
     assert_eq!(node.stats().dead_letters_total(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_operator_makes_no_first_seed_of_a_node_without_seeds() {
+    let each = |_, node: NodeBuilder| node.preset(Preset::Lan).admin(Peers::Any);
+    let network = Network::builder(2).each(each).start().await.unwrap();
+    network.isolate(0).unwrap();
+    let (node, other) = (network.node(0).unwrap(), network.address(1).unwrap());
+    let (own, cluster) = (node.address(), node.cluster());
+    let admin = Admin::new(&node, &own).unwrap();
+    admin.join([&own, &other]).await.unwrap();
+    admin.join([&other]).await.unwrap();
+    sleep(LONG).await;
+    assert_eq!(cluster.members().len(), 0);
+
+    admin.join([&own]).await.unwrap();
+    cluster.when_up().await.unwrap();
+    // It has no seeds, and needs none to come back.
+    cluster.down(&own).await.unwrap();
+    sleep(LONG).await;
+    assert_eq!(cluster.phase(), tellwire::membership::Phase::Member);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mistaken_order_to_join_is_over_when_its_node_was_started_again() {
+    let each = |number, node: NodeBuilder| match number {
+        0 => node.preset(Preset::Lan).admin(Peers::Any).downing(DownAll),
+        _ => node.preset(Preset::Lan).admin(Peers::Any),
+    };
+    let network = Network::builder(3).each(each).invariants(Vec::new()).start().await.unwrap();
+    let join = async |node, seed| {
+        let cluster = network.node(node).unwrap().cluster();
+        cluster.join([network.address(seed).unwrap()]).await.unwrap();
+        sleep(LONG).await;
+    };
+    for (node, seed) in [(0, 0), (2, 1), (2, 0)] {
+        join(node, seed).await;
+    }
+    assert_eq!(said(&network, 0).await.len(), 1);
+    network.restart(2).await.unwrap();
+    join(2, 1).await;
+    assert_eq!([said(&network, 0).await, said(&network, 2).await].concat(), [""; 0]);
+}

@@ -387,7 +387,7 @@ impl fmt::Display for JoinProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Asking { seeds, forms_in: None, .. } if seeds.is_empty() => f.write_str(
-                "has no seeds to ask, unless a seeds file or `seeds_from` names some later",
+                "has no seeds to ask, unless a seeds file, `seeds_from` or `join` names some later",
             ),
             Self::Asking { seeds, refused, attempt, forms_in } => {
                 write!(f, "asks the seeds {} (attempt {attempt}); ", list(seeds))?;
@@ -467,22 +467,29 @@ impl fmt::Display for IslandOutlook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Reuniting => f.write_str("the two are about to become one"),
-            Self::Unsettled => f.write_str("they become one once the members of this one agree and reach each other"),
-            Self::OtherUnsettled => f.write_str("they become one once the members of that one agree and reach each other"),
+            Self::Unsettled => f.write_str(
+                "they become one once the members of this one agree and reach each other",
+            ),
+            Self::OtherUnsettled => f.write_str(
+                "they become one once the members of that one agree and reach each other",
+            ),
             Self::Settings { names } => write!(
                 f,
                 "they stay apart, because these settings differ: {}; restart the nodes of one with \
                  the settings of the other",
                 list(names)
             ),
-            Self::KeptApart => f.write_str("they stay apart, as one of them is set to `Islands::KeepApart`"),
+            Self::KeptApart => {
+                f.write_str("they stay apart, as one of them is set to `Islands::KeepApart`")
+            }
             Self::FirstVersion => f.write_str(
                 "they stay apart, because both have members of the first version; restart one of \
                  them as a newer one",
             ),
             Self::Unsought => f.write_str(
-                "their nodes talk, and neither looks for the other; `tellwire join` makes them one, and if \
-                 they are meant to be two, set `islands` to keep them apart",
+                "their nodes have talked, and neither looks for the other; `tellwire join` makes \
+                 them one if their settings are alike, and if they are meant to be two, set \
+                 `islands` to keep them apart",
             ),
         }
     }

@@ -227,13 +227,9 @@ impl Joiner {
     }
 
     fn read_list(&mut self) {
-        self.seeds = self.list.all();
+        self.seeds = self.list.all(&self.own);
         self.names.clear();
-        self.is_listed = self.seeds.contains(&self.own);
-        if self.list.begun.is_empty() && self.list.is_told_to_form(&self.own) {
-            // It would stay the first seed when the order is spent.
-            self.seeds.remove(0);
-        }
+        self.is_listed = self.seeds.contains(&self.own) || self.list.is_told_to_form(&self.own);
     }
 
     /// Takes over the seeds of an earlier search. What it was told to do is done.

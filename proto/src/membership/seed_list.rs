@@ -18,9 +18,10 @@ impl SeedList {
     /// Returns all of them, each once, and no more than a node may have. The first one may form a
     /// cluster. No order changes who that is: one to form a cluster holds for once, and seeds stay.
     #[must_use]
-    pub fn all(&self) -> Vec<Address> {
+    pub fn all(&self, own: &Address) -> Vec<Address> {
         let begun = self.begun.iter().take(MAX_SEEDS.saturating_sub(self.told.len()));
-        each_once(begun.chain(&self.told))
+        let would_be_first = self.begun.is_empty() && self.is_told_to_form(own);
+        each_once(begun.chain(self.told.get(usize::from(would_be_first)..).unwrap_or_default()))
     }
 
     /// Returns the seeds that were named last.
@@ -52,7 +53,7 @@ mod tests {
     fn all(begun: &[u16], told: &[u16]) -> Vec<u16> {
         let [begun, told] =
             [begun, told].map(|of| of.iter().map(|n| unique(*n).address().clone()).collect());
-        let all = SeedList { begun, told }.all();
+        let all = SeedList { begun, told }.all(unique(3).address());
         all.iter().map(Address::port).collect()
     }
 
@@ -62,6 +63,7 @@ mod tests {
         assert_eq!(all(&[1, 2], &[9, 2]), [1, 2, 9]);
         assert_eq!(all(&[1, 2], &[3, 2]), [1, 2, 3]);
         assert_eq!(all(&[], &[9]), [9]);
+        assert_eq!(all(&[], &[3, 9]), [9]);
     }
 
     #[test]

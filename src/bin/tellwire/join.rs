@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use tellwire::admin::{Admin, MemberReport, NodeReport};
-use tellwire::membership::Phase;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::{Connection, is_meant};
@@ -24,7 +23,8 @@ pub(crate) async fn join(
         }
         trouble => trouble,
     })?;
-    if as_json {
+    // Only a member may still turn out to refuse.
+    if as_json && before.cluster.is_none() {
         return json(&true);
     }
     let (state, obstacles) = match unchanged(admin, &before).await {
@@ -33,6 +33,9 @@ pub(crate) async fn join(
         }
         now => ("it is not in yet", now.map(|now| now.problems).unwrap_or_default()),
     };
+    if as_json {
+        return json(&true);
+    }
     if obstacles.is_empty() {
         if admin.node().await.is_ok_and(|now| now.cluster != before.cluster && is_founder(&now)) {
             return line("it has formed a cluster of its own; `tellwire members` shows who joins");
@@ -43,15 +46,9 @@ pub(crate) async fn join(
     obstacles.iter().try_for_each(|why| line(&format!("- {why}")))?;
     let is_to_form = seeds.first().is_some_and(|seed| is_meant(seed, before.address()));
     let may_form = !obstacles.iter().any(|why| why.contains("forms no cluster"));
-    if is_to_form && before.phase == Phase::Idle.to_string() {
-        return line(IS_FIRST);
-    }
     if is_to_form && may_form && before.cluster.is_none() { line(FORMS) } else { Ok(()) }
 }
 
-const IS_FIRST: &str = "it had no seeds, so it is the first seed from now on: it forms a cluster of \
-    its own whenever no member answers and no lease is against it; only `leave` or a restart takes \
-    that back";
 const FORMS: &str = "unless a member would let it in, it forms a cluster of its own within \
     seconds, also beside one that refuses it; if it has a lease, only if it gets that within 20 s, \
     and its log says if not; `tellwire join` with another node takes that back";

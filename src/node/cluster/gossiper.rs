@@ -271,7 +271,10 @@ impl Gossiper {
         match command {
             // To whoever asks, the node has stopped.
             ClusterCommand::Join { done, .. } if self.is_ending() => drop(done),
-            ClusterCommand::Join { seeds, done } => {
+            ClusterCommand::Join { seeds, is_for_once, done } => {
+                if is_for_once {
+                    self.machine.handle_await_seeds(now());
+                }
                 let outcome = self.join(seeds);
                 self.carry_out();
                 drop(done.send(outcome));
@@ -317,6 +320,7 @@ impl Gossiper {
             self.machine.handle_join_by_order(now(), seeds)?;
         }
         self.founding = Founding::Never;
+        self.one_cluster.note_order();
         self.ends.view.send_modify(|view| view.refused = None);
         Ok(())
     }
@@ -503,7 +507,7 @@ impl Gossiper {
     }
 
     /// Tells the machine of every peer that was heard since the last time, but for those that are
-    /// kept out; and notes those that were removed.
+    /// kept out, and strangers with which no message has passed; and notes those that were removed.
     fn note_traffic(&mut self) {
         let before = std::mem::take(&mut self.heard);
         for peer in self.core.peers.remote() {
@@ -515,7 +519,11 @@ impl Gossiper {
             if self.machine.phase() == Phase::Member && self.machine.gossip().has_tombstone(&node) {
                 self.quarantines.handle_met(now(), &node);
             }
-            if before.get(&peer.address) != Some(&heard) {
+            // A link outlasts what it was made for, such as a mistaken order to join.
+            let matters = self.machine.gossip().members_at(&peer.address).next().is_some()
+                || peer.received() > 0
+                || peer.outbox.counts().tells > 0;
+            if matters && before.get(&peer.address) != Some(&heard) {
                 self.machine.handle_traffic(heard, &node);
             }
             self.heard.insert(peer.address.clone(), heard);

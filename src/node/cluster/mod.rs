@@ -114,6 +114,8 @@ type Remarks = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 pub(crate) enum ClusterCommand {
     Join {
         seeds: Vec<Address>,
+        /// Whether a node without seeds takes these as an order, not as those that it begins with.
+        is_for_once: bool,
         done: oneshot::Sender<Result<(), machine::JoinError>>,
     },
     /// Tells what the seeds have turned out to be.
@@ -370,15 +372,23 @@ impl Cluster {
         &self,
         seeds: impl IntoIterator<Item = S>,
     ) -> Result<(), JoinError> {
-        let seeds = self.shared.rules.read(seeds)?;
-        let (mut given, begins) = (seeds.clone(), self.phase() == Phase::Idle);
-        self.ask(|done| ClusterCommand::Join { seeds, done }).await??;
+        self.join_through(self.shared.rules.read(seeds)?, false).await
+    }
+
+    /// Joins as an operator says. A program names the seeds of a node that has none; an order to
+    /// form a cluster is for the moment, and makes no first seed of it.
+    #[cfg(feature = "admin")]
+    pub(crate) async fn join_by_order(&self, seeds: &[String]) -> Result<(), JoinError> {
+        let seeds = self.read_seeds(seeds)?;
+        let is_for_once = seeds.first() == Some(self.shared.own.address());
+        self.join_through(seeds, is_for_once).await
+    }
+
+    #[inline]
+    async fn join_through(&self, seeds: Vec<Address>, is_for_once: bool) -> Result<(), JoinError> {
+        let (given, begins) = (seeds.clone(), self.phase() == Phase::Idle && !is_for_once);
+        self.ask(|done| ClusterCommand::Join { seeds, is_for_once, done }).await??;
         self.shared.given.send_modify(|list| {
-            if !begins && list.begun.is_empty() && given.first() == Some(self.shared.own.address())
-            {
-                // An order makes no first seed of a node that waits for its seeds.
-                given.remove(0);
-            }
             let part = if begins { &mut list.begun } else { &mut list.told };
             *part = given;
         });

@@ -104,6 +104,11 @@ impl OneCluster {
         self.asked.spawn_on(ask, &core.tasks.runtime);
     }
 
+    /// Notes an order to join, which has its own time also if it repeats the one before.
+    pub(crate) fn note_order(&mut self) {
+        self.held_up_since = None;
+    }
+
     /// Ends an order to form a cluster that is held up for longer than the lease of a dead one
     /// lasts. It must not make a second one when the members lose the engine some day.
     fn look_at_order(&mut self, machine: &mut Membership) {

@@ -234,7 +234,7 @@ impl Seeker {
                 break;
             }
         }
-        self.spellings.write(list.all());
+        self.spellings.write(list.all(self.core.address()));
     }
 
     /// Tells the membership what is new about the seeds.

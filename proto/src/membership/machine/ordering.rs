@@ -111,10 +111,11 @@ impl Membership {
     }
 
     /// Returns whether an order to join through these seeds would change nothing. Whoever repeats
-    /// it to a node that waits for former members, or for a cluster that refuses it, knows better.
+    /// it to a node that waits for former members, for a cluster that refuses it, or for its lease,
+    /// knows better.
     fn is_doing_so(&self, seeds: &[Address]) -> bool {
         let waits = self.joiner.waits_for_former_members() || self.is_refused();
-        !waits && self.joiner.is_latest(seeds)
+        !waits && !self.is_order_held_up() && self.joiner.is_latest(seeds)
     }
 
     /// Notes that the node has opened: who looks for a member asks from now on, and what it has not
