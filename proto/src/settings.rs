@@ -466,15 +466,18 @@ impl AssociationSettings {
         ensure("association.handshake_timeout", self.handshake_timeout, ms(10)..=TEN_MINUTES)?;
         ensure("association.backoff_min", self.backoff_min, ms(1)..)?;
         if self.backoff_max < self.backoff_min {
-            let why = format_args!("less than association.backoff_min, {:?}", self.backoff_min);
-            return refuse("association.backoff_max", self.backoff_max, why);
+            let why = format!("less than association.backoff_min, {:?}", self.backoff_min);
+            return refuse("association.backoff_max", self.backoff_max, format_args!("{why}"));
         }
         ensure("association.give_up_after", self.give_up_after, ms(10)..)?;
         ensure("association.ping_interval", self.ping_interval, ms(1)..)?;
         if self.liveness_timeout <= self.ping_interval {
-            let why =
-                format_args!("not more than association.ping_interval, {:?}", self.ping_interval);
-            return refuse("association.liveness_timeout", self.liveness_timeout, why);
+            let why = format!("not more than association.ping_interval, {:?}", self.ping_interval);
+            return refuse(
+                "association.liveness_timeout",
+                self.liveness_timeout,
+                format_args!("{why}"),
+            );
         }
         let age = self.max_link_age.unwrap_or(Duration::MAX);
         ensure("association.max_link_age", age, ms(60_000)..)
