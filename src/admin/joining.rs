@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 use crate::address::Address;
+use crate::membership::MemberStatus;
 use crate::membership::machine::Phase;
 use crate::node::core::Core;
 use crate::node::{Node, WeakNode};
@@ -14,6 +15,11 @@ use crate::node::{Node, WeakNode};
 pub(super) async fn join(node: &WeakNode, seeds: Vec<String>) -> Result<(), String> {
     // Not held while it waits: a node ends with its last handle.
     let here = || node.upgrade().ok_or("the node has stopped");
+    let status = here()?.cluster().self_member().map(|own| own.status());
+    let is_leaving = matches!(status, Some(MemberStatus::Leaving | MemberStatus::Exiting));
+    if is_leaving && !here()?.cluster().stays_out() {
+        return Err("this node is leaving, which no order takes back: start it again".to_owned());
+    }
     if let Some(why) = why_no_member(&here()?, &seeds)? {
         return Err(why);
     }

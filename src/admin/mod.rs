@@ -60,10 +60,11 @@ pub use self::report::{
 
 use self::answer::answer;
 use self::passing::pass_on;
-use self::question::{Asked, PATH};
+use self::question::{Asked, PATH, Question};
 use self::recent::Records;
 use self::turns::{Turn, Turns};
 use crate::address::Address;
+use crate::event::Reason;
 use crate::node::{
     Delivery, Mailbox, Node, NodeBuilder, Peers, Refused, RegisterError, ReplyTo, WeakNode,
 };
@@ -139,12 +140,17 @@ impl Questions {
 /// Answers a question, whose turn ends with that.
 async fn work(node: WeakNode, (of, asked): (Option<Address>, Asked), asker: ReplyTo, turn: Turn) {
     let (by, question) = (asked.who(asker.who()), asked.question);
+    let is_to_leave = matches!(question, Question::Leave);
     let answered = match of {
         // Also for one who is gone: that member has it all the same.
         Some(other) => pass_on(&node, &other, &question, &by).await,
         None if question.waits() => tokio::select! { biased;
             answered = answer(&node, question, &by) => answered,
             () = unheard(&asker) => return,
+            () = closing(&node) => match is_to_leave {
+                true => Ok(serde_json::json!(SHUTS_DOWN).to_string()),
+                false => return asker.fail(Reason::NodeStopped),
+            },
         },
         None => answer(&node, question, &by).await,
     };
@@ -157,6 +163,13 @@ async fn work(node: WeakNode, (of, asked): (Option<Address>, Asked), asker: Repl
     drop(turn);
 }
 
+/// Waits until the node shuts down, and waits in turn for all its answers before it leaves.
+async fn closing(node: &WeakNode) {
+    while node.upgrade().is_some_and(|node| !node.core().directory.is_closing()) {
+        sleep(LOOK_EVERY).await;
+    }
+}
+
 /// Waits until the asker is gone, or has given up.
 async fn unheard(asker: &ReplyTo) {
     let (asked, patience, mut silent) = (Instant::now(), asker.wait(), 0);
@@ -166,6 +179,8 @@ async fn unheard(asker: &ReplyTo) {
     }
 }
 
+/// The answer to an order to leave that a shutdown has overtaken.
+const SHUTS_DOWN: &str = "this node shuts down, and leaves with that; its log says how that ends";
 /// Questions that are answered at a time, and as many that wait.
 const AT_A_TIME: usize = 1_024;
 /// The time between two looks whether an asker is still there.

@@ -299,3 +299,27 @@ async fn a_follower_that_gets_on_again_says_so() {
     assert!(follower.when_confirmed(3).await);
     assert_eq!(lines(), [1, 1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn halves_whose_lease_is_away_are_logged_once() {
+    let (log, _guard) = Log::start();
+    let leases = tellwire::testkit::Leases::new();
+    let (of_nodes, minute) = (leases.clone(), Duration::from_secs(60));
+    let network = tellwire::testkit::Network::builder(2).seeds([0]);
+    let network = network.each(move |_, node| node.lease(of_nodes.clone())).start().await.unwrap();
+    tokio::time::sleep(minute).await;
+    leases.set_away(true);
+    network.crash(0).await.unwrap();
+    tokio::time::sleep(minute).await;
+    assert_eq!(count(&log, "is in halves"), 1);
+}
+
+#[tokio::test]
+async fn a_node_that_advertises_tls_and_listens_in_the_clear_says_so() {
+    let (log, _guard) = Log::start();
+    for (scheme, lines) in [("tcp", 0), ("tls", 1)] {
+        let node = Node::builder("Shop").listen("tcp://127.0.0.1:0");
+        node.advertise(format!("{scheme}://127.0.0.1:0")).start().await.unwrap();
+        assert_eq!(count(&log, "listens in the clear"), lines);
+    }
+}

@@ -464,3 +464,42 @@ async fn a_mistaken_order_to_join_is_over_when_its_node_was_started_again() {
     join(2, 1).await;
     assert_eq!([said(&network, 0).await, said(&network, 2).await].concat(), [""; 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn who_came_back_and_left_while_a_node_was_out_is_not_missed_by_that_one() {
+    for was_back in [false, true] {
+        let network = start(5, |_, node| node).await;
+        network.crash(3).await.unwrap();
+        sleep(LONG).await;
+        network.isolate(4).unwrap();
+        sleep(LONG).await;
+        if was_back {
+            network.restart(3).await.unwrap();
+            sleep(LONG).await;
+            network.node(3).unwrap().shutdown(LONG).await;
+            sleep(LONG).await;
+        }
+        network.recover();
+        sleep(LONG).await;
+        let said = said(&network, 4).await;
+        assert_eq!(said.is_empty(), was_back, "{said:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_question_of_an_operator_holds_up_a_shutdown() {
+    let network = start(3, |_, node| node.preset(Preset::Lan)).await;
+    let node = network.node(2).unwrap();
+    let admin = Admin::new(&network.node(0).unwrap(), &node.address()).unwrap();
+    let last = admin.dead_letters(None, Duration::ZERO).await.unwrap().last;
+    let ending = async {
+        sleep(Duration::from_millis(50)).await;
+        let (joined, begun) = (admin.join([node.address()]).await, tokio::time::Instant::now());
+        assert!(node.shutdown(LONG).await.has_left);
+        (joined.unwrap_err().to_string(), begun.elapsed())
+    };
+    let (left, _, (why, took)) =
+        tokio::join!(admin.leave(), admin.dead_letters(Some(last), LONG / 2), ending);
+    assert!(left.is_ok() && took < LONG / 6, "{left:?} after {took:?}");
+    assert!(why.contains("is leaving"), "{why}");
+}

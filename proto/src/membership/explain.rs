@@ -7,6 +7,7 @@ mod line;
 mod wrong;
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 #[doc(hidden)]
@@ -16,6 +17,7 @@ pub use self::wrong::{left_out, out_of_reach};
 use super::cluster_id::ClusterId;
 use super::downing::{Cause, Decision};
 use super::event::JoinRefusal;
+use super::gossip::Tombstones;
 use super::machine::Phase;
 use super::member::MemberStatus;
 use super::profile::Label;
@@ -72,6 +74,8 @@ pub struct Explanation {
     pub(super) contrasts: Vec<(Address, String)>,
     /// How far the members are from the minimum, in words.
     pub(super) lack: Option<String>,
+    /// Who was removed from the cluster, and when.
+    pub(super) removed: Arc<Tombstones>,
     /// Nodes that were members with this one before its cluster was formed anew, and are not back.
     pub missing: Vec<Missing>,
     /// Members that are not Up yet, and why.

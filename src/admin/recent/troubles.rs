@@ -24,6 +24,8 @@ pub(in crate::admin) struct Troubles {
     joined: Mutex<HashMap<Address, Instant>>,
     /// Members that were told to leave: nobody misses them, however they go.
     leaving: Mutex<HashSet<Address>>,
+    /// When this node last began anew. It has not seen who came and went while it was out.
+    renewed: Mutex<Option<Instant>>,
 }
 
 #[derive(Clone, PartialEq)]
@@ -47,6 +49,7 @@ impl Troubles {
             ClusterEvent::Leaving(member) | ClusterEvent::Exited(member) => {
                 self.leaving.lock().insert(member.node().address().clone());
             }
+            ClusterEvent::Renewed { .. } => *self.renewed.lock() = Some(now()),
             ClusterEvent::Removed { member, .. } => {
                 self.joined.lock().remove(member.node().address());
                 self.leaving.lock().remove(member.node().address());
@@ -165,7 +168,12 @@ impl Troubles {
             Trouble::Lost { .. } => false,
         };
         let replaced: Vec<_> = known.into_iter().filter(replaced).collect();
-        let now = now();
+        let (now, renewed, state) = (now(), *self.renewed.lock(), node.cluster().state());
+        let was_back_unseen = |lost: &Member, at: Instant| {
+            Some(at) <= renewed
+                && state.member(lost.node()).is_none()
+                && explanation.is_some_and(|known| known.was_back(lost.node()))
+        };
         let mut lately = self.lately.lock();
         lately.retain(|it| !replaced.contains(it));
         lately.retain(|(at, trouble)| {
@@ -176,7 +184,9 @@ impl Troubles {
                     Trouble::Lost { member, heard, .. } => {
                         let lost = member.node().address();
                         let is_own = lost == node.core().address();
-                        !is_own && !self.is_back_elsewhere(node, lost, *heard)
+                        !is_own
+                            && !was_back_unseen(member, *at)
+                            && !self.is_back_elsewhere(node, lost, *heard)
                     }
                     Trouble::Panicked(_) => true,
                 }

@@ -8,6 +8,7 @@ use crate::address::{Address, Endpoint, tidy, with_scheme};
 use crate::node::StartError;
 use crate::node::builder::client::Nowhere;
 use crate::node::core::Entropy;
+use crate::node::observers::log_trouble;
 #[cfg(feature = "tcp")]
 use crate::transport::TcpTransport;
 use crate::transport::{Listener, Plaintext, Privacy, Transport};
@@ -49,9 +50,16 @@ impl ListenPlan {
         };
         let address = address(system, listener.endpoint(), advertise)?;
         let is_open =
-            transports.get(address.scheme()).is_some_and(|it| it.privacy() == Privacy::Plaintext);
-        if is_open && plaintext == Plaintext::Nowhere {
+            |scheme| transports.get(scheme).is_some_and(|it| it.privacy() == Privacy::Plaintext);
+        if is_open(address.scheme()) && plaintext == Plaintext::Nowhere {
             return Err(StartError::Unencrypted { endpoint: address.endpoint() });
+        }
+        if is_open(listener.endpoint().scheme()) && !is_open(address.scheme()) {
+            // Not refused, since a proxy in front of it may encrypt.
+            log_trouble(
+                "this node listens in the clear, unlike what it advertises: who reaches \
+                 its port needs no certificate",
+            );
         }
         let mut listeners = vec![listener];
         for endpoint in &self.also {

@@ -14,6 +14,7 @@ use crate::membership::machine::Membership;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::errands::Errands;
+use crate::node::observers::log_trouble;
 
 /// What a node asks its lease for the membership.
 #[derive(Default)]
@@ -69,7 +70,13 @@ impl HalvesAsker {
                 Some((halves, is_won))
             }
             Some(Ok((_, Err(error)))) => {
-                self.failure = Some(error.to_string());
+                let failure = format!(
+                    "the cluster is in halves, and the lease that decides cannot be asked for: {error}"
+                );
+                if self.failure.is_none() {
+                    log_trouble(&failure);
+                }
+                self.failure = Some(failure);
                 self.rests_until = Some(now() + ASK_EVERY);
                 None
             }
@@ -80,10 +87,7 @@ impl HalvesAsker {
 
     /// Says what keeps the cluster from a decision.
     pub(crate) fn remark(&self) -> Option<String> {
-        let why = self.failure.as_ref()?;
-        Some(format!(
-            "the cluster is in halves, and the lease that decides cannot be asked for: {why}"
-        ))
+        self.failure.clone()
     }
 }
 

@@ -12,14 +12,13 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
-use crate::event::OneLine;
 use crate::lease::{Lease, LeaseError, OfNode, Taken};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::machine::{Membership, Phase};
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::errands::Errands;
-use crate::node::observers::log_over;
+use crate::node::observers::{log_over, log_trouble};
 
 /// What a node asks before it forms a cluster, and while it is in one.
 #[derive(Default)]
@@ -120,7 +119,7 @@ impl OneCluster {
         if now() <= since + ORDER_HOLDS {
             self.held_up_since = Some(since);
         } else if let Some(why) = self.other.as_ref().or(self.obstacle.as_ref()) {
-            warn(&format!("the order to form a cluster has ended in vain: {why}"));
+            log_trouble(&format!("the order to form a cluster has ended in vain: {why}"));
             machine.handle_order_lapsed(now());
         }
     }
@@ -132,7 +131,7 @@ impl OneCluster {
             None => std::future::pending().await,
         };
         if let Some(other) = other.as_ref().filter(|_| other != self.other) {
-            warn(other);
+            log_trouble(other);
         }
         self.other = other;
         self.note_renewal(taken.as_ref().filter(|_| is_member));
@@ -168,7 +167,7 @@ impl OneCluster {
         };
         match &trouble {
             _ if trouble == self.trouble => {}
-            Some(trouble) => warn(trouble),
+            Some(trouble) => log_trouble(trouble),
             None if taken.is_some() => log_over("this node renews the lease of its cluster again"),
             None => {}
         }
@@ -205,10 +204,6 @@ fn renew_every(machine: &Membership) -> Duration {
         return RENEW_EVERY;
     }
     RENEW_EVERY.saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
-}
-
-fn warn(what: &str) {
-    tracing::warn!("{}", OneLine(what));
 }
 
 async fn take(lease: &dyn Lease, name: &str, id: ClusterId) -> Result<Taken, LeaseError> {

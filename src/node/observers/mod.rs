@@ -33,6 +33,11 @@ pub(crate) fn log_over(what: &str) {
     tracing::info!("{what}");
 }
 
+/// Logs a trouble, on one line.
+pub(crate) fn log_trouble(what: &str) {
+    tracing::warn!("{}", crate::event::OneLine(what));
+}
+
 /// Logs an error that should not happen, and at what.
 pub(crate) fn log_error(error: &dyn std::fmt::Display, what: &str) {
     tracing::error!(%error, "{what}");

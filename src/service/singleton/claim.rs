@@ -134,7 +134,7 @@ impl Candidate {
         match &mut self.phase {
             Phase::Running { .. } if is_out => {
                 self.phase = Phase::Ending;
-                steps.push(Step::Stop { at_once: true, why: "this node is out of its cluster" });
+                steps.push(Step::Stop { at_once: true, why: OUT });
             }
             Phase::Running { number } if *number < self.facts.number => {
                 self.phase = Phase::Ending;
@@ -323,6 +323,8 @@ impl RemoteMessage for Answer {
 /// Why a run ends whose number is not the highest.
 const LATER_RUN: &str =
     "it has had a later run elsewhere, as in a cluster that has joined this one";
+const OUT: &str =
+    "others may go on without this node: it is out of its cluster, or not sure to stay";
 /// The time before members are asked again that have not answered.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// The time before a run that has ended by itself is followed by the next one.

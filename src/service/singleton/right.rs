@@ -97,10 +97,7 @@ impl Right {
             }
             Ok(None) => {
                 self.phase = Phase::Idle;
-                News::Refused {
-                    why: "the lease of its last run is not over yet, or another cluster has it"
-                        .to_owned(),
-                }
+                News::Refused { why: REFUSED.to_owned() }
             }
             Err(error) => {
                 self.rest(REST);
@@ -161,6 +158,8 @@ fn unasked(error: &LeaseError) -> String {
     format!("its lease cannot be asked for: {error}")
 }
 
+const REFUSED: &str = "the lease of its last run is not over yet, or another cluster has it, or \
+    the database was started within the last 15 s";
 /// How long a node that cannot ask leaves it to others at least, and the time between two looks
 /// whether it can again.
 const REST: Duration = Duration::from_secs(10);

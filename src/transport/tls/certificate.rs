@@ -91,19 +91,20 @@ fn name(name: &GeneralName) -> Option<String> {
 /// the same name.
 pub(super) fn is_issued_leaf(der: &[u8], provider: &CryptoProvider) -> bool {
     read(der).is_some_and(|it| {
-        let is_root = || is_self_signed(der, provider).unwrap_or(it.may_sign.is_none());
+        let is_root = || is_signed_by(der, der, provider).unwrap_or(it.may_sign.is_none());
         let is_root = it.subject == it.issuer && (it.has_weak_key() || is_root());
         it.may_sign != Some(true) && !is_root
     })
 }
 
-/// Returns whether its own key has signed a certificate; nothing if it is signed in a way that
-/// nodes do not check, as old authorities are.
-pub(super) fn is_self_signed(der: &[u8], provider: &CryptoProvider) -> Option<bool> {
+/// Returns whether a certificate is signed with the key of another; nothing if it is signed in a
+/// way that nodes do not check, as old authorities are.
+pub(super) fn is_signed_by(der: &[u8], signer: &[u8], provider: &CryptoProvider) -> Option<bool> {
+    let signer = Certificate::from_der(signer).ok()?.tbs_certificate;
     let Certificate { tbs_certificate: signed, signature_algorithm, signature } =
         Certificate::from_der(der).ok()?;
     let (way, bytes) = (signature_algorithm.to_der().ok()?, signed.to_der().ok()?);
-    let key = signed.subject_public_key_info.subject_public_key.raw_bytes();
+    let key = signer.subject_public_key_info.subject_public_key.raw_bytes();
     let ways = provider.signature_verification_algorithms.all.iter();
     let fitting = ways.filter(|it| way.ends_with(&it.signature_alg_id()));
     fitting.map(|it| it.verify_signature(key, &bytes, signature.raw_bytes()).is_ok()).max()
@@ -139,7 +140,7 @@ impl Facts {
         match self.age(now) {
             None => 0,
             Some(EXPIRES_SOON) => 1,
-            Some(_) => 2,
+            Some(_) => INVALID,
         }
     }
 
@@ -156,6 +157,8 @@ impl Facts {
     }
 }
 
+/// The rank of a certificate that is not valid at the time.
+pub(super) const INVALID: u8 = 2;
 pub(super) const EXPIRES_SOON: &str = "expires soon";
 const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
 /// The lengths of keys whose signatures are taken.

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
@@ -10,12 +10,13 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     CertificateError, ClientConfig, Error, RootCertStore, ServerConfig, SupportedProtocolVersion,
 };
 
 use super::certificate::{self as certificates, Facts};
+use super::chain::{chain, find_own};
 use super::error_text;
 use super::pem::{AUTHORITY, Blocks, Contents, IdentityError, PRIVATE_KEY, Sources};
 use super::verifier::Authorities;
@@ -100,10 +101,16 @@ impl Keys {
         self.own.as_ref().map(|own| &own.facts)
     }
 
-    /// Returns what the certificates say that are shown with the own one.
+    /// Returns what the certificates say that are shown with the own one, but for those that a
+    /// renewed one outlasts.
     pub(super) fn intermediates(&self) -> Vec<Facts> {
         let above = self.own.iter().flat_map(|own| own.key.cert.iter().skip(1));
-        above.filter_map(|der| certificates::read(der)).collect()
+        let above: Vec<_> = above.filter_map(|der| certificates::read(der)).collect();
+        let is_renewed = |old: &Facts| {
+            let mut later = above.iter().filter(|it| it.until > old.until);
+            later.any(|it| it.subject == old.subject && it.issuer == old.issuer)
+        };
+        above.iter().filter(|it| !is_renewed(it)).cloned().collect()
     }
 
     /// Returns the authorities that are of no use, since their keys are too weak.
@@ -123,7 +130,7 @@ impl Keys {
 
     /// Returns whether the own certificate is for clients alone, whatever its age.
     pub(super) fn is_own_of_client(&self) -> bool {
-        let is_of_client = |own: &Own| self.is_of_client_at(&own.key.cert, self.valid_time());
+        let is_of_client = |own: &Own| self.is_for_other_use(&own.key.cert, self.valid_time());
         *self.is_of_client.get_or_init(|| self.own.as_ref().is_some_and(is_of_client))
     }
 
@@ -166,13 +173,15 @@ impl Keys {
         Faults { dialling, dialled }
     }
 
-    /// Returns whether a certificate, which is good for who dials, is for clients alone. Those
-    /// above it follow it.
+    /// Returns whether a certificate that was taken is for clients alone: so is any that does not
+    /// prove to be a node's, since its peer chooses what else is wrong with it. Those above it
+    /// follow it.
     pub(super) fn is_of_client(&self, shown: &[CertificateDer<'_>]) -> bool {
-        self.is_of_client_at(shown, UnixTime::now())
+        let Some((leaf, above)) = shown.split_first() else { return false };
+        self.fault_when_dialled(leaf, above, UnixTime::now()).is_some()
     }
 
-    fn is_of_client_at(&self, shown: &[CertificateDer<'_>], time: UnixTime) -> bool {
+    fn is_for_other_use(&self, shown: &[CertificateDer<'_>], time: UnixTime) -> bool {
         let Some((leaf, above)) = shown.split_first() else { return false };
         matches!(
             self.fault_when_dialled(leaf, above, time),
@@ -282,7 +291,7 @@ impl Own {
         let facts = certificates::read(own);
         let facts =
             facts.ok_or_else(|| certificate.damaged(&"it cannot be read as a certificate"))?;
-        let chain = chain(own, &facts, &known, provider);
+        let chain = chain(own, &known, provider);
         Ok(Self { key: Arc::new(CertifiedKey::new(chain, signing)), facts })
     }
 
@@ -290,53 +299,3 @@ impl Own {
         Arc::new(SingleCertAndKey::from(Arc::clone(&self.key)))
     }
 }
-
-/// Finds the certificate that belongs to a key. If there is none, returns what is wrong with one
-/// that cannot even be compared.
-fn find_own<'a>(
-    known: &'a [CertificateDer<'static>],
-    key: &Arc<dyn SigningKey>,
-) -> Result<&'a CertificateDer<'static>, Option<String>> {
-    let mut refused = None;
-    for certificate in known {
-        match CertifiedKey::new(vec![certificate.clone()], Arc::clone(key)).keys_match() {
-            Ok(()) => return Ok(certificate),
-            Err(error) => refused = refused.or_else(|| error_text::of_certificate(&error)),
-        }
-    }
-    Err(refused)
-}
-
-/// Returns a certificate, who has signed it, who has signed that, and so on, without the last one,
-/// which peers must know by themselves.
-fn chain(
-    own: &CertificateDer<'static>,
-    facts: &Facts,
-    known: &[CertificateDer<'static>],
-    provider: &CryptoProvider,
-) -> Vec<CertificateDer<'static>> {
-    let known: Vec<_> =
-        known.iter().filter_map(|der| Some((der, certificates::read(der)?))).collect();
-    let (mut chain, mut last, now) = (vec![own.clone()], facts, SystemTime::now());
-    while chain.len() < LONGEST_CHAIN {
-        let is_next = |(der, facts): &&(&CertificateDer<'static>, Facts)| {
-            // An authority may have signed its next key under the same name.
-            let is_next_key = || {
-                facts.may_sign == Some(true)
-                    && certificates::is_self_signed(der, provider) == Some(false)
-            };
-            facts.subject == last.issuer
-                && !chain.contains(der)
-                && (facts.subject != facts.issuer || is_next_key())
-        };
-        // A renewed one may have been put beside the former one.
-        let next = known.iter().filter(is_next).min_by_key(|(_, it)| it.rank(now));
-        let Some((der, facts)) = next else { break };
-        chain.push((*der).clone());
-        last = facts;
-    }
-    chain
-}
-
-/// The most certificates that a node shows; peers follow no longer chains.
-const LONGEST_CHAIN: usize = 7;

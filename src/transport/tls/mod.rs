@@ -25,6 +25,7 @@
 //! ```
 
 pub(super) mod certificate;
+mod chain;
 pub(super) mod error_text;
 mod identity;
 pub(super) mod keys;

@@ -61,6 +61,15 @@ impl Authorities {
         Ok(OfClients(verifier, self.clone()))
     }
 
+    fn take_as_client(
+        &self,
+        leaf: &CertificateDer<'_>,
+        above: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> bool {
+        self.of_clients().is_ok_and(|check| check.verify_client_cert(leaf, above, now).is_ok())
+    }
+
     /// Returns those that are of no use, since their keys are too weak.
     pub(super) fn weak(&self) -> &[Facts] {
         &self.weak
@@ -138,6 +147,10 @@ impl ServerCertVerifier for OfServers {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => Ok(ServerCertVerified::assertion()),
+            // Of several ways to an authority, the error may be that of one which leads nowhere.
+            Err(_) if self.1.take_as_client(end_entity, intermediates, now) => {
+                Err(CertificateError::InvalidPurpose.into())
+            }
             verified => verified.map_err(|error| self.1.judge(error, end_entity, intermediates)),
         }
     }

@@ -291,3 +291,26 @@ async fn nobody_takes_the_place_of_a_client() {
     admin.shutdown(Duration::from_secs(5)).await;
     assert!(!is_let_in("spiffe://shop/guest").await, "this node may still send there");
 }
+
+#[tokio::test]
+async fn an_authority_for_clients_makes_no_member_though_it_has_the_name_of_another_one() {
+    let authority = Authority::new("the shop");
+    let ada = member(&authority, &[]).await;
+    let of_clients = authority.below_with("the shop", |params| {
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    });
+    let mut issued = of_clients.issue(&["127.0.0.1"]);
+    issued.certificate += &of_clients.pem();
+    let (tls, mut events) = (Tls::new(authority.identity_of(&issued)), ada.events());
+    let bob = Node::builder(SYSTEM).listen("tcp://127.0.0.1:0").transport(tls);
+    let bob = bob.seeds([ada.address()]).start().await.unwrap();
+    let why = event(&mut events, |event| match event {
+        NodeEvent::HandshakeRefused { why, .. } => Some(why),
+        _ => None,
+    });
+    let why = why.await;
+    assert!(why.contains("for clients alone"), "{why}");
+    assert!(bob.cluster().members().is_empty());
+    let said = bob.cluster().explain().await.unwrap().to_string();
+    assert!(said.contains("may not become a member"), "{said}");
+}

@@ -13,7 +13,7 @@ use rcgen::{
 };
 use tellwire::event::NodeEvent;
 use tellwire::node::Observed;
-use tellwire::transport::{Identity, IdentityError, Quic, Tls};
+use tellwire::transport::{Identity, IdentityError, Quic, Tls, Transport};
 
 use super::{ask, double, node};
 use crate::common::pki::{Authority, Issued};
@@ -645,4 +645,38 @@ fn what_an_authority_signs_under_its_own_name_is_an_authority_only_if_it_says_so
     issue("client", "ca", "-sha1", "basicConstraints=CA:FALSE");
     folder.write("ca.pem", read("client.pem"));
     assert_eq!((is_renewed, folder.identity().is_ok()), (true, false));
+}
+
+#[cfg(unix)]
+#[test]
+fn the_order_of_certificates_with_one_name_does_not_matter() {
+    let folder = Folder::new();
+    let new = "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+    for root in ["ca", "unknown"] {
+        folder.openssl(&format!("{new} -x509 -subj /CN={root} -keyout {root}.key -out {root}.pem"));
+    }
+    for (key, name) in [("mid", "mid"), ("rekeyed", "mid"), ("node", "node")] {
+        folder.openssl(&format!("{new} -subj /CN={name} -keyout {key}.key -out {key}.csr"));
+    }
+    let (of_signer, of_node) = ("basicConstraints=CA:TRUE", "subjectAltName=IP:127.0.0.1");
+    let sign = |key: &str, by: &str, extension: &str, days: i32| {
+        folder.write("ext", extension);
+        let sign = format!("x509 -req -in {key}.csr -set_serial 7 -CA {by}.pem -CAkey {by}.key");
+        folder.openssl(&format!("{sign} -days {days} -extfile ext -out {key}.pem"));
+        fs::read_to_string(folder.0.join(format!("{key}.pem"))).unwrap()
+    };
+    let right = sign("mid", "ca", of_signer, 90) + &sign("node", "mid", of_node, 90);
+    let others = [
+        sign("rekeyed", "ca", of_signer, 90),
+        sign("mid", "unknown", of_signer, 90),
+        sign("mid", "ca", of_signer, 1),
+        sign("node", "mid", of_node, 1),
+    ];
+    let own = "tls://Shop@127.0.0.1:1".parse().unwrap();
+    let mut concerns = Vec::new();
+    for both in others.iter().flat_map(|other| [[&**other, &*right], [&*right, &**other]]) {
+        folder.write("node.pem", both.concat());
+        concerns.extend(Tls::new(folder.identity().unwrap()).concerns(&own));
+    }
+    assert_eq!(concerns, [""; 0]);
 }

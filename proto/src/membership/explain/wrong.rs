@@ -7,7 +7,7 @@ use super::{
     Explanation, Island, IslandOutlook, LostDataCentre, MOST_LISTED, MOST_REMARKS, Met, Missing,
     Outcome, SilentSeed, WaitReason, Waiting, Wrong, list,
 };
-use crate::address::Address;
+use crate::address::{Address, UniqueAddress};
 use crate::event::{OneLine, cause};
 use crate::membership::event::JoinRefusal;
 use crate::membership::machine::Phase;
@@ -118,6 +118,15 @@ impl Explanation {
     pub fn is_elsewhere(&self, node: &Address) -> bool {
         let has = |it: &Island| it.member.address() == node || it.contacts.contains(node);
         self.islands.iter().any(|it| it.lasts() && has(it))
+    }
+
+    /// Returns whether the cluster has removed a later incarnation of a node than this one.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn was_back(&self, node: &UniqueAddress) -> bool {
+        let gone = self.removed.get(node);
+        self.removed.iter().any(|(it, at)| it.address() == node.address() && Some(at) > gone)
     }
 
     /// Says that there may be two clusters, since seeds do not answer that were never members of

@@ -61,6 +61,7 @@ impl Membership {
             turned_away: self.turned_away(now),
             contrasts: self.contrasts(),
             lack: self.settings.minimum.lack(&self.gossip),
+            removed: self.gossip.shared_tombstones().clone(),
             missing: self.missing(now),
             waiting: self.waiting(&view),
             downing: self.forecast(now),
