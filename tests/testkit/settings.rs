@@ -503,3 +503,16 @@ async fn no_question_of_an_operator_holds_up_a_shutdown() {
     assert!(left.is_ok() && took < LONG / 6, "{left:?} after {took:?}");
     assert!(why.contains("is leaving"), "{why}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_first_seed_takes_its_own_standstill_for_no_silence_of_the_others() {
+    let network = start(3, |_, node| node.preset(Preset::Lan)).await;
+    network.isolate(0).unwrap();
+    network.restart(0).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    tokio::time::advance(LONG).await;
+    for (seconds, members) in [(1, 0), (10, 1)] {
+        sleep(Duration::from_secs(seconds)).await;
+        assert_eq!(network.node(0).unwrap().cluster().members().len(), members);
+    }
+}

@@ -134,7 +134,8 @@ impl Gossiper {
                 Some(command) = self.ends.commands.recv() => self.command(command),
                 () = self.duties.done() => {}
                 (node, pdus) = self.newcomers.met(&core) => {
-                    pdus.into_iter().for_each(|pdu| self.machine.handle_pdu(now(), &node, pdu));
+                    let now = self.wake();
+                    pdus.into_iter().for_each(|pdu| self.machine.handle_pdu(now, &node, pdu));
                 }
                 answer = self.halves.answered() => answer.into_iter().for_each(|(halves, is_won)| {
                     self.machine.handle_halves(now(), halves, is_won);
@@ -151,6 +152,13 @@ impl Gossiper {
                 self.renew().await;
             }
         }
+    }
+
+    /// Returns the time, once the machine knows whether this process has stood still until then.
+    fn wake(&mut self) -> Instant {
+        let now = now();
+        self.machine.handle_wake(now);
+        now
     }
 
     fn timer(&self) -> Option<Instant> {
@@ -280,7 +288,8 @@ impl Gossiper {
                 drop(done.send(outcome));
             }
             ClusterCommand::Seeds(found) => {
-                self.machine.handle_seeds(now(), found.nodes, found.names);
+                let now = self.wake();
+                self.machine.handle_seeds(now, found.nodes, found.names);
                 // They may have turned out to be nodes that this one cannot dial.
                 self.refused();
             }
@@ -429,7 +438,8 @@ impl Gossiper {
     /// of it.
     fn hear(&mut self, from: &UniqueAddress, pdu: MembershipPdu) {
         let was_over = self.is_over();
-        self.machine.handle_pdu(now(), from, pdu);
+        let now = self.wake();
+        self.machine.handle_pdu(now, from, pdu);
         if was_over || !self.is_over() {
             return;
         }
@@ -469,7 +479,7 @@ impl Gossiper {
 
     /// Calls the machine when its time has come, with what was heard of the peers meanwhile.
     fn keep_time(&mut self) {
-        let now = now();
+        let now = self.wake();
         // First: an attempt that is about to be given up says more than the next one.
         if self.search.is_due(now, self.machine.phase() == Phase::Joining) {
             let explanation = self.explain().to_string().replace('\n', "; ");

@@ -165,7 +165,10 @@ impl SimCluster {
         node: u16,
         input: impl FnOnce(&mut Membership) -> R,
     ) -> Option<R> {
-        let output = input(&mut self.processes.get_mut(&node)?.membership);
+        let now = self.now;
+        let membership = &mut self.processes.get_mut(&node)?.membership;
+        membership.handle_wake(now);
+        let output = input(membership);
         self.step(node);
         Some(output)
     }

@@ -39,16 +39,17 @@ impl Membership {
     }
 
     /// Begins the search anew if this process has stood still: nobody was silent in that time.
-    pub(super) fn ask_anew_after_stall(&mut self, now: Instant) {
+    /// For drivers that keep to [`poll_timeout`](Self::poll_timeout), before any other input; one
+    /// that moves time in long steps leaves it out.
+    pub fn handle_wake(&mut self, now: Instant) {
         if matches!(self.joiner.poll_timeout(), Some(due) if now > due + STALL) {
             self.can_form_since = None;
-            self.joiner.handle_open(now);
+            self.handle_open(now);
         }
     }
 
     /// Takes a PDU while this node is no member.
     pub(super) fn take_as_non_member(&mut self, now: Instant, pdu: MembershipPdu) {
-        self.ask_anew_after_stall(now);
         if !self.is_awaited(&pdu) {
             return self.refusals.note(RefusedPdu::Unasked);
         }

@@ -346,7 +346,6 @@ impl Membership {
 
     /// Does what is due at this time.
     pub fn handle_timeout(&mut self, now: Instant) {
-        self.ask_anew_after_stall(now);
         self.joiner.handle_timeout(now);
         if self.is_member() {
             self.heartbeats.handle_timeout(now);

@@ -700,3 +700,12 @@ fn a_first_seed_that_has_stood_still_asks_again_before_it_forms_a_cluster() {
     world.resume(1);
     assert_eq!(world.nodes[&1].cluster(), world.nodes[&2].cluster());
 }
+
+#[test]
+fn a_first_seed_whose_time_is_moved_in_one_step_forms_a_cluster() {
+    let mut world = World::formed(&[3]);
+    world.start(1, &[1, 2]);
+    let later = world.now + std::time::Duration::from_secs(60);
+    world.node(1).handle_timeout(later);
+    assert!(world.nodes[&1].cluster().is_some());
+}

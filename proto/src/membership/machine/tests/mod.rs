@@ -179,6 +179,9 @@ impl World {
     /// Lets a machine go on that was paused: first it gets what has waited.
     fn resume(&mut self, n: u16) {
         self.paused.remove(&n);
+        if let Some(node) = self.nodes.get_mut(&n) {
+            node.handle_wake(self.now);
+        }
         for (to, from, pdu) in std::mem::take(&mut self.waiting) {
             self.deliver(to, &from, pdu);
         }
