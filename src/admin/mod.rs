@@ -163,7 +163,7 @@ async fn work(node: WeakNode, (of, asked): (Option<Address>, Asked), asker: Repl
     drop(turn);
 }
 
-/// Waits until the node shuts down, and waits in turn for all its answers before it leaves.
+/// Waits until the node shuts down: from then on, each open question keeps it from leaving.
 async fn closing(node: &WeakNode) {
     while node.upgrade().is_some_and(|node| !node.core().directory.is_closing()) {
         sleep(LOOK_EVERY).await;
