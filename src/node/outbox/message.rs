@@ -117,7 +117,8 @@ impl Message for Outgoing<'_> {
         Some(self.target)
     }
 
-    #[inline]
+    // Left to the compiler, changes far from here decide whether every tell pays for a call.
+    #[inline(always)]
     fn account(&self, names: &mut NameTable) -> Option<AccountId> {
         let id = names.intern_cached(self.target, self.target_id);
         Some(AccountId::of(text_ref(self.target, id)))
