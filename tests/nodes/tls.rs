@@ -1,6 +1,7 @@
 //! Nodes that know each other by certificates.
 
 mod clients;
+mod copies;
 pub(crate) mod files;
 mod plain;
 mod strangers;

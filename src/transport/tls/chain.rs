@@ -1,4 +1,4 @@
-//! Which of the certificates in its files a node shows, whatever their order.
+//! Which of the certificates in its files a node shows, whatever their order: [`Stock`].
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -7,69 +7,165 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::{CertifiedKey, SigningKey};
 
-use super::certificate::{INVALID, is_signed_by, read};
-use super::error_text;
+use super::certificate::{Facts, INVALID, is_signed_by, read};
 
 type Der = CertificateDer<'static>;
 
-/// Finds the certificate that belongs to a key: of a renewed one and the former one, that which is
-/// of more use. If there is none, returns what is wrong with one that cannot even be compared.
-pub(super) fn find_own<'a>(
-    known: &'a [Der],
-    key: &Arc<dyn SigningKey>,
-) -> Result<&'a Der, Option<String>> {
-    let compare = |der: &Der| CertifiedKey::new(vec![der.clone()], Arc::clone(key)).keys_match();
-    let fault = |der| error_text::of_certificate(&compare(der).err()?);
-    let fitting = known.iter().filter(|der| compare(der).is_ok());
-    fitting.min_by_key(|der| rank(der)).ok_or_else(|| known.iter().find_map(fault))
+/// All certificates in the files of a node.
+#[derive(Debug)]
+pub(super) struct Stock {
+    all: Vec<Stocked>,
+    key: Arc<dyn SigningKey>,
+    provider: Arc<CryptoProvider>,
 }
 
-/// Returns a certificate, who has signed it, who has signed that, and so on, without the last ones,
-/// which peers must know by themselves. Where there are several ways up, all are shown: peers may
-/// know the end of any.
-pub(super) fn chain(own: &Der, known: &[Der], provider: &CryptoProvider) -> Vec<Der> {
-    let mut chain = vec![own];
-    for place in 0..MOST_SHOWN {
-        let Some(signed) = chain.get(place) else { break };
-        for signer in signers(signed, known, provider) {
-            if !chain.contains(&signer) && !is_root(signer, provider) {
-                chain.push(signer);
+/// One of them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Stocked {
+    der: Der,
+    pub(super) facts: Facts,
+    /// Whether signatures lead from it to an authority of this node, whatever their dates.
+    pub(super) is_rooted: bool,
+}
+
+/// What a node shows for some time.
+#[derive(Debug)]
+pub(super) struct Chain {
+    pub(super) key: Arc<CertifiedKey>,
+    /// The own certificate, and those above it.
+    pub(super) shown: Vec<Stocked>,
+    stock: Arc<Stock>,
+    chosen_at: SystemTime,
+}
+
+impl Stock {
+    /// Takes those that can be read.
+    pub(super) fn new(
+        known: &[Der],
+        authorities: &[Der],
+        key: Arc<dyn SigningKey>,
+        provider: Arc<CryptoProvider>,
+    ) -> Self {
+        let stocked = |der: &Der| {
+            Some(Stocked {
+                der: der.clone(),
+                facts: read(der)?,
+                is_rooted: authorities.contains(der),
+            })
+        };
+        let mut all = Vec::from_iter(known.iter().filter_map(stocked));
+        let mut signers = Vec::from_iter(all.iter().filter(|it| it.is_rooted).cloned());
+        while let Some(signer) = signers.pop() {
+            for it in all.iter_mut().filter(|it| !it.is_rooted && it.is_of(&signer, &provider)) {
+                it.is_rooted = true;
+                signers.push(it.clone());
             }
         }
+        Self { all, key, provider }
     }
-    chain.into_iter().take(MOST_SHOWN).cloned().collect()
-}
 
-/// Returns the certificates of who has signed one. Those that are of no use are among them only if
-/// there are no others, so that peers can say what is wrong.
-fn signers<'a>(signed: &Der, known: &'a [Der], provider: &CryptoProvider) -> Vec<&'a Der> {
-    let issuer = read(signed).map(|it| it.issuer);
-    let mut named = Vec::from_iter(
-        known.iter().filter(|der| read(der).is_some_and(|it| Some(it.subject) == issuer)),
-    );
-    prefer(&mut named, |der| is_signed_by(signed, der, provider) == Some(true));
-    // The dates of a root do not count.
-    prefer(&mut named, |der| rank(der) != INVALID || is_root(der, provider));
-    named
-}
+    /// Returns the chain for the key that is of most use now.
+    pub(super) fn choose(self: Arc<Self>) -> Option<Chain> {
+        let now = SystemTime::now();
+        let fitting = self.all.iter().filter(|it| compare(&it.der, &self.key).is_ok());
+        let chains = fitting.map(|own| self.above(own, now));
+        let shown = chains.min_by_key(|chain| rank(chain, now))?;
+        let certificates = shown.iter().map(|it| it.der.clone()).collect();
+        let key = Arc::new(CertifiedKey::new(certificates, Arc::clone(&self.key)));
+        Some(Chain { key, shown, stock: self, chosen_at: now })
+    }
 
-fn prefer(among: &mut Vec<&Der>, is_better: impl Fn(&&Der) -> bool) {
-    if among.iter().any(&is_better) {
-        among.retain(is_better);
+    /// Returns a certificate, who has signed it, who has signed that, and so on, without the last
+    /// ones, which peers must know by themselves. Where there are several ways up, all are shown:
+    /// peers may know the end of any.
+    fn above(&self, own: &Stocked, now: SystemTime) -> Vec<Stocked> {
+        let mut shown = vec![own];
+        for place in 0..MOST_SHOWN {
+            let Some(signed) = shown.get(place) else { break };
+            for signer in self.signers(signed, now) {
+                if !shown.contains(&signer) && !signer.is_root(&self.provider) {
+                    shown.push(signer);
+                }
+            }
+        }
+        shown.into_iter().take(MOST_SHOWN).cloned().collect()
+    }
+
+    /// Returns the certificates of who has signed one. Those that are of no use are among them only
+    /// if no other stands in for them, so that peers can say what is wrong.
+    fn signers(&self, signed: &Stocked, now: SystemTime) -> Vec<&Stocked> {
+        let named = self.all.iter().filter(|it| it.facts.subject == signed.facts.issuer);
+        let (right, wrong): (Vec<_>, _) = named.partition(|it| signed.is_of(it, &self.provider));
+        let named = if right.is_empty() { wrong } else { right };
+        // The dates of a root do not count.
+        let is_of_use = |it: &&Stocked| it.is_valid(now) || it.is_root(&self.provider);
+        let (of_use, mut others): (Vec<_>, Vec<_>) = named.into_iter().partition(is_of_use);
+        others.retain(|other| !of_use.iter().any(|it| it.stands_in_for(other)));
+        [of_use, others].concat()
     }
 }
 
-fn is_root(der: &Der, provider: &CryptoProvider) -> bool {
-    read(der).is_some_and(|it| {
+impl Stocked {
+    /// Returns whether it leads at least as far as another copy.
+    fn stands_in_for(&self, other: &Self) -> bool {
+        self.is_rooted || !other.is_rooted
+    }
+
+    fn is_of(&self, signer: &Self, provider: &CryptoProvider) -> bool {
+        self.facts.issuer == signer.facts.subject
+            && is_signed_by(&self.der, &signer.der, provider) == Some(true)
+    }
+
+    fn is_valid(&self, now: SystemTime) -> bool {
+        self.facts.rank(now) != INVALID
+    }
+
+    fn is_root(&self, provider: &CryptoProvider) -> bool {
+        let Self { der, facts, .. } = self;
         // An authority may have signed its next key under the same name.
         let is_next_key =
-            || it.may_sign == Some(true) && is_signed_by(der, der, provider) == Some(false);
-        it.subject == it.issuer && !is_next_key()
-    })
+            || facts.may_sign == Some(true) && is_signed_by(der, der, provider) == Some(false);
+        facts.subject == facts.issuer && !is_next_key()
+    }
 }
 
-fn rank(der: &Der) -> u8 {
-    read(der).map_or(INVALID, |it| it.rank(SystemTime::now()))
+impl Chain {
+    /// Chooses again, if a date has passed since that may change the choice.
+    pub(super) fn chosen_anew(&self) -> Option<Self> {
+        let now = SystemTime::now();
+        self.stock.all.iter().find(|it| it.facts.rank(now) != it.facts.rank(self.chosen_at))?;
+        Arc::clone(&self.stock).choose()
+    }
+
+    /// Returns what the certificates above the own one say, but for those that a renewed one
+    /// outlasts.
+    pub(super) fn intermediates(&self) -> impl Iterator<Item = &Facts> {
+        let above = self.shown.get(1..).unwrap_or_default();
+        let renews = |new: &Stocked, old: &Stocked| {
+            new.stands_in_for(old)
+                && new.facts.until > old.facts.until
+                && (&new.facts.subject, &new.facts.issuer)
+                    == (&old.facts.subject, &old.facts.issuer)
+        };
+        above.iter().filter(move |old| !above.iter().any(|it| renews(it, old))).map(|it| &it.facts)
+    }
+}
+
+/// Returns how little use a chain is.
+fn rank(chain: &[Stocked], now: SystemTime) -> (bool, bool, bool, usize) {
+    let ranks = chain.iter().map(|it| it.facts.rank(now));
+    let own = chain.first();
+    (
+        !own.is_some_and(|it| it.is_valid(now)),
+        ranks.clone().any(|it| it == INVALID),
+        !own.is_some_and(|it| it.is_rooted),
+        ranks.map(usize::from).sum(),
+    )
+}
+
+/// Checks that a certificate is for a key.
+pub(super) fn compare(der: &Der, key: &Arc<dyn SigningKey>) -> Result<(), rustls::Error> {
+    CertifiedKey::new(vec![der.clone()], Arc::clone(key)).keys_match()
 }
 
 /// The most certificates that a node shows: twice the longest chain that peers follow.

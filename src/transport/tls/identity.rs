@@ -220,7 +220,7 @@ impl Identity {
         let age = facts.age(SystemTime::now()).filter(|age| !is_said(age));
         let age = age.map(|age| format!("{age}: it is {}", facts.dates()));
         // Whether one that has ended matters depends on the authorities, and is among the faults.
-        let mut above = keys.intermediates().into_iter();
+        let mut above = keys.intermediates();
         let above = above.find(|it| it.age(SystemTime::now()) == Some(EXPIRES_SOON)).map(|it| {
             format!("{BY_INTERMEDIATE} {EXPIRES_SOON}: {} is {}", it.title(), it.dates())
         });
@@ -282,8 +282,31 @@ impl Shared {
         named.find_map(|node| self.misnamed(next, node))
     }
 
+    /// Says in what a certificate is worse than the present one.
+    fn worse(&self, next: &Keys, state: &State) -> Option<String> {
+        let is_of_client = state.has_client && state.nodes.is_empty();
+        let faults = match is_of_client {
+            true => Faults { dialled: None, ..next.faults().whoever_has_signed() },
+            false => next.faults(),
+        };
+        // That the former one has ended excuses nothing: the node goes on with the links that it
+        // has.
+        faults.beside(&state.keys.lasting_faults()).or_else(|| self.misnames(next, state))
+    }
+
+    /// Takes the certificates whose time has come, among those that were read.
+    fn follow_dates(&self, state: &mut State) {
+        if let Some(keys) = state.keys.chosen_anew().filter(|it| self.worse(it, state).is_none()) {
+            state.keys = Arc::new(keys);
+        }
+        if let Some(later) = state.later.as_deref().and_then(Keys::chosen_anew) {
+            state.later = Some(Arc::new(later));
+        }
+    }
+
     fn read(&self, state: &mut State) -> Result<(), IdentityError> {
         state.looked_at = Instant::now();
+        self.follow_dates(state);
         let Some(files) = &self.files else { return Ok(()) };
         let contents = files.read()?;
         let seen = self.hasher.hash_one(&contents);
@@ -293,15 +316,7 @@ impl Shared {
             state.seen = seen;
         }
         let Some(keys) = state.later.clone() else { return Ok(()) };
-        let is_of_client = state.has_client && state.nodes.is_empty();
-        let faults = match is_of_client {
-            true => Faults { dialled: None, ..keys.faults().whoever_has_signed() },
-            false => keys.faults(),
-        };
-        // That the former one has ended excuses nothing: the node goes on with the links that it
-        // has.
-        let fault = faults.beside(&state.keys.lasting_faults());
-        if let Some(why) = fault.or_else(|| self.misnames(&keys, state)) {
+        if let Some(why) = self.worse(&keys, state) {
             return Err(IdentityError::Useless { why });
         }
         if state.keys.knows_signer_of(&state.keys) && !state.keys.knows_signer_of(&keys) {

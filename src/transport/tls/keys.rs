@@ -10,13 +10,13 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::SingleCertAndKey;
 use rustls::{
     CertificateError, ClientConfig, Error, RootCertStore, ServerConfig, SupportedProtocolVersion,
 };
 
 use super::certificate::{self as certificates, Facts};
-use super::chain::{chain, find_own};
+use super::chain::{Chain, Stock, compare};
 use super::error_text;
 use super::pem::{AUTHORITY, Blocks, Contents, IdentityError, PRIVATE_KEY, Sources};
 use super::verifier::Authorities;
@@ -25,7 +25,7 @@ use super::verifier::Authorities;
 #[derive(Debug)]
 pub(crate) struct Keys {
     /// None for a node without a certificate, which can only dial.
-    own: Option<Own>,
+    own: Option<Chain>,
     authorities: Authorities,
     provider: Arc<CryptoProvider>,
     /// Whether the own certificate is for clients alone, once somebody has asked.
@@ -42,12 +42,6 @@ pub(super) struct Faults {
     pub(super) dialling: Option<String>,
     /// Those that dial it.
     pub(super) dialled: Option<String>,
-}
-
-#[derive(Debug)]
-struct Own {
-    key: Arc<CertifiedKey>,
-    facts: Facts,
 }
 
 /// Whether those who dial must show a certificate.
@@ -81,7 +75,7 @@ impl Keys {
         }
         let authorities = Authorities::new(roots, &signers, Arc::clone(&provider));
         let own = match &sources.own {
-            Some(own) => Some(Own::new(own, trusted.certificates, &provider)?),
+            Some(own) => Some(read_own(own, (trusted.certificates, &signers), &provider)?),
             None => None,
         };
         // One file may have all that a node needs.
@@ -96,21 +90,24 @@ impl Keys {
         Ok(Self { own, authorities, provider, is_of_client: OnceLock::new() })
     }
 
-    /// Returns what the own certificate says.
-    pub(super) fn facts(&self) -> Option<&Facts> {
-        self.own.as_ref().map(|own| &own.facts)
+    /// Returns them with the certificates that are of most use now, if a date has passed.
+    pub(super) fn chosen_anew(&self) -> Option<Self> {
+        Some(Self {
+            own: Some(self.own.as_ref()?.chosen_anew()?),
+            authorities: self.authorities.clone(),
+            provider: Arc::clone(&self.provider),
+            is_of_client: OnceLock::new(),
+        })
     }
 
-    /// Returns what the certificates say that are shown with the own one, but for those that a
-    /// renewed one outlasts.
-    pub(super) fn intermediates(&self) -> Vec<Facts> {
-        let above = self.own.iter().flat_map(|own| own.key.cert.iter().skip(1));
-        let above: Vec<_> = above.filter_map(|der| certificates::read(der)).collect();
-        let is_renewed = |old: &Facts| {
-            let mut later = above.iter().filter(|it| it.until > old.until);
-            later.any(|it| it.subject == old.subject && it.issuer == old.issuer)
-        };
-        above.iter().filter(|it| !is_renewed(it)).cloned().collect()
+    /// Returns what the own certificate says.
+    pub(super) fn facts(&self) -> Option<&Facts> {
+        Some(&self.own.as_ref()?.shown.first()?.facts)
+    }
+
+    /// Returns what those say that are shown with it, and are not renewed.
+    pub(super) fn intermediates(&self) -> impl Iterator<Item = &Facts> {
+        self.own.iter().flat_map(Chain::intermediates)
     }
 
     /// Returns the authorities that are of no use, since their keys are too weak.
@@ -130,20 +127,21 @@ impl Keys {
 
     /// Returns whether the own certificate is for clients alone, whatever its age.
     pub(super) fn is_own_of_client(&self) -> bool {
-        let is_of_client = |own: &Own| self.is_for_other_use(&own.key.cert, self.valid_time());
+        let is_of_client = |own: &Chain| self.is_for_other_use(&own.key.cert, self.valid_time());
         *self.is_of_client.get_or_init(|| self.own.as_ref().is_some_and(is_of_client))
     }
 
     /// Returns whether one of these authorities has signed the certificate of an identity.
     pub(super) fn knows_signer_of(&self, other: &Self) -> bool {
-        let faults = |own: &Own| self.faults_of(&own.key.cert, other.valid_time());
+        let faults = |own: &Chain| self.faults_of(&own.key.cert, other.valid_time());
         other.own.as_ref().map(faults).is_some_and(|faults| faults.dialling.is_none())
     }
 
     /// Returns the time next to this one at which the own certificate is valid.
     fn valid_time(&self) -> UnixTime {
-        let shown = self.own.iter().flat_map(|own| &own.key.cert);
-        let known = shown.filter_map(|der| certificates::read(der));
+        let shown = self.own.iter().flat_map(|own| &own.shown);
+        // The way to an authority of this node has the last word.
+        let known = shown.clone().chain(shown.filter(|it| it.is_rooted)).map(|it| &it.facts);
         let now = Duration::from_secs(UnixTime::now().as_secs());
         let valid = known.fold(now, |time, facts| facts.nearest_valid(time));
         UnixTime::since_unix_epoch(valid)
@@ -217,7 +215,7 @@ impl Keys {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.own {
-            Some(own) => builder.with_client_cert_resolver(own.resolver()),
+            Some(own) => builder.with_client_cert_resolver(resolver(own)),
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
@@ -243,7 +241,7 @@ impl Keys {
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }
         };
-        let mut config = builder.with_cert_resolver(own.resolver());
+        let mut config = builder.with_cert_resolver(resolver(own));
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
@@ -265,37 +263,36 @@ impl Faults {
     }
 }
 
-impl Own {
-    fn new(
-        [certificate, key]: &[Contents; 2],
-        trusted: Vec<CertificateDer<'static>>,
-        provider: &CryptoProvider,
-    ) -> Result<Self, IdentityError> {
-        let (first, second) = (Blocks::read(certificate)?, Blocks::read(key)?);
-        let own_key = second.keys.first().or(first.keys.first());
-        let own_key = own_key.ok_or_else(|| second.missing(key, PRIVATE_KEY))?.clone_key();
-        let signing = provider.key_provider.load_private_key(own_key);
-        let signing = signing.map_err(|_| IdentityError::UselessKey { file: key.name.clone() })?;
-        if first.certificates.is_empty() && second.certificates.is_empty() {
-            return Err(first.missing(certificate, "certificate"));
+/// Reads what a node shows, from its own files and those in the file of its authorities.
+fn read_own(
+    [certificate, key]: &[Contents; 2],
+    (trusted, authorities): (Vec<CertificateDer<'static>>, &[CertificateDer<'static>]),
+    provider: &Arc<CryptoProvider>,
+) -> Result<Chain, IdentityError> {
+    let (first, second) = (Blocks::read(certificate)?, Blocks::read(key)?);
+    let own_key = second.keys.first().or(first.keys.first());
+    let own_key = own_key.ok_or_else(|| second.missing(key, PRIVATE_KEY))?.clone_key();
+    let signing = provider.key_provider.load_private_key(own_key);
+    let signing = signing.map_err(|_| IdentityError::UselessKey { file: key.name.clone() })?;
+    if first.certificates.is_empty() && second.certificates.is_empty() {
+        return Err(first.missing(certificate, "certificate"));
+    }
+    let known: Vec<_> =
+        [first.certificates, second.certificates, trusted].into_iter().flatten().collect();
+    let stock = Stock::new(&known, authorities, Arc::clone(&signing), Arc::clone(provider));
+    Arc::new(stock).choose().ok_or_else(|| {
+        let mut faults = known.iter().map(|der| compare(der, &signing).err());
+        if faults.clone().any(|fault| fault.is_none()) {
+            return certificate.damaged(&"it cannot be read as a certificate");
         }
-        let known: Vec<_> =
-            [first.certificates, second.certificates, trusted].into_iter().flatten().collect();
-        let own = find_own(&known, &signing).map_err(|refused| match refused {
-            Some(why) => IdentityError::UselessCertificate { file: certificate.name.clone(), why },
-            None => IdentityError::Unfitting {
-                certificate: certificate.name.clone(),
-                key: key.name.clone(),
-            },
-        })?;
-        let facts = certificates::read(own);
-        let facts =
-            facts.ok_or_else(|| certificate.damaged(&"it cannot be read as a certificate"))?;
-        let chain = chain(own, &known, provider);
-        Ok(Self { key: Arc::new(CertifiedKey::new(chain, signing)), facts })
-    }
+        let file = certificate.name.clone();
+        match faults.find_map(|fault| error_text::of_certificate(&fault?)) {
+            Some(why) => IdentityError::UselessCertificate { file, why },
+            None => IdentityError::Unfitting { certificate: file, key: key.name.clone() },
+        }
+    })
+}
 
-    fn resolver(&self) -> Arc<SingleCertAndKey> {
-        Arc::new(SingleCertAndKey::from(Arc::clone(&self.key)))
-    }
+fn resolver(own: &Chain) -> Arc<SingleCertAndKey> {
+    Arc::new(SingleCertAndKey::from(Arc::clone(&own.key)))
 }

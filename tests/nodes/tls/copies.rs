@@ -1,0 +1,74 @@
+//! Files with several certificates for one key, as while one of them is renewed.
+
+use std::time::{Duration, SystemTime};
+
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use tellwire::transport::{Identity, Tls, Transport};
+
+const DAY: i64 = 24 * 60 * 60;
+const LASTING: [i64; 2] = [-90 * DAY, 90 * DAY];
+
+/// A name with a key.
+struct Subject(CertificateParams, KeyPair);
+
+impl Subject {
+    fn node() -> Self {
+        let params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        Self(params, KeyPair::generate().unwrap())
+    }
+
+    fn authority(name: &str) -> Self {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        Self(params, KeyPair::generate().unwrap())
+    }
+
+    /// Returns a certificate that is valid between two times, in seconds from now.
+    fn signed(&self, by: &Self, times: [i64; 2]) -> String {
+        let at = |time: i64| match Duration::from_secs(time.unsigned_abs()) {
+            ago if time < 0 => (SystemTime::now() - ago).into(),
+            ahead => (SystemTime::now() + ahead).into(),
+        };
+        let mut params = self.0.clone();
+        [params.not_before, params.not_after] = times.map(at);
+        params.signed_by(&self.1, &Issuer::from_params(&by.0, &by.1)).unwrap().pem()
+    }
+
+    fn showing(&self, certificates: &[String], root: &Self) -> Tls {
+        let (key, root) = (self.1.serialize_pem(), root.signed(root, LASTING));
+        Tls::new(Identity::from_pem(certificates.concat(), key, root).unwrap())
+    }
+}
+
+fn concerns(tls: &Tls) -> String {
+    tls.concerns(&"tls://Shop@127.0.0.1:1".parse().unwrap()).join("; ")
+}
+
+#[test]
+fn a_copy_that_is_there_before_its_time_is_shown_when_that_has_come() {
+    let (node, [root, mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
+    let twice = |it: &Subject, by| it.signed(by, [-DAY, DAY]) + &it.signed(by, [2, 90 * DAY]);
+    let both = [
+        node.showing(&[node.signed(&mid, LASTING), twice(&mid, &root)], &root),
+        node.showing(&[twice(&node, &root)], &root),
+    ];
+    std::thread::sleep(Duration::from_secs(3));
+    assert_eq!(both.each_ref().map(concerns), [""; 2]);
+}
+
+#[test]
+fn a_copy_from_an_unknown_root_does_not_hide_the_end_of_the_right_one() {
+    let (node, [root, mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
+    for unknown in ["root", "other"].map(Subject::authority) {
+        let above = node.signed(&mid, LASTING) + &mid.signed(&unknown, LASTING);
+        for (beside, right, words) in [
+            (&above, mid.signed(&root, [-DAY, DAY]), "expires soon"),
+            (&above, mid.signed(&root, [-2 * DAY, -DAY]), "has expired"),
+            (&node.signed(&unknown, LASTING), node.signed(&root, [-DAY, DAY]), "expires soon"),
+        ] {
+            let said = concerns(&node.showing(&[beside.clone(), right], &root));
+            assert!(said.contains(words), "{words}: {said}");
+        }
+    }
+}
