@@ -143,7 +143,13 @@ async fn work(node: WeakNode, (of, asked): (Option<Address>, Asked), asker: Repl
     let is_to_leave = matches!(question, Question::Leave);
     let answered = match of {
         // Also for one who is gone: that member has it all the same.
-        Some(other) => pass_on(&node, &other, &question, &by).await,
+        Some(other) => tokio::select! { biased;
+            answered = pass_on(&node, &other, &question, &by) => answered,
+            () = closing(&node), if question.waits() => match is_to_leave {
+                true => Err(UNSEEN.to_owned()),
+                false => return asker.fail(Reason::NodeStopped),
+            },
+        },
         None if question.waits() => tokio::select! { biased;
             answered = answer(&node, question, &by) => answered,
             () = unheard(&asker) => return,
@@ -181,6 +187,9 @@ async fn unheard(asker: &ReplyTo) {
 
 /// The answer to an order to leave that a shutdown has overtaken.
 const SHUTS_DOWN: &str = "this node shuts down, and leaves with that; its log says how that ends";
+/// The same, where the node has only passed the order on.
+const UNSEEN: &str = "the node that passed the order on shuts down, and does not see what comes of \
+    it: `tellwire members` at another one shows that";
 /// Questions that are answered at a time, and as many that wait.
 const AT_A_TIME: usize = 1_024;
 /// The time between two looks whether an asker is still there.

@@ -516,3 +516,39 @@ async fn a_first_seed_takes_its_own_standstill_for_no_silence_of_the_others() {
         assert_eq!(network.node(0).unwrap().cluster().members().len(), members);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn who_is_shut_down_between_the_clusters_of_a_merge_is_not_missed() {
+    for is_in_order in [false, true] {
+        let each = |_, node: NodeBuilder| node.preset(Preset::Lan).admin(Peers::Any);
+        let network = Network::builder(5).each(each).invariants(Vec::new()).start().await.unwrap();
+        for (node, seed) in [(1, 0), (2, 0), (4, 3), (4, 0)] {
+            sleep(LONG).await;
+            let cluster = network.node(node).unwrap().cluster();
+            cluster.join([network.address(seed).unwrap()]).await.unwrap();
+        }
+        network.node(3).unwrap().cluster().when_stopped().await.unwrap();
+        match is_in_order {
+            true => _ = network.node(3).unwrap().shutdown(LONG).await,
+            false => network.crash(3).await.unwrap(),
+        }
+        sleep(LONG).await;
+        let said = said(&network, 4).await;
+        assert_eq!(said.is_empty(), is_in_order, "{said:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_question_that_a_node_passes_on_holds_up_its_shutdown() {
+    let network = start(3, |_, node| node.preset(Preset::Lan)).await;
+    let node = network.node(2).unwrap();
+    let admin = Admin::new(&network.node(0).unwrap(), &node.address()).unwrap();
+    let admin = admin.of(&network.node(1).unwrap().address());
+    let last = admin.dead_letters(None, Duration::ZERO).await.unwrap().last;
+    let ending = async {
+        sleep(Duration::from_millis(50)).await;
+        tokio::time::timeout(LONG / 6, node.shutdown(LONG)).await.unwrap()
+    };
+    let (asked, ended) = tokio::join!(admin.dead_letters(Some(last), LONG / 2), ending);
+    assert!(asked.is_err() && ended.has_left);
+}

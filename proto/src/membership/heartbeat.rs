@@ -282,6 +282,11 @@ impl Heartbeats {
         })
     }
 
+    /// Returns the number of the latest round.
+    pub(crate) fn round(&self) -> u64 {
+        self.sequence
+    }
+
     /// Returns when the next round is due; none while there is nobody to monitor.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
@@ -345,7 +350,7 @@ impl Heartbeats {
 
     /// Returns the time since the round before if it is so long that nothing may be concluded from
     /// silence.
-    fn lateness(&self, now: Instant) -> Option<Duration> {
+    pub(crate) fn lateness(&self, now: Instant) -> Option<Duration> {
         let silent_for = now.saturating_duration_since(self.last_round?);
         Some(silent_for).filter(|silent| *silent > self.settings.interval.saturating_mul(2))
     }

@@ -207,7 +207,8 @@ impl Gossiper {
     fn association(&mut self, event: Observed<NodeEvent>) {
         match event {
             Observed::Item(NodeEvent::NewIncarnation { previous, .. }) => {
-                self.machine.handle_replaced(now(), &previous);
+                let now = self.wake();
+                self.machine.handle_replaced(now, &previous);
             }
             Observed::Item(NodeEvent::Quarantined { peer }) => {
                 self.machine.handle_fenced(now(), &peer);

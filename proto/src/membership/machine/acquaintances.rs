@@ -46,7 +46,8 @@ impl Acquaintances {
     /// Returns who is to be greeted now, one at a time; forgets who has fallen silent.
     fn next(&mut self, now: Instant, pause: Duration) -> Option<UniqueAddress> {
         self.0.retain(|_, known| now < known.heard + pause * 2);
-        let (node, known) = self.0.iter_mut().find(|(_, known)| known.next <= now)?;
+        // Only who was just heard: a greeting would dial one that has gone, and make talk of that.
+        let (node, known) = self.0.iter_mut().find(|(_, known)| known.next <= known.heard)?;
         known.next = now + pause;
         Some(node.clone())
     }

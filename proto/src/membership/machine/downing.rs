@@ -124,7 +124,7 @@ impl Membership {
     #[doc(hidden)]
     #[must_use]
     pub fn may_be_removed(&self) -> bool {
-        self.may_be_removed
+        self.woke_in.is_some()
     }
 
     /// Gives downing a new view if its last one is stale. That is done once a leader's round and

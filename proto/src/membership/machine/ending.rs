@@ -49,6 +49,7 @@ impl Membership {
     pub fn handle_goodbye(&mut self, now: Instant, node: &UniqueAddress) {
         self.unwarned.remove(node);
         let status = self.gossip.member(node).map(Member::status);
+        self.note_departed(node.address());
         let is_going = |status| matches!(status, MemberStatus::Leaving | MemberStatus::Exiting);
         // Who stays hears it from those who have seen the other one go.
         let goes_too = self.is_member() && self.own_status().is_some_and(is_going);
@@ -119,6 +120,7 @@ impl Membership {
         }
         self.phase = Phase::Stopped(cause);
         self.plan_renewal(now, cause);
+        self.departed = Vec::new();
         self.rounds = Rounds::default();
         self.joiner.handle_end();
         self.joiner.spend_order();

@@ -38,13 +38,20 @@ impl Membership {
         }
     }
 
-    /// Begins the search anew if this process has stood still: nobody was silent in that time.
+    /// Notes whether this process has stood still. Nobody was silent in that time, so a search
+    /// begins anew; and a member may have been removed.
+    ///
     /// For drivers that keep to [`poll_timeout`](Self::poll_timeout), before any other input; one
     /// that moves time in long steps leaves it out.
     pub fn handle_wake(&mut self, now: Instant) {
         if matches!(self.joiner.poll_timeout(), Some(due) if now > due + STALL) {
             self.can_form_since = None;
             self.handle_open(now);
+        }
+        if self.heartbeats.lateness(now).is_some() {
+            self.heartbeats.handle_timeout(now);
+            self.take_findings(now);
+            self.settle(now);
         }
     }
 

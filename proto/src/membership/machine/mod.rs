@@ -189,8 +189,11 @@ pub struct Membership {
     can_form_since: Option<Instant>,
     /// What this node has gone by when it formed a cluster in place of a former one.
     claim: Option<renewing::Claim>,
-    /// Whether it has stood still for long enough to be removed, and no member has answered since.
-    may_be_removed: bool,
+    /// The first round of heartbeats after it has stood still for long enough to be removed, until
+    /// a member answers. Answers to earlier ones may have waited all that time.
+    woke_in: Option<u64>,
+    /// Who of the former cluster has shut down in order since this node is out of that.
+    departed: Vec<Address>,
     /// The last decision of downing here, until it is told.
     decided: Option<String>,
     /// Whether a seed was found in a cluster that stays apart, and the driver has yet to hear it.
@@ -280,7 +283,8 @@ impl Membership {
             former_leavers: Vec::new(),
             can_form_since: None,
             claim: None,
-            may_be_removed: false,
+            woke_in: None,
+            departed: Vec::new(),
             decided: None,
             is_order_futile: false,
             probation: probation::Probation::default(),
@@ -494,7 +498,9 @@ impl Membership {
             MembershipPdu::HeartbeatReply(Beat { from, sequence, .. }) => {
                 self.heartbeats.handle_answer(now, &from, sequence);
                 self.take_findings(now);
-                self.may_be_removed = false;
+                if matches!(self.woke_in, Some(round) if sequence >= round) {
+                    self.woke_in = None;
+                }
             }
             MembershipPdu::Leave { node } => self.withdraw_join(&node),
             MembershipPdu::ExitingConfirmed { node } => self.confirm_exit(node),

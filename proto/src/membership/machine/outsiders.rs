@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::joining::MOST_REFUSED;
+use super::renewing::MOST_LOST;
 use super::{Membership, Phase};
 use crate::address::Address;
 use crate::membership::downing::{View, ViewStatus};
-use crate::membership::event::JoinRefusal;
+use crate::membership::event::{JoinRefusal, StopCause};
 use crate::membership::explain::Missing;
 use crate::membership::member::MemberStatus;
 use crate::membership::pdu::{Admission, MembershipPdu};
@@ -152,6 +153,19 @@ impl Membership {
         self.met_seeds.contains(node) || members.chain(former).any(|it| is_same_place(it, node))
     }
 
+    /// Notes that a node has shut down in order, if it was on its way from this node's former
+    /// cluster to the next one: it leaves no trace in either.
+    pub(super) fn note_departed(&mut self, node: &Address) {
+        let is_between = match self.phase {
+            Phase::Stopped(StopCause::Merged) => self.gossip.members_at(node).next().is_some(),
+            // Where nodes end with their membership, a goodbye is no sign of anybody's will.
+            _ => !self.is_former_remembered && self.lost.contains(node),
+        };
+        if is_between && self.departed.len() < MOST_LOST && !self.departed.contains(node) {
+            self.departed.push(node.clone());
+        }
+    }
+
     /// Returns who was with this node before its cluster was formed anew, and has not been in that
     /// one.
     ///
@@ -172,7 +186,10 @@ impl Membership {
         let members = self.gossip.members().map(|member| member.node().address());
         let removed = self.gossip.tombstones().map(|(removed, _)| removed.address());
         let mut here: BTreeSet<_> = members.chain(removed).collect();
-        let mut missing: Vec<_> = former.former().filter(|node| !here.contains(node)).collect();
+        let mut missing: Vec<_> = former
+            .former()
+            .filter(|node| !here.contains(node) && !self.departed.contains(node))
+            .collect();
         // Nobody misses who was told to leave, or had not come up.
         let views = self.former.iter().flat_map(View::members).chain(&self.former_leavers);
         for member in views {

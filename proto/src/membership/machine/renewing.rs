@@ -127,6 +127,7 @@ impl Membership {
         self.events = std::mem::take(&mut ended.events);
         self.refusals = std::mem::take(&mut ended.refusals);
         self.futile_returns = ended.futile_returns;
+        self.departed = std::mem::take(&mut ended.departed);
         self.outvoted = std::mem::take(&mut ended.outvoted);
         // Else a seed that has left would pass for one that may be in another cluster.
         self.met_seeds = std::mem::take(&mut ended.met_seeds);

@@ -31,7 +31,9 @@ impl Membership {
                         known += usize::from(has_vote(member));
                     }
                     let wait = self.settings.downing.stable_after.for_members(known);
-                    self.may_be_removed |= members > 1 && silent_for >= wait;
+                    if members > 1 && silent_for >= wait {
+                        self.woke_in = Some(self.heartbeats.round());
+                    }
                     self.events.push_back(ClusterEvent::Starved { silent_for });
                     false
                 }
@@ -54,7 +56,7 @@ impl Membership {
     /// might count itself a majority, and take over.
     pub(super) fn down_replaced(&mut self, node: &UniqueAddress) {
         self.down_terminated(node);
-        if self.may_be_removed {
+        if self.may_be_removed() {
             self.down_own("it has stood still, and a member that may have removed it meanwhile has begun anew");
         }
     }

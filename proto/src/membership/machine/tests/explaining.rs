@@ -334,3 +334,12 @@ fn a_refusal_is_over_when_no_member_is_left_to_repeat_it() {
     world.run(15);
     assert_eq!(world.nodes[&3].explain(world.now).refused, None);
 }
+
+#[test]
+fn who_talks_no_more_is_not_greeted_since_that_would_dial_it() {
+    let mut world = World::formed(&[1]);
+    world.start(2, &[2]);
+    world.chatter(2, 1);
+    world.run(15);
+    assert_eq!(world.islands(1), 0);
+}

@@ -243,14 +243,40 @@ fn singletons_of_a_newcomer_that_outlives_all_full_members_wait_for_others_like_
 fn who_has_slept_and_finds_the_other_replaced_says_why_it_goes() {
     let mut world = World::formed(&[1, 2]);
     let other = world.nodes[&2].own().clone();
+    // An answer from before its sleep is read only after its first round.
+    world.paused.insert(2);
+    world.run(2);
     world.paused.insert(1);
+    world.resume(2);
+    let late = std::mem::take(&mut world.waiting);
     world.crash(2);
     world.run(40);
     world.resume(1);
+    late.into_iter().for_each(|(to, from, pdu)| world.deliver(to, &from, pdu));
     world.run(1);
     let said = world.with(1, |node, now| {
         node.handle_replaced(now, &other);
         node.poll_decided()
     });
     assert!(said.as_ref().is_some_and(|it| it.contains("has stood still")), "{said:?}");
+}
+
+#[test]
+fn who_has_slept_goes_on_beside_a_replaced_member_only_if_it_was_answered_since() {
+    for is_answered in [false, true] {
+        let mut world = World::formed(&[1, 2]);
+        let other = world.nodes[&2].own().clone();
+        world.paused.extend([1, 2]);
+        world.run(40);
+        if is_answered {
+            world.resume(1);
+            world.resume(2);
+        }
+        let said = world.with(1, |node, now| {
+            node.handle_wake(now);
+            node.handle_replaced(now, &other);
+            node.poll_decided()
+        });
+        assert_eq!(said.is_none(), is_answered, "{said:?}");
+    }
 }
