@@ -137,17 +137,15 @@ impl Chain {
         Arc::clone(&self.stock).choose()
     }
 
-    /// Returns what the certificates above the own one say, but for those that a renewed one
-    /// outlasts.
-    pub(super) fn intermediates(&self) -> impl Iterator<Item = &Facts> {
-        let above = self.shown.get(1..).unwrap_or_default();
-        let renews = |new: &Stocked, old: &Stocked| {
-            new.stands_in_for(old)
-                && new.facts.until > old.facts.until
-                && (&new.facts.subject, &new.facts.issuer)
-                    == (&old.facts.subject, &old.facts.issuer)
+    /// Returns what is left to show when one has ended, if a renewed one outlasts it.
+    pub(super) fn after(&self, old: &Stocked) -> Option<Vec<Der>> {
+        let is_copy = |it: &Stocked| {
+            (&it.facts.subject, &it.facts.issuer) == (&old.facts.subject, &old.facts.issuer)
         };
-        above.iter().filter(move |old| !above.iter().any(|it| renews(it, old))).map(|it| &it.facts)
+        let (own, above) = self.shown.split_first()?;
+        let left = above.iter().filter(|it| !is_copy(it) || it.facts.until > old.facts.until);
+        left.clone().find(|it| is_copy(it) && it.stands_in_for(old))?;
+        Some([own].into_iter().chain(left).map(|it| it.der.clone()).collect())
     }
 }
 

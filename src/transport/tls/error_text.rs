@@ -211,7 +211,7 @@ const SHA1_WITH_RSA: &str = "247, 13, 1, 1, 5,";
 /// 1.2.840.10045.4.1, in the same way.
 const SHA1_WITH_ECDSA: &str = "206, 61, 4, 1]";
 const OF_OTHER_USE: &str = "is not for this use: it needs serverAuth and clientAuth as extended key \
-     usage; that of a client, clientAuth alone";
+     usage; that of a client, clientAuth alone (the limits of intermediate authorities count too)";
 const UNREADABLE: &str = "cannot be read";
 /// The most characters of a fault that has no words here.
 const LONGEST_EXCERPT: usize = 100;

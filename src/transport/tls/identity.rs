@@ -10,10 +10,10 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 
-use super::certificate::{self, EXPIRES_SOON, Facts};
-use super::error_text::BY_INTERMEDIATE;
+use super::certificate::{self, Facts};
 use super::keys::{Faults, Keys};
 use super::pem::{Contents, IdentityError, Sources};
+use super::reading::Reading;
 use crate::address::Address;
 use crate::transport::peer_names::is_allowed;
 use crate::transport::{MayBe, PeerNames, Proven};
@@ -30,6 +30,8 @@ struct Shared {
     files: Option<Sources<PathBuf>>,
     allowed: Vec<String>,
     state: Mutex<State>,
+    /// Locked only while `state` is.
+    reading: Mutex<Reading>,
     /// The keys of the hashes of files.
     hasher: RandomState,
 }
@@ -103,6 +105,7 @@ impl Identity {
             files: self.0.files.clone(),
             allowed: allowed.collect(),
             state: Mutex::new(self.0.state.lock().clone()),
+            reading: Mutex::default(),
             hasher: self.0.hasher.clone(),
         }))
     }
@@ -113,7 +116,12 @@ impl Identity {
     /// # Errors
     /// [`IdentityError`]; then the former certificate stays in use.
     pub fn reload(&self) -> Result<(), IdentityError> {
-        self.0.reload(&mut self.0.state.lock())
+        let Some(contents) = self.0.files.as_ref().map(Sources::read) else { return Ok(()) };
+        let mut state = self.0.state.lock();
+        // What that one brings is older.
+        *self.0.reading.lock() = Reading::default();
+        self.0.follow_dates(&mut state);
+        self.0.reload(&mut state, contents)
     }
 
     fn from_files(files: Sources<PathBuf>) -> Result<Self, IdentityError> {
@@ -132,15 +140,23 @@ impl Identity {
             nodes: Vec::new(),
             has_client: false,
         };
-        Self(Arc::new(Shared { files, allowed: Vec::new(), state: Mutex::new(state), hasher }))
+        Self(Arc::new(Shared {
+            files,
+            allowed: Vec::new(),
+            state: Mutex::new(state),
+            reading: Mutex::default(),
+            hasher,
+        }))
     }
 
     /// Returns what new links use, from the files as they are.
     pub(crate) fn keys(&self) -> Arc<Keys> {
         let mut state = self.0.state.lock();
         if state.looked_at.elapsed() >= BETWEEN_LOOKS {
+            self.0.follow_dates(&mut state);
+            let contents = self.0.files.as_ref().and_then(|it| self.0.reading.lock().poll(it));
             // What is wrong is among the concerns.
-            drop(self.0.reload(&mut state));
+            drop(contents.map(|contents| self.0.reload(&mut state, contents)));
         }
         Arc::clone(&state.keys)
     }
@@ -220,10 +236,7 @@ impl Identity {
         let age = facts.age(SystemTime::now()).filter(|age| !is_said(age));
         let age = age.map(|age| format!("{age}: it is {}", facts.dates()));
         // Whether one that has ended matters depends on the authorities, and is among the faults.
-        let mut above = keys.intermediates();
-        let above = above.find(|it| it.age(SystemTime::now()) == Some(EXPIRES_SOON)).map(|it| {
-            format!("{BY_INTERMEDIATE} {EXPIRES_SOON}: {} is {}", it.title(), it.dates())
-        });
+        let above = keys.ending_intermediate();
         let all = [fault, age, above, self.0.misnamed(facts, own)].into_iter().flatten();
         first.chain(all.map(|why| format!("the certificate of this node {why}"))).collect()
     }
@@ -261,8 +274,12 @@ impl Shared {
         })
     }
 
-    fn reload(&self, state: &mut State) -> Result<(), IdentityError> {
-        let outcome = self.read(state);
+    fn reload(
+        &self,
+        state: &mut State,
+        contents: Result<Sources<Contents>, IdentityError>,
+    ) -> Result<(), IdentityError> {
+        let outcome = contents.and_then(|contents| self.take(state, &contents));
         state.refused = outcome.as_ref().err().map(|why| {
             let what = match why {
                 IdentityError::Unreadable { .. } => {
@@ -296,6 +313,7 @@ impl Shared {
 
     /// Takes the certificates whose time has come, among those that were read.
     fn follow_dates(&self, state: &mut State) {
+        state.looked_at = Instant::now();
         if let Some(keys) = state.keys.chosen_anew().filter(|it| self.worse(it, state).is_none()) {
             state.keys = Arc::new(keys);
         }
@@ -304,15 +322,11 @@ impl Shared {
         }
     }
 
-    fn read(&self, state: &mut State) -> Result<(), IdentityError> {
-        state.looked_at = Instant::now();
-        self.follow_dates(state);
-        let Some(files) = &self.files else { return Ok(()) };
-        let contents = files.read()?;
-        let seen = self.hasher.hash_one(&contents);
+    fn take(&self, state: &mut State, contents: &Sources<Contents>) -> Result<(), IdentityError> {
+        let seen = self.hasher.hash_one(contents);
         if seen != state.seen {
             state.later = None;
-            state.later = Some(Arc::new(Keys::new(&contents)?));
+            state.later = Some(Arc::new(Keys::new(contents)?));
             state.seen = seen;
         }
         let Some(keys) = state.later.clone() else { return Ok(()) };

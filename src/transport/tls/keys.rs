@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
@@ -15,9 +15,9 @@ use rustls::{
     CertificateError, ClientConfig, Error, RootCertStore, ServerConfig, SupportedProtocolVersion,
 };
 
-use super::certificate::{self as certificates, Facts};
+use super::certificate::{self as certificates, EXPIRES_SOON, Facts};
 use super::chain::{Chain, Stock, compare};
-use super::error_text;
+use super::error_text::{self, BY_INTERMEDIATE};
 use super::pem::{AUTHORITY, Blocks, Contents, IdentityError, PRIVATE_KEY, Sources};
 use super::verifier::Authorities;
 
@@ -105,9 +105,17 @@ impl Keys {
         Some(&self.own.as_ref()?.shown.first()?.facts)
     }
 
-    /// Returns what those say that are shown with it, and are not renewed.
-    pub(super) fn intermediates(&self) -> impl Iterator<Item = &Facts> {
-        self.own.iter().flat_map(Chain::intermediates)
+    /// Says which intermediate authority ends soon, unless a renewed one does as well in its place.
+    pub(super) fn ending_intermediate(&self) -> Option<String> {
+        let (own, now) = (self.own.as_ref()?, SystemTime::now());
+        let above = own.shown.iter().skip(1);
+        above.filter(|it| it.facts.age(now) == Some(EXPIRES_SOON)).find_map(|old| {
+            let (title, dates) = (old.facts.title(), old.facts.dates());
+            let ends = format!("{BY_INTERMEDIATE} {EXPIRES_SOON}: {title} is {dates}");
+            let Some(left) = own.after(old) else { return Some(ends) };
+            let why = self.faults_of(&left, self.valid_time()).beside(&self.lasting_faults())?;
+            Some(format!("{ends}; with its renewed copy alone, that of this node {why}"))
+        })
     }
 
     /// Returns the authorities that are of no use, since their keys are too weak.

@@ -30,6 +30,7 @@ pub(super) mod error_text;
 mod identity;
 pub(super) mod keys;
 mod pem;
+mod reading;
 mod stream;
 mod verifier;
 

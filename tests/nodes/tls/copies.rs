@@ -72,3 +72,12 @@ fn a_copy_from_an_unknown_root_does_not_hide_the_end_of_the_right_one() {
         }
     }
 }
+
+#[test]
+fn a_renewed_intermediate_that_is_of_no_use_ends_no_warning() {
+    let (node, [root, mut mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
+    let former = node.signed(&mid, LASTING) + &mid.signed(&root, [-DAY, DAY]);
+    mid.0.is_ca = IsCa::ExplicitNoCa;
+    let said = concerns(&node.showing(&[former, mid.signed(&root, LASTING)], &root));
+    assert!(said.contains("expires soon") && said.contains("CA:TRUE"), "{said}");
+}

@@ -680,3 +680,22 @@ fn the_order_of_certificates_with_one_name_does_not_matter() {
     }
     assert_eq!(concerns, [""; 0]);
 }
+
+#[cfg(unix)]
+#[test]
+fn a_file_that_does_not_answer_is_named_and_holds_up_nothing() {
+    let (folder, _) = folder();
+    let (tls, key) = (Tls::new(folder.identity().unwrap()), folder.0.join("node.key"));
+    fs::remove_file(&key).unwrap();
+    assert!(Command::new("mkfifo").arg(&key).status().unwrap().success());
+    let (done, said) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let own = "tls://Shop@127.0.0.1:1".parse().unwrap();
+        while tls.concerns(&own).is_empty() {
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        done.send(tls.concerns(&own).concat()).unwrap();
+    });
+    let said = said.recv_timeout(Duration::from_secs(30)).unwrap();
+    assert!(said.contains("node.key") && said.contains("does not answer"), "{said}");
+}
