@@ -152,6 +152,7 @@ impl SchemaTable {
 }
 
 impl ManifestRow {
+    #[inline]
     fn changes_to(&self, after: &Self, manifest: &str, changes: &mut Vec<Change>) {
         let named = || manifest.to_owned();
         match (self.schema, after.schema) {

@@ -119,8 +119,8 @@ impl Membership {
         self.decided.take()
     }
 
-    /// Returns whether this process has stood still for long enough to be removed, and no member
-    /// has answered since.
+    /// Returns whether this process has stood still for long enough to be removed, and too few
+    /// members have answered since.
     #[doc(hidden)]
     #[must_use]
     pub fn may_be_removed(&self) -> bool {

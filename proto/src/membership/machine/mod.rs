@@ -190,7 +190,8 @@ pub struct Membership {
     /// What this node has gone by when it formed a cluster in place of a former one.
     claim: Option<renewing::Claim>,
     /// The first round of heartbeats after it has stood still for long enough to be removed, until
-    /// a member answers. Answers to earlier ones may have waited all that time.
+    /// most have answered. Answers to earlier ones may have waited all that time, and a few members
+    /// may have slept with it.
     woke_in: Option<u64>,
     /// Who of the former cluster has shut down in order since this node is out of that.
     departed: Vec<Address>,
@@ -498,9 +499,6 @@ impl Membership {
             MembershipPdu::HeartbeatReply(Beat { from, sequence, .. }) => {
                 self.heartbeats.handle_answer(now, &from, sequence);
                 self.take_findings(now);
-                if matches!(self.woke_in, Some(round) if sequence >= round) {
-                    self.woke_in = None;
-                }
             }
             MembershipPdu::Leave { node } => self.withdraw_join(&node),
             MembershipPdu::ExitingConfirmed { node } => self.confirm_exit(node),

@@ -91,7 +91,7 @@ impl Membership {
         let knows_how = |member: &Member| member.profile().is_marked();
         let stance = if self.keeps_apart() {
             Stance::Apart
-        } else if is_anybody_missing || !view.is_converged() {
+        } else if is_anybody_missing || !view.is_converged() || self.may_be_removed() {
             // Another data centre may be lost for long, and each settles its own affairs.
             Stance::Unsettled
         } else if self.gossip.members().all(knows_how) {

@@ -39,6 +39,9 @@ impl Membership {
                 }
             };
         }
+        if matches!(self.woke_in, Some(round) if self.heartbeats.have_most_answered(round)) {
+            self.woke_in = None;
+        }
         if self.vouch(now) || is_news {
             self.stamp();
         }

@@ -280,3 +280,28 @@ fn who_has_slept_goes_on_beside_a_replaced_member_only_if_it_was_answered_since(
         assert_eq!(said.is_none(), is_answered, "{said:?}");
     }
 }
+
+#[test]
+fn two_that_have_slept_together_are_no_proof_to_each_other() {
+    let mut world = World::formed(&[1, 2, 3, 4, 5]);
+    let other = world.nodes[&3].own().clone();
+    world.paused.extend([1, 2]);
+    (3..=5).for_each(|n| world.crash(n));
+    world.run(40);
+    (1..=2).for_each(|n| world.resume(n));
+    world.with(1, |node, now| node.handle_replaced(now, &other));
+    assert!(world.node(1).poll_decided().is_some_and(|it| it.contains("has stood still")));
+}
+
+#[test]
+fn no_cluster_gives_itself_up_for_what_a_sleeper_remembers() {
+    let mut world = World::formed(&[1, 2, 3]);
+    world.paused.insert(1);
+    (2..=3).for_each(|n| world.crash(n));
+    (4..=5).for_each(|n| world.start(n, &[4, 1]));
+    world.run(60);
+    world.assert_agreed(&[4, 5]);
+    world.resume(1);
+    world.run(60);
+    world.assert_agreed(&[4, 5]);
+}
