@@ -287,14 +287,10 @@ impl Heartbeats {
         self.sequence
     }
 
-    /// Returns whether this node and those that have answered that round, or a later one, are more
-    /// than the other monitored peers.
-    pub(crate) fn have_most_answered(&self, round: u64) -> bool {
-        let mut answered = 0;
-        for peer in self.peers.values() {
-            answered += usize::from(peer.has_answered && peer.answered >= round);
-        }
-        2 * answered >= self.peers.len()
+    /// Returns whether a peer has answered that round, or a later one, if it is monitored.
+    pub(crate) fn has_answered(&self, peer: &UniqueAddress, round: u64) -> Option<bool> {
+        let peer = self.peers.get(peer)?;
+        Some(peer.has_answered && peer.answered >= round)
     }
 
     /// Returns when the next round is due; none while there is nobody to monitor.

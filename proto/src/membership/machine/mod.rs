@@ -193,6 +193,8 @@ pub struct Membership {
     /// most have answered. Answers to earlier ones may have waited all that time, and a few members
     /// may have slept with it.
     woke_in: Option<u64>,
+    /// Who was found replaced while those answers may still be on their way.
+    replaced: Vec<UniqueAddress>,
     /// Who of the former cluster has shut down in order since this node is out of that.
     departed: Vec<Address>,
     /// The last decision of downing here, until it is told.
@@ -285,6 +287,7 @@ impl Membership {
             can_form_since: None,
             claim: None,
             woke_in: None,
+            replaced: Vec::new(),
             departed: Vec::new(),
             decided: None,
             is_order_futile: false,

@@ -39,11 +39,29 @@ impl Membership {
                 }
             };
         }
-        if matches!(self.woke_in, Some(round) if self.heartbeats.have_most_answered(round)) {
-            self.woke_in = None;
-        }
+        self.weigh_answers();
         if self.vouch(now) || is_news {
             self.stamp();
+        }
+    }
+
+    /// Ends the doubt of a node that has slept, once half of the others that it monitors in its
+    /// data centre have answered, and does what has waited for them.
+    fn weigh_answers(&mut self) {
+        let Some(round) = self.woke_in else { return };
+        let mut lead = 0;
+        for member in self.view().neighbours() {
+            if let Some(has_answered) = self.heartbeats.has_answered(member.node(), round) {
+                lead += if has_answered { 1 } else { -1 };
+            }
+        }
+        if lead >= 0 {
+            self.woke_in = None;
+        }
+        for node in &std::mem::take(&mut self.replaced) {
+            if self.is_member() {
+                self.down_replaced(node);
+            }
         }
     }
 
@@ -58,6 +76,12 @@ impl Membership {
     /// removed while it slept goes too: who could have told it is gone, and without that one it
     /// might count itself a majority, and take over.
     pub(super) fn down_replaced(&mut self, node: &UniqueAddress) {
+        if matches!(self.woke_in, Some(round) if self.heartbeats.round() < round + TO_ANSWER) {
+            if !self.replaced.contains(node) {
+                self.replaced.push(node.clone());
+            }
+            return;
+        }
         self.down_terminated(node);
         if self.may_be_removed() {
             self.down_own("it has stood still, and a member that may have removed it meanwhile has begun anew");
@@ -131,3 +155,7 @@ impl Membership {
         self.gossip.observe(&self.own, subject, status).unwrap_or(false)
     }
 }
+
+/// Rounds of heartbeats in which a node that has slept waits for answers: a member that was started
+/// again is found sooner than those that have slept with it can answer.
+const TO_ANSWER: u64 = 2;

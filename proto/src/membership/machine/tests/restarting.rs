@@ -253,7 +253,7 @@ fn who_has_slept_and_finds_the_other_replaced_says_why_it_goes() {
     world.run(40);
     world.resume(1);
     late.into_iter().for_each(|(to, from, pdu)| world.deliver(to, &from, pdu));
-    world.run(1);
+    world.run(3);
     let said = world.with(1, |node, now| {
         node.handle_replaced(now, &other);
         node.poll_decided()
@@ -272,11 +272,13 @@ fn who_has_slept_goes_on_beside_a_replaced_member_only_if_it_was_answered_since(
             world.resume(1);
             world.resume(2);
         }
-        let said = world.with(1, |node, now| {
+        world.with(1, |node, now| {
             node.handle_wake(now);
             node.handle_replaced(now, &other);
-            node.poll_decided()
         });
+        world.resume(1);
+        world.run(3);
+        let said = world.node(1).poll_decided();
         assert_eq!(said.is_none(), is_answered, "{said:?}");
     }
 }
@@ -290,6 +292,7 @@ fn two_that_have_slept_together_are_no_proof_to_each_other() {
     world.run(40);
     (1..=2).for_each(|n| world.resume(n));
     world.with(1, |node, now| node.handle_replaced(now, &other));
+    world.run(3);
     assert!(world.node(1).poll_decided().is_some_and(|it| it.contains("has stood still")));
 }
 
@@ -304,4 +307,23 @@ fn no_cluster_gives_itself_up_for_what_a_sleeper_remembers() {
     world.resume(1);
     world.run(60);
     world.assert_agreed(&[4, 5]);
+}
+
+#[test]
+fn most_of_a_data_centre_go_on_after_their_sleep_whoever_is_found_first() {
+    for far in [&[][..], &[4, 5, 6]] {
+        let mut world = World::formed(&[1, 2, 3]);
+        let moon = Profile::default().with_data_centre("moon".parse().unwrap());
+        far.iter().for_each(|n| world.start_with(*n, &[1], settings(), moon.clone()));
+        world.run(20);
+        let other = world.nodes[&3].own().clone();
+        world.paused.extend([1, 2]);
+        [3].iter().chain(far).for_each(|n| world.crash(*n));
+        world.run(40);
+        world.resume(1);
+        world.with(1, |node, now| node.handle_replaced(now, &other));
+        world.resume(2);
+        world.run(5);
+        assert_eq!([1, 3].map(|n| world.status(n, 2) == Some(MemberStatus::Up)), [true, false]);
+    }
 }
