@@ -167,4 +167,4 @@ pub(super) fn compare(der: &Der, key: &Arc<dyn SigningKey>) -> Result<(), rustls
 }
 
 /// The most certificates that a node shows: twice the longest chain that peers follow.
-const MOST_SHOWN: usize = 14;
+pub(super) const MOST_SHOWN: usize = 14;

@@ -105,7 +105,15 @@ fn rare(fault: &str) -> String {
     words.map_or_else(|| format!("is of no use: {}", excerpt()), ToOwned::to_owned)
 }
 
-/// What is wrong with the dates of an authority between a certificate and the one that nodes know.
+/// Returns whether a fault lies in how a certificate is written or signed.
+pub(super) fn is_of_form(error: &Error) -> bool {
+    let fault = format!("{error:?}");
+    ["UnsupportedCertVersion", "CriticalExtension", "UnsupportedSignatureAlgorithm"]
+        .iter()
+        .any(|it| fault.contains(it))
+}
+
+/// What is wrong with an authority between a certificate and the one that nodes know.
 #[derive(Debug, thiserror::Error)]
 #[error("{self:?}")]
 pub(super) struct Intermediate(pub(super) String);

@@ -46,6 +46,8 @@ struct State {
     later: Option<Arc<Keys>>,
     /// Says why what the files hold is not in use, if so.
     refused: Option<String>,
+    /// Says why a renewed certificate among `keys` is not shown although its time has come, if so.
+    passed_over: Option<String>,
     /// The addresses of the nodes whose identity it is, one for each host.
     nodes: Vec<Address>,
     /// Whether a client has it.
@@ -137,6 +139,7 @@ impl Identity {
             looked_at: Instant::now(),
             later: None,
             refused: None,
+            passed_over: None,
             nodes: Vec::new(),
             has_client: false,
         };
@@ -213,7 +216,7 @@ impl Identity {
     pub(crate) fn concerns(&self, own: &Address) -> Vec<String> {
         self.0.state.lock().note(own);
         let keys = self.keys();
-        let refused = self.0.state.lock().refused.clone();
+        let State { refused, passed_over, .. } = self.0.state.lock().clone();
         let weak = keys.weak_authorities().iter().map(|authority| {
             format!(
                 "this node takes no certificate of the authority {}: its RSA key has fewer than 2048 \
@@ -221,7 +224,7 @@ impl Identity {
                 authority.title()
             )
         });
-        let first = refused.into_iter().chain(weak);
+        let first = refused.into_iter().chain(passed_over).chain(weak);
         let Some(facts) = keys.facts() else { return first.collect() };
         let Faults { dialling, dialled } = match own.is_nowhere() {
             true => keys.faults().whoever_has_signed(),
@@ -314,7 +317,13 @@ impl Shared {
     /// Takes the certificates whose time has come, among those that were read.
     fn follow_dates(&self, state: &mut State) {
         state.looked_at = Instant::now();
-        if let Some(keys) = state.keys.chosen_anew().filter(|it| self.worse(it, state).is_none()) {
+        let next = state.keys.chosen_anew();
+        let why = next.as_ref().and_then(|it| self.worse(it, state));
+        let is_other = next.as_ref().is_some_and(|it| it.facts() != state.keys.facts());
+        state.passed_over = why.as_ref().filter(|_| is_other).map(|why| {
+            format!("another certificate for the key of this node is passed over: it {why}")
+        });
+        if let Some(keys) = next.filter(|_| why.is_none()) {
             state.keys = Arc::new(keys);
         }
         if let Some(later) = state.later.as_deref().and_then(Keys::chosen_anew) {
@@ -339,7 +348,7 @@ impl Shared {
                  peers refuse it on new links unless they have that one"
             );
         }
-        (state.keys, state.later) = (keys, None);
+        (state.keys, state.later, state.passed_over) = (keys, None, None);
         let dates = state.keys.facts().map(Facts::dates);
         tracing::info!(
             dates,

@@ -8,13 +8,14 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
     SignatureScheme,
 };
 
 use super::certificate::{self, Facts};
+use super::chain::MOST_SHOWN;
 use super::error_text::{self, Intermediate};
 
 /// The authorities whose certificates a node takes.
@@ -76,7 +77,7 @@ impl Authorities {
     }
 
     /// Tells a signature by a weak key, which is not even looked at, from one by another key than
-    /// that of the authority; and the dates of an intermediate authority from those of the
+    /// that of the authority; and the faults of an intermediate authority from those of the
     /// certificate itself.
     fn judge(
         &self,
@@ -84,19 +85,9 @@ impl Authorities {
         leaf: &CertificateDer<'_>,
         above: &[CertificateDer<'_>],
     ) -> Error {
-        if let Error::InvalidCertificate(
-            CertificateError::ExpiredContext { time, .. }
-            | CertificateError::NotValidYetContext { time, .. },
-        ) = error
-        {
-            let time = Duration::from_secs(time.as_secs());
-            let is_valid = certificate::read(leaf).is_some_and(|it| it.nearest_valid(time) == time);
-            return match error_text::of_certificate(&error).filter(|_| is_valid) {
-                Some(why) => {
-                    CertificateError::Other(OtherError(Arc::new(Intermediate(why)))).into()
-                }
-                None => error,
-            };
+        let why = error_text::of_certificate(&error);
+        if let Some(why) = why.filter(|_| self.lies_above(&error, leaf, above)) {
+            return CertificateError::Other(OtherError(Arc::new(Intermediate(why)))).into();
         }
         if error != CertificateError::BadSignature.into() {
             return error;
@@ -111,6 +102,30 @@ impl Authorities {
             true => CertificateError::Other(OtherError(Arc::new(WeakKey))).into(),
             false => error,
         }
+    }
+
+    /// Returns whether a fault is one that any certificate of a chain can have, and the first one
+    /// has not.
+    fn lies_above(
+        &self,
+        error: &Error,
+        leaf: &CertificateDer<'_>,
+        above: &[CertificateDer<'_>],
+    ) -> bool {
+        if let Error::InvalidCertificate(
+            CertificateError::ExpiredContext { time, .. }
+            | CertificateError::NotValidYetContext { time, .. },
+        ) = error
+        {
+            let time = Duration::from_secs(time.as_secs());
+            return certificate::read(leaf).is_some_and(|it| it.nearest_valid(time) == time);
+        }
+        let has_signed = |it: &CertificateDer<'_>| {
+            certificate::is_signed_by(leaf, it, &self.provider) == Some(true)
+        };
+        error_text::is_of_form(error)
+            && ParsedCertificate::try_from(leaf).is_ok()
+            && above.iter().take(MOST_SHOWN).any(has_signed)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, CustomExtension, DnType, IsCa, Issuer, KeyPair};
 use tellwire::transport::{Identity, Tls, Transport};
 
 const DAY: i64 = 24 * 60 * 60;
@@ -80,4 +80,32 @@ fn a_renewed_intermediate_that_is_of_no_use_ends_no_warning() {
     mid.0.is_ca = IsCa::ExplicitNoCa;
     let said = concerns(&node.showing(&[former, mid.signed(&root, LASTING)], &root));
     assert!(said.contains("expires soon") && said.contains("CA:TRUE"), "{said}");
+}
+
+#[test]
+fn what_is_wrong_with_an_intermediate_is_said_of_that() {
+    let (mut node, [root, mut mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
+    let mut unknown = CustomExtension::from_oid_content(&[1, 3, 9999, 1], vec![5, 0]);
+    unknown.set_criticality(true);
+    let said = |node: &Subject, mid: &Subject| {
+        concerns(&node.showing(&[node.signed(mid, LASTING), mid.signed(&root, LASTING)], &root))
+    };
+    mid.0.custom_extensions.push(unknown);
+    let of_mid = said(&node, &mid);
+    assert!(of_mid.contains("intermediate authority whose certificate has an ext"), "{of_mid}");
+    mid.0.custom_extensions.clear();
+    node.0.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let of_node = said(&node, &mid);
+    assert!(of_node.contains("this node is one of an authority"), "{of_node}");
+}
+
+#[test]
+fn a_renewed_certificate_that_is_passed_over_is_named() {
+    let (mut node, root) = (Subject::node(), Subject::authority("root"));
+    let former = node.signed(&root, [-DAY, DAY]);
+    node.0 = CertificateParams::new(["elsewhere".to_owned()]).unwrap();
+    let tls = node.showing(&[former, node.signed(&root, [2, 90 * DAY])], &root);
+    std::thread::sleep(Duration::from_secs(3));
+    let said = concerns(&tls);
+    assert!(said.contains("is passed over: it names") && said.contains("expires soon"), "{said}");
 }
