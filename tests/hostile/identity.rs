@@ -213,3 +213,19 @@ async fn nobody_takes_the_place_of_a_node_that_answers_at_its_address() {
     honest.asks(&target.node, 1).await;
     assert_eq!(target.node.associations().first().map(|it| it.activations), Some(1));
 }
+
+#[tokio::test]
+async fn the_last_dials_of_a_process_that_was_started_again_are_no_refusals() {
+    let target = Target::start().await;
+    let honest = Healthy::start().await;
+    honest.asks(&target.node, 1).await;
+    // So they wait for a node that stands still.
+    for _ in 0..3 {
+        let claims = Unique { address: honest.0.address().to_string(), uid: 7 };
+        let mut former = Raw::connect(&target.node, claims).await;
+        former.send(&former.hello().frame()).await;
+        former.finish().await;
+        former.ended().await;
+    }
+    assert_eq!(target.node.stats().handshakes_refused, 0);
+}

@@ -8,10 +8,12 @@
 use std::fmt::Display;
 use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
 
 use crate::address::{Address, UniqueAddress};
 use crate::association::control::{ASKING, ControlPdu, Hello, Refusal, VERSION, decode_pdu};
@@ -98,6 +100,8 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
             // Once, it may be the last dial of one that has ended since.
             let is_rival = core.is_rival(&hello.from);
             match core.doubt(&hello.from).await {
+                // The dials of a process outlast it while this one stands still.
+                Some(Refusal::StaleIncarnation) if has_hung_up(&mut reader) => return,
                 Some(refusal @ Refusal::StaleIncarnation) if is_rival => {
                     note_copied_address(&core, &hello, &remote);
                     return tell_refusal(&core, &mut writer, refusal).await;
@@ -162,6 +166,13 @@ async fn greet(
         Err(refusal) => Err(refusal),
     };
     Ok((hello, checked))
+}
+
+/// Returns whether a dialler that is to be refused waits for no answer any more.
+fn has_hung_up(reader: &mut LinkReader) -> bool {
+    let mut byte = [0];
+    let (mut read, mut context) = (ReadBuf::new(&mut byte), Context::from_waker(Waker::noop()));
+    Pin::new(reader).poll_read(&mut context, &mut read).is_ready() && read.filled().is_empty()
 }
 
 /// Counts and reports a link that has brought no Hello.
