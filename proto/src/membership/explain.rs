@@ -447,7 +447,7 @@ fn write_company(f: &mut fmt::Formatter<'_>, free: &[Address], asked: &[Address]
     write!(
         f,
         "{} {are} in no cluster either; forms one with them once they are enough, and all others are in \
-         none",
+         none, or have had their time to answer",
         list(free)
     )?;
     let missing: Vec<_> = asked.iter().filter(|it| !free.contains(it)).collect();

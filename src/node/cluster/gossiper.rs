@@ -446,7 +446,7 @@ impl Gossiper {
         }
         let stays = |node: &Member| !node.status().is_ending();
         self.is_given_up |= self.machine.gossip().member(from).is_some_and(stays);
-        if self.machine.phase() != Phase::Stopped(StopCause::Left) {
+        if !matches!(self.machine.phase(), Phase::Stopped(StopCause::Left | StopCause::Merged)) {
             tracing::info!(%from, "this node has heard of its end; the node that decided logs why");
         }
     }

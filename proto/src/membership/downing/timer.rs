@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::halves::Halves;
 use super::view::{View, ViewStatus};
 use super::{Decision, DownAll, DowningStrategy};
-use crate::address::UniqueAddress;
+use crate::address::{Address, UniqueAddress};
 use crate::membership::explain::list;
 
 /// The settings of downing: how long a node waits before it decides.
@@ -266,6 +266,26 @@ impl Downing {
         self.handle_stall(now);
         self.is_quarantined = false;
         Some(verdict).filter(|verdict| !verdict.nodes.is_empty())
+    }
+
+    /// Returns whether nodes that are in no cluster are a quorum of these members, with those that
+    /// were declared dead, and more than half without them. Then the others are no quorum.
+    pub(crate) fn is_quorum_back(&self, former: &View, company: &BTreeSet<Address>) -> bool {
+        let (role, (least, _)) = (self.strategy.counted_role(), self.strategy.counted_between());
+        let (mut back, mut lead) = (0, 0);
+        for member in former.members() {
+            if matches!(role, Some(role) if !member.roles.contains(role)) {
+                continue;
+            }
+            let is_here = company.contains(member.address.address());
+            if member.status.is_counted() {
+                lead += if is_here { 1 } else { -1 };
+            } else if member.status != ViewStatus::Down {
+                continue;
+            }
+            back += usize::from(is_here);
+        }
+        least > 0 && back >= least && lead > 0
     }
 
     /// Says why the strategy, as it is set, can keep no side of these members, if so.

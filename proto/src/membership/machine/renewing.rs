@@ -455,7 +455,7 @@ impl Membership {
             Decision::DownUnreachable => true,
             // A strategy that keeps nobody has ended all: more than half are then proof enough.
             Decision::DownAll => here * 2 > all,
-            _ => false,
+            _ => self.downing.is_quorum_back(former, company),
         }
     }
 

@@ -205,8 +205,20 @@ impl Membership {
         }
     }
 
-    /// Takes the news that this node's cluster gives itself up.
+    /// Ends the membership in a cluster that gives itself up.
     pub(super) fn take_move(&mut self, now: Instant, into: Card) {
+        let mut size = 0_usize;
+        for member in self.gossip.members() {
+            size += usize::from(member.status().takes_part());
+        }
+        let why = match into.stance {
+            Stance::Fixed => ", which has a member of the first version".to_owned(),
+            _ => format!(" ({} up)", into.size),
+        };
+        self.decided = Some(format!(
+            "the cluster of this node ({size} up) gives itself up for that of {}{why}",
+            into.speaker.address()
+        ));
         self.destination = Some(into);
         self.stop(now, StopCause::Merged);
     }
@@ -263,8 +275,7 @@ impl Membership {
             let (from, into) = (self.own.clone(), into.clone());
             self.send(&member, MembershipPdu::Move { from, cluster, into });
         }
-        self.destination = Some(into);
-        self.stop(now, StopCause::Merged);
+        self.take_move(now, into);
     }
 
     /// Takes the sign that a removed member goes on in a cluster of its own, in which this node was

@@ -84,7 +84,10 @@ impl Membership {
         }
         self.down_terminated(node);
         if self.may_be_removed() {
-            self.down_own("it has stood still, and a member that may have removed it meanwhile has begun anew");
+            self.down_own(&format!(
+                "it has stood still, and {}, which may have removed it meanwhile, has begun anew",
+                node.address()
+            ));
         }
     }
 

@@ -2,7 +2,7 @@
 //! partition.
 
 use super::*;
-use crate::membership::downing::{Alone, KeepOldest};
+use crate::membership::downing::{Alone, KeepOldest, StaticQuorum};
 
 /// What happens at some tenth of a second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -258,7 +258,10 @@ fn who_has_slept_and_finds_the_other_replaced_says_why_it_goes() {
         node.handle_replaced(now, &other);
         node.poll_decided()
     });
-    assert!(said.as_ref().is_some_and(|it| it.contains("has stood still")), "{said:?}");
+    assert!(
+        said.as_ref().is_some_and(|it| it.contains("still, and mem://Test@node:2")),
+        "{said:?}"
+    );
 }
 
 #[test]
@@ -325,5 +328,36 @@ fn most_of_a_data_centre_go_on_after_their_sleep_whoever_is_found_first() {
         world.resume(2);
         world.run(5);
         assert_eq!([1, 3].map(|n| world.status(n, 2) == Some(MemberStatus::Up)), [true, false]);
+    }
+}
+
+#[test]
+fn a_quorum_of_the_former_members_comes_together_although_each_has_declared_itself_dead() {
+    for (back, is_enough) in [(&[1, 2, 3][..], true), (&[1, 2], false)] {
+        let mut world = World::new();
+        for n in 1..=5 {
+            let quorum = Box::new(StaticQuorum::new(3.try_into().unwrap()));
+            world.launch(n, settings(), Profile::default(), quorum);
+            world.join(n, &[1]).unwrap();
+        }
+        world.run(20);
+        let other = world.nodes[&4].own().clone();
+        (1..=5).filter(|n| !back.contains(n)).for_each(|n| world.crash(n));
+        world.paused.extend(back);
+        world.cut_off(&[1, 2], &[2, 3]);
+        world.run(40);
+        for n in back {
+            world.resume(*n);
+            world.with(*n, |node, now| node.handle_replaced(now, &other));
+        }
+        world.run(10);
+        for n in back {
+            let own = UniqueAddress::new(address(*n), Uid::new(900 + u64::from(*n)));
+            world.with(*n, |node, now| node.handle_renewal(now, own));
+            assert_eq!(world.phase(*n), Phase::Joining);
+        }
+        world.heal();
+        world.run(15);
+        assert!(back.iter().all(|n| (world.phase(*n) == Phase::Member) == is_enough), "{back:?}");
     }
 }

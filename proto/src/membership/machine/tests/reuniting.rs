@@ -178,3 +178,23 @@ fn a_node_belongs_to_the_cluster_in_which_it_was_heard_of_last() {
     let islands = world.nodes[&1].explain(world.now).islands;
     assert!(matches!(&islands[..], [it] if it.cluster == next), "{islands:?}");
 }
+
+#[test]
+fn a_cluster_that_gives_itself_up_says_for_which_one_and_how_large_both_are() {
+    let (mut world, _) = apart();
+    hear(&mut world, Stance::Fixed);
+    let said = world.node(2).poll_decided().unwrap_or_default();
+    let words =
+        "(1 up) gives itself up for that of mem://Test@node:1, which has a member of the first";
+    assert!(said.contains(words), "{said}");
+
+    let (mut world, _) = apart();
+    world.heal();
+    world.with(2, |node, now| node.handle_join_as_member(now, vec![address(1)])).unwrap();
+    world.run(10);
+    let said = world.node(2).poll_decided().unwrap_or_default();
+    assert!(
+        said.ends_with("(1 up) gives itself up for that of mem://Test@node:1 (2 up)"),
+        "{said}"
+    );
+}
