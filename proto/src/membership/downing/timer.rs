@@ -292,8 +292,8 @@ impl Downing {
     pub(crate) fn flaw(&self, view: &View) -> Option<String> {
         let role = self.strategy.counted_role();
         let (least, most) = self.strategy.counted_between();
-        // Who is lost may be one that does not count, or is lost already.
-        let all_count = view.counted(role).count() == view.members().len();
+        // Who comes or goes changes the count, and who is lost already is weighed by the decision.
+        let all_count = view.counted(None).count() == view.members().len();
         let spare = usize::from(all_count && !view.awaits_decision());
         match (view.counted(role).count(), role) {
             (0, Some(role)) if view.counted(None).count() > 0 => {
@@ -302,6 +302,9 @@ impl Downing {
             (count, _) if count > most => {
                 Some(format!("the quorum for downing allows {most} at most (there are {count})"))
             }
+            (count @ 1.., Some(role)) if count < least + spare && count == least => Some(format!(
+                "the quorum for downing needs {least} at least (it counts {count}); only a member without the role `{role}` can be spared"
+            )),
             (count @ 1.., _) if count < least + spare => {
                 Some(format!("the quorum for downing needs {least} at least (it counts {count})"))
             }

@@ -4,6 +4,7 @@ use super::{
     Address, DetectorSettings, KeepMajority, Phase, Profile, SECOND, Uid, UniqueAddress, World,
     address, seeds, settings, unique,
 };
+use crate::membership::downing::StaticQuorum;
 use crate::membership::explain::{Island, IslandOutlook, SilentSeed, out_of_reach};
 use crate::membership::settings::Islands;
 
@@ -342,4 +343,20 @@ fn who_talks_no_more_is_not_greeted_since_that_would_dial_it() {
     world.chatter(2, 1);
     world.run(15);
     assert_eq!(world.islands(1), 0);
+}
+
+#[test]
+fn a_quorum_with_none_to_spare_is_named_also_beside_members_without_its_role() {
+    let mut world = World::new();
+    for (n, role, is_named) in
+        [(1, "db", false), (2, "db", true), (3, "web", true), (4, "db", false)]
+    {
+        let quorum = StaticQuorum::new(2.try_into().unwrap()).with_role("db");
+        let profile = Profile::default().with_roles([role.parse().unwrap()]).unwrap();
+        world.launch(n, settings(), profile, Box::new(quorum));
+        world.join(n, &[1]).unwrap();
+        world.run(15);
+        let said = world.nodes[&1].explain(world.now).problems().concat();
+        assert_eq!(said.contains("needs 2 at least (it counts 2); only"), is_named, "{n}: {said}");
+    }
 }
