@@ -502,6 +502,7 @@ impl Membership {
             MembershipPdu::HeartbeatReply(Beat { from, sequence, .. }) => {
                 self.heartbeats.handle_answer(now, &from, sequence);
                 self.take_findings(now);
+                self.weigh_offer(now);
             }
             MembershipPdu::Leave { node } => self.withdraw_join(&node),
             MembershipPdu::ExitingConfirmed { node } => self.confirm_exit(node),
@@ -509,7 +510,7 @@ impl Membership {
             // It will ask when it has found the way here.
             MembershipPdu::Returning { .. } => {}
             MembershipPdu::Offer { from, to, card, removed } => {
-                self.take_offer(now, &from, to, &card, removed);
+                self.take_offer(now, reuniting::Offer { from, to, card, removed });
             }
             MembershipPdu::Promise { to, card, .. } => self.take_promise(now, to, card),
             MembershipPdu::Move { into, .. } => self.take_move(now, into),

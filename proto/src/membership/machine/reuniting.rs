@@ -8,7 +8,9 @@
 //! ```
 //! A speaker that has offered its cluster promises nothing until that is answered, or too late; one
 //! that has promised offers nothing until the promise is over. So no two clusters give themselves
-//! up for each other, nor do several in a ring, however old what they know of each other is.
+//! up for each other, nor do several in a ring, however old what they know of each other is. It
+//! promises when the members that it monitors have answered since the offer came: a crash that is
+//! not noticed yet may end B, and would end A with it.
 //!
 //! *Twins* are two sides of one cluster that have both gone on and removed each other, as when a
 //! partition ends at the moment of the decision. Their speakers do not talk to each other any more,
@@ -34,6 +36,8 @@ use crate::membership::refusals::RefusedPdu;
 pub(super) struct Pledges {
     /// To whom it has offered its cluster, and when.
     offered: Option<(ClusterId, Instant)>,
+    /// The latest offer of another cluster, and the round of heartbeats that it waits for.
+    waiting: Option<(Offer, u64)>,
     /// Until when its cluster does not give itself up.
     promised: Option<Instant>,
     /// What this node knows, while its members stay the same, of removed ones that go on without
@@ -41,6 +45,15 @@ pub(super) struct Pledges {
     estranged: Option<Estranged>,
     /// The member that last said that it does not know this node.
     ghost: Option<Met>,
+}
+
+/// The offer of another cluster to give itself up for the cluster `to`.
+#[derive(Debug)]
+pub(super) struct Offer {
+    pub(super) from: UniqueAddress,
+    pub(super) to: ClusterId,
+    pub(super) card: Card,
+    pub(super) removed: Vec<(UniqueAddress, RemovalTime)>,
 }
 
 /// The other side of a cluster whose sides have removed each other.
@@ -162,19 +175,33 @@ impl Membership {
         }
     }
 
-    /// Takes the offer of another cluster to give itself up for the cluster `to`.
-    pub(super) fn take_offer(
-        &mut self,
-        now: Instant,
-        from: &UniqueAddress,
-        to: ClusterId,
-        card: &Card,
-        removed: Vec<(UniqueAddress, RemovalTime)>,
-    ) {
-        let Some(own) = self.card() else { return };
-        if own.cluster != to || own.speaker != self.own || !card.yields_to(&own) {
-            return self.send_card(from, own);
+    /// Takes the offer of another cluster to give itself up for this one.
+    pub(super) fn take_offer(&mut self, now: Instant, offer: Offer) {
+        // Where rounds are far apart, offers are made again before one has been held.
+        let round = match self.pledges.waiting.take() {
+            Some((_, round)) if self.heartbeats.round() <= round => round,
+            _ => self.heartbeats.round() + 1,
+        };
+        self.answer_offer(now, offer, round);
+    }
+
+    /// Answers the offer that waits for members, if they have shown that they live.
+    pub(super) fn weigh_offer(&mut self, now: Instant) {
+        if let Some((offer, round)) = self.pledges.waiting.take() {
+            self.answer_offer(now, offer, round);
         }
+    }
+
+    fn answer_offer(&mut self, now: Instant, offer: Offer, round: u64) {
+        let Some(own) = self.card() else { return };
+        if own.cluster != offer.to || own.speaker != self.own || !offer.card.yields_to(&own) {
+            return self.send_card(&offer.from, own);
+        }
+        if !self.pledges.has_promised(now) && !self.have_all_answered(round) {
+            self.pledges.waiting = Some((offer, round));
+            return;
+        }
+        let Offer { from, card, removed, .. } = offer;
         match self.pledges.offered(now) {
             // Each has offered itself to the other, from what it knew before.
             Some(cluster) if cluster == card.cluster && own.cluster < cluster => {
@@ -190,7 +217,19 @@ impl Membership {
             self.stamp();
         }
         let (own_node, to) = (self.own.clone(), card.cluster);
-        self.send(from, MembershipPdu::Promise { from: own_node, to, card: own });
+        self.send(&from, MembershipPdu::Promise { from: own_node, to, card: own });
+    }
+
+    /// Returns whether the full members that this node monitors in its data centre have answered
+    /// that round of heartbeats, or a later one.
+    fn have_all_answered(&self, round: u64) -> bool {
+        for member in self.view().neighbours() {
+            let has_answered = self.heartbeats.has_answered(member.node(), round);
+            if member.status().takes_part() && has_answered == Some(false) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Takes the promise of another cluster to stay: this one gives itself up.

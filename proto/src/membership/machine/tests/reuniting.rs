@@ -34,8 +34,27 @@ fn answer(world: &mut World, card: Card, to: ClusterId) -> Vec<MembershipPdu> {
 fn a_cluster_promises_to_stay_to_who_gives_itself_up_for_it() {
     let (mut world, card) = apart();
     let to = world.nodes[&1].cluster().unwrap();
+    assert_eq!(answer(&mut world, card.clone(), to), [], "its members have to answer first");
+    world.run(1);
     let answer = answer(&mut world, card, to);
     assert!(matches!(&answer[..], [MembershipPdu::Promise { .. }]), "{answer:?}");
+}
+
+#[test]
+fn no_cluster_gives_itself_up_for_one_whose_members_have_crashed_unnoticed() {
+    for (tenths, has_crashed) in (0..50).flat_map(|it| [(it, true), (it, false)]) {
+        let mut world = World::formed(&[1, 2, 3]);
+        world.start(4, &[4]);
+        if has_crashed {
+            world.crash(2);
+            world.crash(3);
+        }
+        world.run_for(Duration::from_millis(100 * tenths));
+        world.with(4, |node, now| node.handle_join_as_member(now, vec![address(1)])).unwrap();
+        world.run(if has_crashed { 30 } else { 1 });
+        let expected = if has_crashed { Phase::Member } else { Phase::Stopped(StopCause::Merged) };
+        assert_eq!(world.phase(4), expected, "after {tenths} tenths of a second");
+    }
 }
 
 #[test]
