@@ -195,6 +195,7 @@ impl AskError {
 fn where_to_look(reason: Reason) -> &'static str {
     match reason {
         Reason::HandshakeRefused => " (the log says why, as does `NodeEvent::HandshakeRefused`)",
+        Reason::Unreachable => " (the log says why, or `explain`)",
         _ => "",
     }
 }
@@ -204,6 +205,13 @@ debug_in_words!(ResolveError, TellError, AskError);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reason_that_has_no_room_for_its_cause_says_where_that_is() {
+        for reason in [Reason::HandshakeRefused, Reason::Unreachable] {
+            assert!(AskError::Failed(reason).to_string().contains("the log says why"), "{reason}");
+        }
+    }
 
     #[test]
     fn an_ask_that_surely_did_not_run_is_told_from_one_that_may_have() {

@@ -189,13 +189,15 @@ async fn of_two_nodes_with_one_uid_the_one_that_answers_at_its_address_is_let_in
 async fn nobody_takes_the_place_of_a_node_that_answers_at_its_address() {
     // In a quarter of that it is dialled for each who claims its place, one after the other.
     let set = |s: &mut Settings| s.association.handshake_timeout = 4 * raw::PATIENCE;
-    let target = Target::start_with(set).await;
+    let mut target = Target::start_with(set).await;
     let honest = Healthy::start().await;
     honest.asks(&target.node, 1).await;
     let claims = Unique { address: honest.0.address().to_string(), uid: 7 };
     let mut impostor = Raw::connect(&target.node, claims).await;
     impostor.send(&impostor.hello().frame()).await;
     assert_eq!(impostor.refused().await, Refusal::StaleIncarnation);
+    let said = target.event(|event| matches!(event, NodeEvent::HandshakeRefused { .. })).await;
+    assert!(said.to_string().contains("127.0.0.1: it advertises"), "the first time too: {said}");
     // Nor do many that claim it at once.
     let mut impostors = JoinSet::new();
     for uid in 8..40 {

@@ -323,3 +323,13 @@ async fn a_node_that_advertises_tls_and_listens_in_the_clear_says_so() {
         assert_eq!(count(&log, "listens in the clear"), lines);
     }
 }
+
+#[tokio::test]
+async fn a_node_that_never_got_in_does_not_say_that_it_has_left() {
+    let (log, _guard) = Log::start();
+    let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
+    let alone = node().standalone().start().await.unwrap();
+    let outside = node().seeds([alone.address()]).start().await.unwrap();
+    outside.cluster().leave().await.unwrap();
+    assert_eq!(["has left", "looks for no cluster"].map(|it| count(&log, it)), [0, 1]);
+}

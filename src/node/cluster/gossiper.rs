@@ -34,7 +34,7 @@ use crate::node::cluster::search::{
 use crate::node::cluster::view::{EventSummary, OwnMembership, loss};
 use crate::node::cluster::{ClusterCommand, HandleEnds};
 use crate::node::core::Core;
-use crate::node::observers::{EventStream, Observed, log_error};
+use crate::node::observers::{EventStream, Observed, log_error, log_over};
 use crate::node::peer::Peer;
 use crate::node::shutdown;
 use crate::settings::WhenDowned;
@@ -629,7 +629,12 @@ impl Gossiper {
             view.update(own, summary)
         });
         for (number, event) in (first..).zip(events) {
-            log(event);
+            match (event, self.machine.cluster()) {
+                (ClusterEvent::Stopped(StopCause::Left), None) => {
+                    log_over("this node looks for no cluster any more");
+                }
+                _ => log(event),
+            }
             // A send fails only when nobody listens.
             drop(self.ends.events.send((number, event.clone())));
         }

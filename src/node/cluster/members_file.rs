@@ -33,7 +33,7 @@ use crate::node::cluster::seeds::{SeedError, SeedRules};
 use crate::node::cluster::seeds_file::{LONGEST, SeedsFile};
 use crate::node::core::Core;
 use crate::node::errands::Errands;
-use crate::node::observers::log_over;
+use crate::node::observers::{log_over, log_trouble};
 
 /// What a node remembers of its last cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -165,17 +165,28 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
         ErrorKind::NotFound => Ok(()),
         _ => Err(error),
     })?;
+    let mut is_taken_over = false;
     let written = private().create_new(true).open(&beside).and_then(|mut file| {
         if let Ok(old) = fs::metadata(path) {
-            let may_overwrite = || File::options().write(true).open(path).is_ok();
-            if !inherit(&file, &old)? && may_overwrite() {
-                return Err(io::Error::other("another file would not have its owner and group"));
+            if !inherit(&file, &old)? {
+                if File::options().write(true).open(path).is_ok() {
+                    return Err(io::Error::other(
+                        "another file would not have its owner and group",
+                    ));
+                }
+                is_taken_over = true;
             }
         }
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&beside, path)
     });
+    if is_taken_over && written.is_ok() {
+        log_trouble(&format!(
+            "{} is written anew, and cannot keep its owner and group",
+            shown(path)
+        ));
+    }
     written.inspect_err(|_| {
         // Half of one would only take room.
         drop(fs::remove_file(&beside));

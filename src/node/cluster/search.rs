@@ -196,8 +196,10 @@ pub(crate) fn unproven(core: &Core, state: &ClusterState) -> Vec<NodeEvent> {
         }
         NodeEvent::HandshakeRefused { peer: None, why, .. } => {
             // That a node gets in says nothing of a client on its machine.
-            !why.ends_with(OF_CLIENT)
-                && links.iter().any(|link| link.began > at && may_be_at(link.peer.host(), why))
+            let is_mending = |link: &LastLink| {
+                !link.is_of_outsider && link.began > at && may_be_at(link.peer.host(), why)
+            };
+            !why.ends_with(OF_CLIENT) && links.iter().any(is_mending)
         }
         _ => false,
     };

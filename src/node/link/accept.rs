@@ -97,12 +97,10 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
     match heard {
         Ok((hello, Ok(shown))) => {
             seat.keep();
-            // Once, it may be the last dial of one that has ended since.
-            let is_rival = core.is_rival(&hello.from);
             match core.doubt(&hello.from).await {
                 // The dials of a process outlast it while this one stands still.
                 Some(Refusal::StaleIncarnation) if has_hung_up(&mut reader) => return,
-                Some(refusal @ Refusal::StaleIncarnation) if is_rival => {
+                Some(refusal @ Refusal::StaleIncarnation) if core.is_rival(&hello.from) => {
                     note_copied_address(&core, &hello, &remote);
                     return tell_refusal(&core, &mut writer, refusal).await;
                 }

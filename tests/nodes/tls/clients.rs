@@ -75,6 +75,24 @@ async fn a_certificate_for_clients_makes_no_member_though_it_names_the_host() {
 }
 
 #[tokio::test]
+async fn a_link_with_a_certificate_for_clients_mends_no_refusal_of_its_machine() {
+    let (authority, other) = (Authority::new("the shop"), Authority::new("another shop"));
+    let ada = member(&authority, &[]).await;
+    let mut events = ada.events();
+    let stranger = builder(authority.identity_of(&other.issue(&["127.0.0.1"])));
+    let stranger = stranger.seeds([ada.address()]).start().await.unwrap();
+    event(&mut events, |it| matches!(it, NodeEvent::HandshakeRefused { .. }).then_some(())).await;
+    stranger.shutdown(Duration::ZERO).await;
+    let issued = authority.issue_with(&["127.0.0.1"], |params| {
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    });
+    let laptop = builder(authority.identity_of(&issued)).standalone().start().await.unwrap();
+    assert_eq!(ask(&laptop, &double(&ada)).await, Ok(Doubled(8)));
+    let said = ada.cluster().explain().await.unwrap().to_string();
+    assert!(said.contains("signed by no authority"), "{said}");
+}
+
+#[tokio::test]
 async fn a_certificate_for_clients_does_not_take_the_place_of_a_member_that_is_away() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
