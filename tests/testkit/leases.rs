@@ -107,8 +107,9 @@ async fn the_younger_one_of_two_goes_on_when_the_older_one_crashes_as_soon_as_th
             sleep(Duration::from_secs(60)).await;
             assert!(cluster.goes_on(1, 2), "nothing is decided");
             let explained = cluster.network.node(1).unwrap().cluster().explain().await.unwrap();
-            let words = "the leases of the test are away";
+            let words = "and entities stop on this side: the leases of the test are away";
             assert!(explained.to_string().contains(words), "{explained}");
+            assert_eq!(explained.downing, None, "nobody knows what will be decided");
             cluster.ways[1].set_away(false);
         }
         let took = until("it to go on", || cluster.goes_on(1, 1)).await;

@@ -86,7 +86,8 @@ async fn two_clusters_that_are_too_small_become_one_and_say_that_in_one_line() {
     sleep(2 * LONG).await;
     assert!(network.nodes().iter().all(|node| node.cluster().members().len() == 3));
     let said = said(&network, 2).await;
-    assert!(matches!(&said[..], [it] if it.contains("`minimum` (3 of 4)")), "{said:#?}");
+    let words = "`minimum` (3 of 4; singletons wait for that)";
+    assert!(matches!(&said[..], [it] if it.ends_with(words)), "{said:#?}");
 }
 
 #[tokio::test(start_paused = true)]

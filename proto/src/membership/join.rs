@@ -543,6 +543,24 @@ impl Joiner {
         }
     }
 
+    /// Says which seeds keep this node from forming a cluster, since members have refused it.
+    pub(super) fn awaited_seeds(&self, now: Instant) -> Option<String> {
+        let mut silent = Vec::new();
+        for seed in self.other_seeds() {
+            if !self.has_heard(now, seed) {
+                silent.push(seed);
+            }
+        }
+        let is_waiting = self.is_unlike && (self.goes_by_file() || self.is_first());
+        (is_waiting && !silent.is_empty()).then(|| {
+            format!(
+                "members with other settings have refused it, so however many are there, all seeds \
+                 have to say that they are in no cluster (not yet: {})",
+                list(&silent)
+            )
+        })
+    }
+
     /// Returns the seeds other than this node.
     pub(super) fn other_seeds(&self) -> impl Iterator<Item = &Address> {
         self.seeds.iter().filter(|seed| **seed != self.own)
@@ -579,7 +597,7 @@ impl Joiner {
             }
             Stage::Asking { since, free, .. } => Some(JoinProgress::Asking {
                 seeds: self.other_seeds().cloned().collect(),
-                refused: free.len(),
+                refused: self.answers.free(now).filter(|seed| free.contains(seed)).count(),
                 attempt: self.attempts,
                 // While members answer, that time begins anew again and again.
                 forms_in: self.forms_at(*since).filter(|_| !self.hears_members(now)).map(left),
@@ -779,6 +797,14 @@ mod tests {
         let (mut joiner, _) = begin(1, &[1, 1]);
         assert_eq!(steps(&mut joiner), [JoinStep::Form]);
         assert_eq!(joiner.poll_timeout(), None);
+    }
+
+    #[test]
+    fn a_seed_is_said_to_be_in_no_cluster_only_while_it_says_so() {
+        let (mut joiner, now) = begin(2, &[1, 2]);
+        joiner.handle_nack(now, &unique(1));
+        let said = |seconds| joiner.progress(now + SECOND * seconds).unwrap().to_string();
+        assert_eq!([1, 20].map(|it| said(it).contains("1 of them is in no")), [true, false]);
     }
 
     #[test]

@@ -71,7 +71,8 @@ impl HalvesAsker {
             }
             Some(Ok((_, Err(error)))) => {
                 let failure = format!(
-                    "the cluster is in halves, and the lease that decides cannot be asked for: {error}"
+                    "the cluster is in halves, and the lease that decides cannot be asked for, so \
+                     singletons and entities stop on this side: {error}"
                 );
                 if self.failure.is_none() {
                     log_trouble(&failure);

@@ -63,7 +63,8 @@ impl Explanation {
         let kept = self.turned_away.iter().filter(|(_, why)| !is_said(why));
         add(kept.map(|(who, why)| self.kept_out(who, why)).collect());
         add(self.islands.iter().filter(|it| it.lasts()).map(Island::wrong).collect());
-        add(self.waiting.iter().filter(waits).map(|it| it.wrong(self.lack.as_deref())).collect());
+        let lack = self.lack_and_who_waits();
+        add(self.waiting.iter().filter(waits).map(|it| it.wrong(lack.as_deref())).collect());
         let are_too_few = self.waiting.iter().any(|it| it.reason == WaitReason::TooFewMembers);
         let follows = |it: &str| are_too_few && NOT_UP.iter().any(|words| it.contains(words));
         let mut remarks =
@@ -72,6 +73,18 @@ impl Explanation {
         all.extend(remarks.by_ref().take(MOST_REMARKS).cloned().map(Wrong::from));
         all.extend(left_out(more + remarks.count()).map(Wrong::from));
         all
+    }
+
+    /// Says how far the members are from the minimum, and what has no line since it follows.
+    #[inline]
+    fn lack_and_who_waits(&self) -> Option<String> {
+        let who = match NOT_UP.map(|words| self.remarks.iter().any(|it| it.contains(words))) {
+            [false, false] => return self.lack.clone(),
+            [true, false] => "singletons",
+            [false, true] => "entities",
+            [true, true] => "singletons and entities",
+        };
+        Some(format!("{}; {who} wait for that", self.lack.as_ref()?))
     }
 
     /// Returns whether a remark only says that an actor runs on a member that cannot be reached,

@@ -187,6 +187,8 @@ pub struct Membership {
     far_loss_at: Option<Instant>,
     /// Since when enough of them are there to form a cluster without the others.
     can_form_since: Option<Instant>,
+    /// How long this node leaves that to others from then on.
+    turn: Duration,
     /// What this node has gone by when it formed a cluster in place of a former one.
     claim: Option<renewing::Claim>,
     /// The first round of heartbeats after it has stood still for long enough to be removed, until
@@ -285,6 +287,7 @@ impl Membership {
             former_centres: Vec::new(),
             former_leavers: Vec::new(),
             can_form_since: None,
+            turn: Duration::ZERO,
             claim: None,
             woke_in: None,
             replaced: Vec::new(),

@@ -318,8 +318,8 @@ impl Membership {
         // It takes that long to be sure of those that do not answer, and the others may begin
         // later.
         let turn = self.settings.join.ask_interval.saturating_mul(2 * ANSWERS_HOLD);
-        let turn = turn.saturating_mul(company.before).saturating_add(company.patience);
-        if now.saturating_duration_since(since) >= turn {
+        self.turn = turn.saturating_mul(company.before).saturating_add(company.patience);
+        if now.saturating_duration_since(since) >= self.turn {
             let claim = |former| Claim { former, company: company.nodes };
             self.claim = self.joiner.former_cluster().map(claim);
             self.form(now);

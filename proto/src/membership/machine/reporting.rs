@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use super::Membership;
+use super::{Membership, Phase};
 use crate::address::UniqueAddress;
 use crate::membership::convergence::Perspective;
 use crate::membership::downing::Cause;
 use crate::membership::explain::{
     Accusation, AccusationEffect, Explanation, Forecast, JoinProgress, LostDataCentre, WaitReason,
-    Waiting,
+    Waiting, seconds,
 };
 use crate::membership::leader;
 use crate::membership::member::{Member, MemberStatus};
@@ -29,10 +29,18 @@ impl Membership {
         let obstacles = view.obstacles();
         let mut remarks = self.probations(now);
         self.joiner.add_uncounted(now, &mut remarks);
+        if let (Some(since), Phase::Joining) = (self.can_form_since, self.phase) {
+            let time = seconds(self.turn.saturating_sub(now.saturating_duration_since(since)));
+            remarks
+                .push(format!("enough are there: it forms a cluster in {time}, if no other does"));
+        }
         let joining = self.joiner.progress(now);
         let refused = self.refused.get(&self.own).cloned().filter(|(by, _)| {
             self.is_still_refused(now) && !self.joiner.is_refusal_over(now, by.address())
         });
+        if refused.is_none() && joining.is_some() {
+            remarks.extend(self.joiner.awaited_seeds(now));
+        }
         if self.is_member() && view.neighbours().nth(1).is_some() {
             if let Some(flaw) = self.downing.flaw(&self.downing_view(now)) {
                 remarks.push(format!("all members go as soon as one is lost: {flaw}"));
@@ -64,7 +72,8 @@ impl Membership {
             removed: self.gossip.shared_tombstones().clone(),
             missing: self.missing(now),
             waiting: self.waiting(&view),
-            downing: self.forecast(now),
+            // Of halves, nobody knows before the lease has answered.
+            downing: self.forecast(now).filter(|_| self.downing.poll_halves().is_none()),
             refusals: self.refusals.clone(),
             remarks,
             detection_time: self.detection_time(),

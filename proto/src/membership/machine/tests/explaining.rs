@@ -360,3 +360,45 @@ fn a_quorum_with_none_to_spare_is_named_also_beside_members_without_its_role() {
         assert_eq!(said.contains("needs 2 at least (it counts 2); only"), is_named, "{n}: {said}");
     }
 }
+
+/// Starts a node again whose file has these members; the first three are the seeds.
+fn start_by_file(world: &mut World, n: u16, former: &[u16], own: super::ClusterSettings) {
+    let (cluster, former) = (world.nodes[&n].cluster().unwrap(), seeds(former));
+    world.launch(n, own, Profile::default(), Box::new(KeepMajority::default()));
+    world
+        .with(n, |node, now| node.handle_remembered(now, seeds(&[1, 2, 3]), cluster, former))
+        .unwrap();
+}
+
+#[test]
+fn who_was_refused_for_its_settings_says_which_seeds_it_waits_for_since() {
+    let mut world = World::formed(&[1, 2, 3, 4, 5]);
+    let mut other = settings();
+    other.heartbeat.interval *= 2;
+    for n in [5, 4, 3] {
+        start_by_file(&mut world, n, &[1, 2, 3, 4, 5], other.clone());
+        world.run(20);
+    }
+    world.crash(1);
+    world.run(6);
+    let said = |world: &World| world.nodes[&5].explain(world.now).problems().concat();
+    assert!(!said(&world).contains("all seeds"), "the refusal says it: {}", said(&world));
+    start_by_file(&mut world, 2, &[1, 2], other);
+    world.run(60);
+    let words =
+        format!("all seeds have to say that they are in no cluster (not yet: {})", address(1));
+    assert!(said(&world).contains(&words), "{}", said(&world));
+}
+
+#[test]
+fn who_waits_for_its_turn_to_form_a_cluster_says_how_long() {
+    let mut world = World::formed(&[1, 2, 3, 4, 5]);
+    world.paused.extend(1..=5);
+    for n in [3, 4, 5] {
+        world.paused.remove(&n);
+        start_by_file(&mut world, n, &[1, 2, 3, 4, 5], settings());
+    }
+    world.run(2);
+    let said = world.nodes[&4].explain(world.now).problems().concat();
+    assert!(said.contains("enough are there: it forms a cluster in 1"), "{said}");
+}
