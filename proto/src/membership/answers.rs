@@ -13,6 +13,7 @@ use litemap::LiteMap;
 
 use super::card::{Card, MOST_CONTACTS};
 use super::cluster_id::ClusterId;
+use super::sets::set_of;
 use crate::address::{Address, UniqueAddress};
 
 /// What a node that looks for a cluster has heard.
@@ -147,7 +148,7 @@ impl Answers {
 
     /// Returns the members of clusters it has heard of that it would have to reach, and does not.
     pub(super) fn missing(&self, now: Instant) -> BTreeSet<&Address> {
-        self.cards.keys().flat_map(|cluster| self.missing_of(now, *cluster)).collect()
+        set_of(self.cards.keys().flat_map(|cluster| self.missing_of(now, *cluster)))
     }
 
     /// Returns what a cluster has said of itself, if a member of it has answered this node lately.

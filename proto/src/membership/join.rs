@@ -40,6 +40,7 @@ use super::event::JoinRefusal;
 use super::explain::{JoinProgress, list};
 use super::returning::{Company, Returning};
 use super::seed_list::SeedList;
+use super::sets::set_of;
 use super::settings::JoinSettings;
 use crate::address::{Address, UniqueAddress};
 
@@ -656,10 +657,9 @@ impl Joiner {
     /// Returns whom to ask: the seeds, in their order, then the others that this node knows.
     fn asked(&self) -> Vec<Address> {
         let mut asked: Vec<_> = self.other_seeds().chain(&self.names).cloned().collect();
-        let seeds: BTreeSet<_> = asked.iter().cloned().collect();
+        let seeds = set_of(asked.iter().cloned());
         let former = self.returning.iter().flat_map(Returning::former);
-        let others: BTreeSet<_> =
-            former.chain(self.answers().contacts()).chain(&self.left_there).collect();
+        let others = set_of(former.chain(self.answers().contacts()).chain(&self.left_there));
         asked.extend(others.into_iter().filter(|it| !seeds.contains(*it)).cloned());
         asked
     }

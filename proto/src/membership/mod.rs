@@ -133,6 +133,7 @@ mod removals;
 mod returning;
 mod ring;
 mod send_queue;
+mod sets;
 mod shared;
 mod strangers;
 mod united;

@@ -1,6 +1,5 @@
 //! Joining: this node into a cluster, and other nodes into this one.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::downing::has_vote;
@@ -16,6 +15,7 @@ use crate::membership::pdu::{Admission, FIRST_PROOF, MembershipPdu, SharedSettin
 use crate::membership::profile::Profile;
 use crate::membership::refusals::RefusedPdu;
 use crate::membership::send_queue::PendingSend;
+use crate::membership::sets::set_of;
 use crate::membership::vector_clock::NodeKey;
 
 impl Membership {
@@ -348,7 +348,7 @@ impl Membership {
         let is_away =
             |at: &&Address| !self.gossip.members().any(|it| is_same_place(it.node().address(), at));
         let former = self.lost.iter().chain(self.left_lately(now)).filter(is_away);
-        let known: BTreeSet<_> = self.joiner.other_seeds().chain(former).collect();
+        let known = set_of(self.joiner.other_seeds().chain(former));
         let unknown: Vec<_> =
             known.into_iter().filter(|address| !is_member(address)).cloned().collect();
         // A member of another cluster may have become one of this one.

@@ -1,7 +1,6 @@
 //! Nodes that are no members, and that an operator may want to be: [`Missing`] ones, and those that
 //! are turned away.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::joining::MOST_REFUSED;
@@ -14,6 +13,7 @@ use crate::membership::explain::Missing;
 use crate::membership::member::MemberStatus;
 use crate::membership::pdu::{Admission, MembershipPdu};
 use crate::membership::returning::Returning;
+use crate::membership::sets::set_of;
 use crate::membership::shared::SharedSettings;
 
 /// The last question of a node with other settings.
@@ -185,7 +185,7 @@ impl Membership {
         }
         let members = self.gossip.members().map(|member| member.node().address());
         let removed = self.gossip.tombstones().map(|(removed, _)| removed.address());
-        let mut here: BTreeSet<_> = members.chain(removed).collect();
+        let mut here = set_of(members.chain(removed));
         let mut missing: Vec<_> = former
             .former()
             .filter(|node| !here.contains(node) && !self.departed.contains(node))

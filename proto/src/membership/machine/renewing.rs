@@ -16,6 +16,7 @@ use crate::membership::event::{ClusterEvent, StopCause};
 use crate::membership::explain::list;
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::returning::{Company, Returning};
+use crate::membership::sets::set_of;
 
 impl Membership {
     /// Returns when this node, whose membership has ended, should begin anew; never after it has
@@ -446,7 +447,7 @@ impl Membership {
             return here == all;
         }
         let missing = former.members().iter().filter(|member| !is_here(member));
-        let missing = missing.map(|member| member.address.clone()).collect();
+        let missing = set_of(missing.map(|member| member.address.clone()));
         // Nobody knows whose strategy the former cluster had, and each may keep another side.
         if here * 2 <= all && self.joiner.has_met_unlike() {
             return false;
@@ -495,7 +496,7 @@ fn addresses_of(
 ) -> BTreeSet<Address> {
     let members = former.into_iter().chain(centres).flat_map(View::members);
     let staying = members.filter(|member| member.status != ViewStatus::Exiting);
-    staying.chain(leavers).map(|member| member.address.address().clone()).collect()
+    set_of(staying.chain(leavers).map(|member| member.address.address().clone()))
 }
 
 /// Returns whether a member counted when the membership ended; that it was downed itself may be why
