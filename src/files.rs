@@ -5,7 +5,7 @@
 //!
 //! Floor 0.
 
-use std::fs::{File, Metadata, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
 
@@ -19,9 +19,10 @@ pub(crate) fn private() -> OpenOptions {
     options
 }
 
-/// Gives a file the owner, the group and the mode of the one whose place it is to take; returns
+/// Gives a file the owner, the group and the rights of the one whose place it is to take; returns
 /// whether this process may do all that. Another group gets none of the rights of the old one.
-pub(crate) fn inherit(file: &File, old: &Metadata) -> io::Result<bool> {
+pub(crate) fn inherit(file: &File, from: &Path) -> io::Result<bool> {
+    let old = from.metadata()?;
     #[cfg(unix)]
     {
         use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
@@ -30,12 +31,33 @@ pub(crate) fn inherit(file: &File, old: &Metadata) -> io::Result<bool> {
         let has_group = new.gid() == old.gid() || fchown(file, None, Some(old.gid())).is_ok();
         let mode = if has_group { old.mode() } else { old.mode() & !0o070 };
         // While it is still this process's own.
+        #[cfg(target_os = "linux")]
+        inherit_acl(file, from)?;
         file.set_permissions(PermissionsExt::from_mode(mode))?;
         let has_owner = new.uid() == old.uid() || fchown(file, Some(old.uid()), None).is_ok();
         Ok(has_group && has_owner)
     }
     #[cfg(not(unix))]
     file.set_permissions(old.permissions()).map(|()| true)
+}
+
+/// Gives a file the access control list of another, or none. Without the list, the mode would give
+/// its group all that the list allows to anybody.
+#[cfg(target_os = "linux")]
+fn inherit_acl(file: &File, from: &Path) -> io::Result<()> {
+    use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
+    use rustix::io::Errno;
+
+    let mut list = vec![0; LONGEST_ACL];
+    match getxattr(from, ACL, &mut list[..]) {
+        Ok(length) => Ok(fsetxattr(file, ACL, &list[..length], XattrFlags::empty())?),
+        Err(Errno::NODATA) => match fremovexattr(file, ACL) {
+            Ok(()) | Err(Errno::NODATA | Errno::NOTSUP) => Ok(()),
+            Err(error) => Err(error.into()),
+        },
+        Err(Errno::NOTSUP) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Names a file in errors and in the log. What leads nowhere and looks like a secret may be one
@@ -57,12 +79,50 @@ fn may_be_secret(path: &Path) -> bool {
         || (!text.contains('.') && is_long() && !first().is_some_and(Path::exists))
 }
 
+/// Where Linux keeps the access control list of a file.
+#[cfg(target_os = "linux")]
+const ACL: &str = "system.posix_acl_access";
+/// The most bytes that it keeps there.
+#[cfg(target_os = "linux")]
+const LONGEST_ACL: usize = 64 * 1024;
 /// Bytes between two slashes from which on a text is taken for a secret.
 pub(crate) const SHORTEST_SECRET: usize = 16;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_file_that_takes_the_place_of_another_is_open_to_the_same_users() {
+        use rustix::fs::{XattrFlags, getxattr, setxattr};
+
+        // Its owner and user 1000 may read and write, and nobody else: tag, rights and id of each.
+        let rules = [(1, 6, u32::MAX), (2, 6, 1_000), (4, 0, u32::MAX), (16, 6, u32::MAX)];
+        let mut list = 2_u32.to_le_bytes().to_vec();
+        for (tag, rights, id) in rules.into_iter().chain([(32_u8, 0_u8, u32::MAX)]) {
+            list.extend([tag, 0, rights, 0].into_iter().chain(id.to_le_bytes()));
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let make = |name: &str| private().create(true).open(folder.path().join(name)).unwrap();
+        let list_of = |name: &str| {
+            let mut read = [0; 64];
+            let length = getxattr(folder.path().join(name), ACL, &mut read).ok()?;
+            Some(read[..length].to_vec())
+        };
+        let set = |path: &Path, name| setxattr(path, name, &list, XattrFlags::empty());
+        drop((make("plain"), make("listed")));
+        if set(&folder.path().join("listed"), ACL).is_err() {
+            // This file system has none.
+            return;
+        }
+        // New files begin with that of their folder.
+        set(folder.path(), "system.posix_acl_default").unwrap();
+        for old in ["plain", "listed"] {
+            assert!(inherit(&make("new"), &folder.path().join(old)).unwrap());
+            assert_eq!(list_of("new"), list_of(old), "{old}");
+        }
+    }
 
     #[test]
     fn a_secret_in_place_of_a_path_is_not_shown_and_a_missing_file_is() {

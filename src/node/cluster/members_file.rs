@@ -167,15 +167,9 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     })?;
     let mut is_taken_over = false;
     let written = private().create_new(true).open(&beside).and_then(|mut file| {
-        if let Ok(old) = fs::metadata(path) {
-            if !inherit(&file, &old)? {
-                if File::options().write(true).open(path).is_ok() {
-                    return Err(io::Error::other(
-                        "another file would not have its owner and group",
-                    ));
-                }
-                is_taken_over = true;
-            }
+        is_taken_over = path.exists() && !inherit(&file, path)?;
+        if is_taken_over && File::options().write(true).open(path).is_ok() {
+            return Err(io::Error::other("another file would not have its owner and group"));
         }
         file.write_all(text.as_bytes())?;
         file.sync_all()?;

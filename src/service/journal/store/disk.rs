@@ -90,7 +90,7 @@ impl Disk for PathBuf {
         // What a crash has left there may have any mode.
         self.clear();
         let file = private().create_new(true).open(&beside)?;
-        if !inherit(&file, &fs::metadata(self)?)? {
+        if !inherit(&file, self)? {
             let path = self.display();
             tracing::warn!(%path, "the store is written anew, and cannot keep its owner and group");
         }
