@@ -548,15 +548,16 @@ impl Joiner {
     pub(super) fn awaited_seeds(&self, now: Instant) -> Option<String> {
         let mut silent = Vec::new();
         for seed in self.other_seeds() {
-            if !self.has_heard(now, seed) {
+            if !self.has_heard(now, seed) || self.is_first() && self.unlike.contains(seed) {
                 silent.push(seed);
             }
         }
         let is_waiting = self.is_unlike && (self.goes_by_file() || self.is_first());
+        let alike = if self.is_first() { ", and have its settings" } else { "" };
         (is_waiting && !silent.is_empty()).then(|| {
             format!(
                 "members with other settings have refused it, so however many are there, all seeds \
-                 have to say that they are in no cluster (not yet: {})",
+                 have to say that they are in no cluster{alike} (not yet: {})",
                 list(&silent)
             )
         })
@@ -681,7 +682,10 @@ impl Joiner {
                 self.unlike.iter().for_each(|node| _ = company.nodes.remove(node));
             }
             // A file may be old, so it counts for nothing against those who have refused this node.
-            let misses_seed = self.seeds.iter().any(|seed| !company.nodes.contains(seed));
+            // A seed with other settings is no company, and says all the same that it is in none.
+            let is_odd = |seed| self.unlike.contains(seed) && self.has_heard(now, seed);
+            let misses_seed =
+                self.seeds.iter().any(|seed| !company.nodes.contains(seed) && !is_odd(seed));
             if self.goes_by_file() && (self.is_unproven || self.is_unlike && misses_seed) {
                 company.nodes.clear();
             }

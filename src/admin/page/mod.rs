@@ -239,7 +239,7 @@ async fn ready(State(shown): State<Arc<Shown>>) -> (StatusCode, String) {
     // All states come together, whichever is named here.
     match timeout(STATES_WITHIN, node.state::<()>("any").when_ready()).await {
         Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
-        Err(_) => unready("it does not have the shared states yet"),
+        Err(_) => unready("it has not compared its shared states with another member yet"),
     }
 }
 

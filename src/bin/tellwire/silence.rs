@@ -29,7 +29,9 @@ impl Silence {
             Self::Unproven(why[start..].to_owned())
         } else if is_not_allowed(error) {
             Self::Closed(
-                "`.admin(…)` in the program lets neither members nor this command ask".to_owned(),
+                "`.admin(…)` there does not let this command ask, nor members, unless the node \
+                 that was asked is none of them any more"
+                    .to_owned(),
             )
         } else if why.contains("scheme `quic`") {
             Self::Closed("this command does not speak QUIC".to_owned())

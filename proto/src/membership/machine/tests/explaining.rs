@@ -391,6 +391,24 @@ fn who_was_refused_for_its_settings_says_which_seeds_it_waits_for_since() {
 }
 
 #[test]
+fn a_seed_that_has_refused_most_members_holds_them_up_no_more_once_it_is_in_no_cluster() {
+    for odd in [1, 3] {
+        let mut world = World::formed(&[1, 2, 3, 4, 5]);
+        let (mut other, rest) = (settings(), Vec::from_iter((1..=5).filter(|n| *n != odd)));
+        other.heartbeat.interval *= 2;
+        world.paused.extend(&rest);
+        for n in &rest {
+            world.paused.remove(n);
+            start_by_file(&mut world, *n, &[1, 2, 3, 4, 5], other.clone());
+        }
+        world.run(2);
+        start_by_file(&mut world, odd, &[1, 2, 3, 4, 5], settings());
+        world.run(60);
+        world.assert_agreed(&rest);
+    }
+}
+
+#[test]
 fn who_waits_for_its_turn_to_form_a_cluster_says_how_long() {
     let mut world = World::formed(&[1, 2, 3, 4, 5]);
     world.paused.extend(1..=5);
