@@ -217,6 +217,34 @@ async fn nobody_takes_the_place_of_a_node_that_answers_at_its_address() {
 }
 
 #[tokio::test]
+async fn nobody_takes_the_place_of_a_node_in_the_middle_of_its_handshake() {
+    for are_at_once in [false, true] {
+        let set = |s: &mut Settings| s.association.handshake_timeout = 4 * raw::PATIENCE;
+        // The smaller address chooses the link, and this one does not get to it.
+        let (target, honest) = loop {
+            let (target, honest) = (Target::start_with(set).await, Healthy::start().await);
+            if honest.0.address() < target.node.address() {
+                break (target, honest);
+            }
+        };
+        let claims = |uid| Unique { address: honest.0.address().to_string(), uid };
+        let uid = honest.0.unique_address().uid().get();
+        let mut first = Raw::connect(&target.node, claims(uid)).await;
+        let mut copy = Raw::connect(&target.node, claims(7)).await;
+        first.send(&first.hello().frame()).await;
+        if !are_at_once {
+            first.welcomed().await;
+        }
+        copy.send(&copy.hello().frame()).await;
+        if matches!(copy.control().await, Some(Control::Welcome(_))) {
+            copy.try_send(&Control::Activate { generation: 1, received: 0 }.frame()).await;
+            while !matches!(copy.control().await, Some(Control::Activate { .. }) | None) {}
+        }
+        honest.asks(&target.node, 1).await;
+    }
+}
+
+#[tokio::test]
 async fn the_last_dials_of_a_process_that_was_started_again_are_no_refusals() {
     let target = Target::start().await;
     let honest = Healthy::start().await;

@@ -798,6 +798,7 @@ async fn who_was_given_the_address_of_a_member_stays_out_while_that_one_does_not
     door.handle().refuse();
     let before = seed.stats().handshakes_refused;
     until("more attempts", || seed.stats().handshakes_refused >= before + 2).await;
+    says_that(&seed, has(format!("it advertises {at}, and does not answer there"))).await;
     assert!(copy.cluster().members().is_empty());
     assert!(seed.cluster().members().iter().any(|it| *it.node() == first));
 

@@ -244,7 +244,7 @@ pub enum Refusal {
     OwnAddress,
     /// Another incarnation has the dialler's address: a later one, or one that still answers there.
     #[error(
-        "another node has this address: one that has started since, or that still answers there"
+        "another node has this address, or had it last: the one that dials is older, or does not answer there"
     )]
     StaleIncarnation,
     /// The dialler's incarnation is quarantined.

@@ -450,6 +450,22 @@ impl Association {
         self.actions.pop_front()
     }
 
+    /// Returns the incarnation of the peer if there is a link to it, be it in its handshake. A
+    /// Hello of another one may end that incarnation for good.
+    #[doc(hidden)]
+    pub fn linked(&self) -> Option<Uid> {
+        let uid = self.peer?.uid;
+        let is_linked = match &self.state {
+            State::Up(_) | State::Draining(_) => true,
+            State::Pending(Pending { outgoing, incoming }) => {
+                matches!(outgoing, Some(link) if matches!(link.phase, DialPhase::Welcomed(_)))
+                    || matches!(incoming, Some(link) if link.uid == uid)
+            }
+            State::Idle | State::Backoff { .. } => false,
+        };
+        is_linked.then_some(uid)
+    }
+
     /// Returns the state, as snapshots show it.
     pub fn state(&self) -> AssociationState {
         match &self.state {

@@ -22,6 +22,7 @@ use crate::frame::{self, ClusterFrame, FrameFault};
 use crate::node::core::Core;
 use crate::node::error::ResolveError;
 use crate::node::link::dial::places;
+use crate::node::link::doubt::Doubt;
 use crate::node::link::{HANDSHAKE_LIMIT, proof};
 use crate::node::observers::log_own_fault;
 use crate::node::observers::{Counters, LogLimit, OF_CLIENT, OF_POSER};
@@ -97,17 +98,13 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
     match heard {
         Ok((hello, Ok(shown))) => {
             seat.keep();
-            match core.doubt(&hello.from).await {
+            let beside = core.linked_at(hello.from.address());
+            if let Some(doubt) = core.doubt(&hello.from, peer_names.is_some()).await {
                 // The dials of a process outlast it while this one stands still.
-                Some(Refusal::StaleIncarnation) if has_hung_up(&mut reader) => return,
-                Some(refusal @ Refusal::StaleIncarnation) if core.is_rival(&hello.from) => {
-                    note_copied_address(&core, &hello, &remote);
-                    return tell_refusal(&core, &mut writer, refusal).await;
+                if !matches!(doubt, Doubt::Uid) && has_hung_up(&mut reader) {
+                    return;
                 }
-                Some(refusal) => {
-                    return refuse(&core, &mut writer, Some((&hello, &remote)), refusal).await;
-                }
-                None => {}
+                return refuse_doubted(&core, &mut writer, (&hello, &remote), doubt).await;
             }
             if shown == Shown::Other {
                 note_other_secret(&core, &hello, &remote);
@@ -124,12 +121,12 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
                 caller,
                 is_local,
             };
-            hand_over(core, AcceptedLink { hello, new }).await;
+            hand_over(core, AcceptedLink { hello, beside, new }).await;
         }
         Ok((hello, Err(refusal))) => {
             note_own_dial(&core, &hello);
             if refusal == Refusal::OwnAddress && hello.to == *core.address() {
-                note_copied_address(&core, &hello, &remote);
+                note_copied_address(&core, &hello, &remote, ANOTHER_ANSWERS);
                 return tell_refusal(&core, &mut writer, refusal).await;
             }
             refuse(&core, &mut writer, Some((&hello, &remote)), refusal).await;
@@ -210,12 +207,25 @@ fn note_other_secret(core: &Core, hello: &Hello, remote: &str) {
     }
 }
 
-/// Reports a node at whose address another one answers, unless it is this one, which looks there.
-fn note_copied_address(core: &Core, hello: &Hello, remote: &str) {
+/// Refuses a dialler that is not who it says. One with the address of another is named by its host.
+async fn refuse_doubted(core: &Core, writer: &mut LinkWriter, from: (&Hello, &str), doubt: Doubt) {
+    let heard = match doubt {
+        Doubt::AnotherAnswers => ANOTHER_ANSWERS,
+        Doubt::NobodyAnswers => "and does not answer there",
+        Doubt::Uid | Doubt::Taken => {
+            return refuse(core, writer, Some(from), doubt.refusal()).await;
+        }
+    };
+    note_copied_address(core, from.0, from.1, heard);
+    tell_refusal(core, writer, doubt.refusal()).await;
+}
+
+/// Reports a node that is not at its address, unless it is this one, which looks there.
+fn note_copied_address(core: &Core, hello: &Hello, remote: &str, heard: &str) {
     if hello.from != core.local() {
         Counters::add(&core.observers.counters.handshakes_refused, 1);
         let at = hello.from.address().endpoint();
-        alarm(core, remote, &format_args!("it advertises {at}, where another node answers"));
+        alarm(core, remote, &format_args!("it advertises {at}, {heard}"));
     }
 }
 
@@ -326,7 +336,7 @@ async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
                 ResolveError::Stopped => Refusal::Stopping,
                 _ => Refusal::TooManyPeers,
             };
-            let AcceptedLink { hello, mut new } = accepted;
+            let AcceptedLink { hello, mut new, .. } = accepted;
             let why = with_caller(&core, &hello, new.caller.as_deref().unwrap_or_default(), &error);
             report(&core, Some(&hello), &refusal, why);
             return tell_refusal(&core, &mut new.writer, refusal).await;
@@ -463,6 +473,7 @@ impl HelloError {
     }
 }
 
+const ANOTHER_ANSWERS: &str = "where another node answers";
 /// What is said of a dialler whose first frame is larger than any Hello.
 const UNKNOWN_PROTOCOL: &str = "the peer speaks another protocol than that of nodes";
 /// The wait after the first accept error; it doubles with each further one.

@@ -5,7 +5,8 @@
 //! it keeps no uid from anybody, and its address as long as its link is there.
 //!
 //! Where nobody answers, the later one is taken for a restart; unless the earlier one only stands
-//! still, or the two were seen to run at the same time.
+//! still, the two were seen to run at the same time, or the later one has shown no certificate
+//! where a member had to.
 
 use std::mem::take;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use super::HANDSHAKE_LIMIT;
 use super::accept::read_frame;
 use super::dial::dial;
-use crate::address::{Address, UniqueAddress};
+use crate::address::{Address, Uid, UniqueAddress};
 use crate::association::control::{ControlPdu, Refusal};
 use crate::frame::{self, ClusterFrame, FrameFault};
 use crate::node::clock::now;
@@ -36,48 +37,85 @@ enum Heard {
     Failure(String),
 }
 
+/// Why a dialler is not taken for who it says.
+#[derive(Clone, Copy)]
+pub(super) enum Doubt {
+    /// Another node has its uid.
+    Uid,
+    /// Another incarnation has its address, as far as can be told.
+    Taken,
+    /// That one answers there, or has done so and stands still.
+    AnotherAnswers,
+    /// It has to answer there to take the place of that one, and nobody does.
+    NobodyAnswers,
+}
+
+impl Doubt {
+    pub(super) fn refusal(self) -> Refusal {
+        if matches!(self, Self::Uid) { Refusal::UidTaken } else { Refusal::StaleIncarnation }
+    }
+}
+
 impl Core {
-    /// Returns why a node that has dialled this one is not who it says, if that is so.
-    pub(super) async fn doubt(&self, dialler: &UniqueAddress) -> Option<Refusal> {
+    /// Returns why a node that has dialled this one, with a certificate or without, is not who it
+    /// says, if that is so.
+    pub(super) async fn doubt(&self, dialler: &UniqueAddress, is_named: bool) -> Option<Doubt> {
         if let Some(holder) = self.uid_holder(dialler) {
-            let answers = self.answers(dialler).await == Some(true);
-            let is_right = answers && self.release_uid(&holder).await;
-            return if is_right { None } else { Some(self.refuse_uid(&holder, dialler)) };
+            if self.answers(dialler).await == Some(true) && self.release_uid(&holder).await {
+                return None;
+            }
+            self.refuse_uid(&holder, dialler);
+            return Some(Doubt::Uid);
         }
-        self.is_taken(dialler).await.then_some(Refusal::StaleIncarnation)
+        let at = dialler.address();
+        let last = || self.peers.view(at, |peer| peer.view().peer.as_ref().map(|it| it.uid()));
+        let known = self.linked_at(at).or_else(|| last().flatten())?;
+        let known = Some(UniqueAddress::new(at.clone(), known)).filter(|it| it != dialler)?;
+        let is_unproven = !is_named && self.privacy(at.scheme()) == Some(Privacy::Encrypted);
+        self.weigh(dialler, &known, is_unproven).await
     }
 
-    /// Returns whether another incarnation has the address of a node, as far as can be told.
-    async fn is_taken(&self, dialler: &UniqueAddress) -> bool {
-        let (at, is_rival) = (dialler.address(), self.is_rival(dialler));
-        let known = self.peers.view(at, |peer| peer.view().peer.clone()).flatten();
-        let Some(known) = known.filter(|known| known != dialler) else { return false };
-        let may_run = || is_rival || self.live_incarnation(at).as_ref() == Some(&known);
-        if !may_run() {
-            return false;
+    /// Returns why a dialler does not take the place of the incarnation that is known, if so.
+    async fn weigh(
+        &self,
+        dialler: &UniqueAddress,
+        known: &UniqueAddress,
+        is_unproven: bool,
+    ) -> Option<Doubt> {
+        let at = dialler.address();
+        let is_rival = self.peers.view(at, |peer| peer.view().rival) == Some(Some(dialler.uid()));
+        let is_member = self.gossip.is_member(known);
+        let has_to_answer = is_rival || is_unproven && is_member;
+        let is_linked = || self.linked_at(at) == Some(known.uid());
+        if !is_rival && !is_member && !is_linked() {
+            return None;
         }
         if at.is_nowhere() {
             // A client that is started again has another address.
-            return true;
+            return Some(Doubt::Taken);
         }
-        match self.dial_back_in_turn(&known).await {
+        let is_taken = match self.dial_back_in_turn(known).await {
+            Some(Heard::Node(node)) if node == *dialler => false,
             Some(Heard::Node(node)) => {
-                if node == known {
+                if node == *known {
                     self.peers.view(at, |peer| peer.view().rival = Some(dialler.uid()));
                 }
-                node != *dialler
+                return Some(Doubt::AnotherAnswers);
             }
+            Some(Heard::Nothing) if is_rival => return Some(Doubt::AnotherAnswers),
+            Some(_) if has_to_answer => return Some(Doubt::NobodyAnswers),
             // Had its process ended, its system would have ended the link too.
-            Some(Heard::Nothing) => may_run(),
-            Some(Heard::Refusal(_) | Heard::Failure(_)) => is_rival,
+            Some(Heard::Nothing) => is_linked(),
+            Some(Heard::Refusal(_) | Heard::Failure(_)) => false,
             // Two that have begun anew at the same time would wait for each other for ever.
-            None => is_rival || !self.peers.is_called_back(at),
-        }
+            None => has_to_answer || is_linked() && !self.peers.is_called_back(at),
+        };
+        is_taken.then_some(Doubt::Taken)
     }
 
-    /// Returns whether a node has claimed an address before, while another one answered there.
-    pub(super) fn is_rival(&self, node: &UniqueAddress) -> bool {
-        self.peers.view(node.address(), |peer| peer.view().rival) == Some(Some(node.uid()))
+    /// Returns the incarnation at an address with which there is a link, be it in its handshake.
+    pub(super) fn linked_at(&self, at: &Address) -> Option<Uid> {
+        self.peers.view(at, |peer| peer.view().linked).flatten()
     }
 
     /// Dials a node back. If others want to do that, or too much else is dialled, it waits for its

@@ -220,8 +220,13 @@ impl Driver {
     }
 
     fn accepted(&mut self, accepted: AcceptedLink) {
+        let AcceptedLink { hello, beside, new } = accepted;
+        let linked = self.machine.linked();
+        if linked.is_some() && linked != beside && linked != Some(hello.from.uid()) {
+            // Another one has come meanwhile. At the next dial it is found out who answers there.
+            return;
+        }
         let link = self.machine.new_link();
-        let AcceptedLink { hello, new } = accepted;
         let is_member = self.core.gossip.is_member(&hello.from);
         self.peer.view().note_dialler(&hello.from, new.peer_names.as_ref(), is_member);
         self.start(link, new);
@@ -292,6 +297,7 @@ impl Driver {
             tracing::debug!(peer = %self.peer.address, ?action, "association");
             self.act(action);
         }
+        self.peer.view().linked = self.machine.linked();
         let state = self.machine.state();
         self.reporter().state(state, self.machine.last_why());
         // One whose link has broken is away while it is dialled anew.

@@ -80,6 +80,8 @@ pub(crate) enum Shown {
 /// A link that the peer dialled, with what was read of it behind the Hello.
 pub(crate) struct AcceptedLink {
     pub(crate) hello: Hello,
+    /// The incarnation that had a link when this one was let in.
+    pub(crate) beside: Option<Uid>,
     pub(crate) new: NewLink,
 }
 

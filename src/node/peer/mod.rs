@@ -99,6 +99,8 @@ pub(crate) struct AssociationView {
     pub(crate) answered: Option<UniqueAddress>,
     /// Which other one has claimed that address meanwhile, and so is no restart of it.
     pub(crate) rival: Option<Uid>,
+    /// Which incarnation has a link, be it in its handshake.
+    pub(crate) linked: Option<Uid>,
     /// When the peer has last said that another node has the address of this one.
     pub(crate) knows_other_at: Option<Instant>,
     /// Who the peer has proved to be, on its last link.
@@ -484,6 +486,7 @@ impl Default for AssociationView {
             up_since: None,
             answered: None,
             rival: None,
+            linked: None,
             knows_other_at: None,
             peer_names: None,
             client: None,
