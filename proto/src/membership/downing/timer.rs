@@ -525,7 +525,7 @@ impl ViewChange {
         if before.difference(&after).any(is_alive) {
             return Self::Return;
         }
-        if !after.is_subset(&before) {
+        if !after.is_subset(&before) || old.is_some_and(|old| has_lost_unmissed(old, new)) {
             return Self::Loss;
         }
         let (before, after) = (old.map_or_else(BTreeSet::new, View::troubled), new.troubled());
@@ -543,6 +543,18 @@ impl ViewChange {
         let mut statuses = new.members().iter().map(|member| (&member.address, member.status));
         if statuses.any(is_news) { Self::Membership } else { Self::None }
     }
+}
+
+/// Returns whether a member that counted is Down before anybody has missed it, as when it is started
+/// again at once. It is lost like one that crashes, and no sign of unrest.
+fn has_lost_unmissed(old: &View, new: &View) -> bool {
+    for member in old.members() {
+        let is_down = new.status(&member.address) == Some(ViewStatus::Down);
+        if is_down && member.status.is_counted() && !old.accused().any(|it| *it == member.address) {
+            return true;
+        }
+    }
+    false
 }
 
 /// The scaled wait of a cluster of 100.

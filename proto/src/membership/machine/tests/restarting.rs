@@ -361,3 +361,18 @@ fn a_quorum_of_the_former_members_comes_together_although_each_has_declared_itse
         assert!(back.iter().all(|n| (world.phase(*n) == Phase::Member) == is_enough), "{back:?}");
     }
 }
+
+#[test]
+fn a_restart_late_in_a_partial_partition_only_puts_the_decision_off() {
+    for after in 3..=13 {
+        let mut world = World::formed(&[1, 2, 3, 4, 5]);
+        world.cut_off(&[1, 2], &[3, 4]);
+        world.run(after);
+        let former = world.nodes[&5].own().clone();
+        world.start(5, &[1, 2]);
+        (1..=4).for_each(|n| world.with(n, |node, now| node.handle_replaced(now, &former)));
+        world.run(60);
+        let stay = [1, 2, 3, 4].map(|n| world.phase(n) == Phase::Member);
+        assert_eq!(stay, [true, true, false, false], "after {after} s");
+    }
+}
