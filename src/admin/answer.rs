@@ -241,6 +241,10 @@ pub(super) fn why_not_ready(node: &Node) -> String {
                     true => "as it was told to leave",
                     false => "by `cluster.when_downed`",
                 };
+                let phase = match node.cluster().state().cluster() {
+                    Some(_) => phase.to_string(),
+                    None => "in no cluster".to_owned(),
+                };
                 format!("it is {phase}; it stays out until it is started again, {why}")
             }
             _ => format!("it is {}", node.cluster().phase()),

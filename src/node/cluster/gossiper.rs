@@ -384,7 +384,7 @@ impl Gossiper {
             forms_in.take_if(|_| obstacle.is_some());
         }
         explanation.remarks.extend(obstacle);
-        explanation.remarks.extend(self.one_way.remarks(&self.core));
+        explanation.remarks.extend(self.one_way.remark(&self.core));
         explanation.remarks.extend(advice(&self.core, explanation.joining.as_ref()));
         explanation.remarks.extend(concerns(&self.core, &explanation));
         explanation.remarks.extend(self.machine.waits_for_proof().then(|| UNPROVEN.to_owned()));
@@ -607,6 +607,11 @@ impl Gossiper {
         for event in events {
             if let Some(member) = loss(event) {
                 self.lost.note(member.node());
+            }
+            if let ClusterEvent::Downed(member) | ClusterEvent::Removed { member, .. } = event {
+                if let Some(peer) = self.core.peers.get(member.node().address()) {
+                    peer.view().has_had_member = true;
+                }
             }
         }
         let state = self.machine.state();

@@ -12,6 +12,7 @@ use litemap::LiteMap;
 
 use crate::address::UniqueAddress;
 use crate::membership::Member;
+use crate::membership::explain::list;
 use crate::membership::machine::Membership;
 use crate::node::clock::now;
 use crate::node::core::Core;
@@ -101,11 +102,25 @@ impl OneWay {
         }
     }
 
-    /// Says which members do not answer at their addresses.
-    pub(crate) fn remarks(&self, core: &Core) -> impl Iterator<Item = String> {
-        let holds = |node: &UniqueAddress| runs(core, node) && !core.was_dialled(node);
-        let failing = self.doubted.iter().filter(|(_, (failures, _))| *failures >= FAILURES);
-        failing.filter(move |(node, _)| holds(node)).map(|(node, (_, why))| words(node, why))
+    /// Says which members do not answer at their addresses. Of several, this node may be the cause.
+    pub(crate) fn remark(&self, core: &Core) -> Option<String> {
+        let (mut failing, mut last) = (Vec::new(), None);
+        for (node, (failures, why)) in self.doubted.iter() {
+            if *failures >= FAILURES && runs(core, node) && !core.was_dialled(node) {
+                failing.push(node.address());
+                last = Some((node, why));
+            }
+        }
+        let (node, why) = last?;
+        Some(match failing.len() {
+            1 => words(node, why),
+            _ => format!(
+                "{} cannot dial the members {}, which run: see the firewalls on its way out, and \
+                 what they advertise ({why})",
+                core.address(),
+                list(&failing)
+            ),
+        })
     }
 }
 
@@ -115,8 +130,8 @@ fn runs(core: &Core, node: &UniqueAddress) -> bool {
 
 fn words(node: &UniqueAddress, why: &str) -> String {
     format!(
-        "the member {} runs, and does not answer at that address, so nodes that come later stay \
-         out: see what it advertises, and firewalls in between ({why})",
+        "the member {} runs, and does not answer at that address, so nodes that come later may \
+         stay out: see what it advertises, and firewalls in between ({why})",
         node.address()
     )
 }

@@ -12,7 +12,7 @@ use crate::membership::member::MemberStatus;
 use crate::membership::state::ClusterState;
 use crate::node::clock::now;
 use crate::node::core::Core;
-use crate::node::observers::{OF_CLIENT, caller};
+use crate::node::observers::{NOBODY_ANSWERS, OF_CLIENT, caller};
 use crate::node::peer::input::DialError;
 use crate::node::peer::{AssociationView, Peer};
 
@@ -197,7 +197,9 @@ pub(crate) fn unproven(core: &Core, state: &ClusterState) -> Vec<NodeEvent> {
         NodeEvent::HandshakeRefused { peer: None, why, .. } => {
             // That a node gets in says nothing of a client on its machine.
             let is_mending = |link: &LastLink| {
-                !link.is_of_outsider && link.began > at && may_be_at(link.peer.host(), why)
+                let is_its = why.ends_with(&format!("{}, {NOBODY_ANSWERS}", link.peer.endpoint()));
+                let is_its = is_its || may_be_at(link.peer.host(), why);
+                !link.is_of_outsider && link.began > at && is_its
             };
             !why.ends_with(OF_CLIENT) && links.iter().any(is_mending)
         }

@@ -25,7 +25,7 @@ use crate::node::link::dial::places;
 use crate::node::link::doubt::Doubt;
 use crate::node::link::{HANDSHAKE_LIMIT, proof};
 use crate::node::observers::log_own_fault;
-use crate::node::observers::{Counters, LogLimit, OF_CLIENT, OF_POSER};
+use crate::node::observers::{Counters, LogLimit, NOBODY_ANSWERS, OF_CLIENT, OF_POSER};
 use crate::node::peer::input::{
     AcceptedLink, Input, LinkReader, LinkWriter, NewLink, Shown, check_names, listed,
 };
@@ -211,7 +211,7 @@ fn note_other_secret(core: &Core, hello: &Hello, remote: &str) {
 async fn refuse_doubted(core: &Core, writer: &mut LinkWriter, from: (&Hello, &str), doubt: Doubt) {
     let heard = match doubt {
         Doubt::AnotherAnswers => ANOTHER_ANSWERS,
-        Doubt::NobodyAnswers => "and does not answer there",
+        Doubt::NobodyAnswers => NOBODY_ANSWERS,
         Doubt::Uid | Doubt::Taken => {
             return refuse(core, writer, Some(from), doubt.refusal()).await;
         }

@@ -86,8 +86,11 @@ impl Core {
         let is_rival = self.peers.view(at, |peer| peer.view().rival) == Some(Some(dialler.uid()));
         let is_member = self.gossip.is_member(known);
         let has_to_answer = is_rival || is_unproven && is_member;
+        // What is told to a member that has gone waits for the next one there.
+        let is_heir =
+            is_unproven && self.peers.view(at, |it| it.view().has_had_member) == Some(true);
         let is_linked = || self.linked_at(at) == Some(known.uid());
-        if !is_rival && !is_member && !is_linked() {
+        if !is_rival && !is_member && !is_heir && !is_linked() {
             return None;
         }
         if at.is_nowhere() {
@@ -106,9 +109,10 @@ impl Core {
             Some(_) if has_to_answer => return Some(Doubt::NobodyAnswers),
             // Had its process ended, its system would have ended the link too.
             Some(Heard::Nothing) => is_linked(),
+            Some(_) if is_heir => return Some(Doubt::NobodyAnswers),
             Some(Heard::Refusal(_) | Heard::Failure(_)) => false,
             // Two that have begun anew at the same time would wait for each other for ever.
-            None => has_to_answer || is_linked() && !self.peers.is_called_back(at),
+            None => has_to_answer || is_heir || is_linked() && !self.peers.is_called_back(at),
         };
         is_taken.then_some(Doubt::Taken)
     }

@@ -20,7 +20,7 @@ pub(crate) use self::counters::Counters;
 pub use self::counters::RoundTrips;
 use self::letter_lines::LetterLines;
 pub(crate) use self::log_limit::LogLimit;
-pub(crate) use self::refusals::{OF_CLIENT, OF_POSER, for_people};
+pub(crate) use self::refusals::{NOBODY_ANSWERS, OF_CLIENT, OF_POSER, for_people};
 pub use self::streams::{DeadLetterStream, EventStream, Observed};
 pub(crate) use self::streams::{Publisher, Subscription};
 use crate::address::{Address, Uid};

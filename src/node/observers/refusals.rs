@@ -12,6 +12,9 @@ pub(crate) const OF_CLIENT: &str = "; it is a client";
 /// The same for one that has proved nothing, and names the address of another node.
 pub(crate) const OF_POSER: &str = "; that address is another node's";
 
+/// The same for one that has to answer at the address in front of this.
+pub(crate) const NOBODY_ANSWERS: &str = "and does not answer there";
+
 /// Returns an event as people are told it: a refused client goes by its host, since its address is
 /// another one each time, and so does who poses as another node.
 pub(crate) fn for_people(event: &NodeEvent) -> Cow<'_, NodeEvent> {

@@ -101,6 +101,8 @@ pub(crate) struct AssociationView {
     pub(crate) rival: Option<Uid>,
     /// Which incarnation has a link, be it in its handshake.
     pub(crate) linked: Option<Uid>,
+    /// Whether one was a member, and has gone.
+    pub(crate) has_had_member: bool,
     /// When the peer has last said that another node has the address of this one.
     pub(crate) knows_other_at: Option<Instant>,
     /// Who the peer has proved to be, on its last link.
@@ -487,6 +489,7 @@ impl Default for AssociationView {
             answered: None,
             rival: None,
             linked: None,
+            has_had_member: false,
             knows_other_at: None,
             peer_names: None,
             client: None,

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::{ask, builder, double, node};
 use crate::common::pki::Authority;
 use crate::common::words::Words;
-use crate::common::{Double, Doubled, SYSTEM, event, patient, until, within};
+use crate::common::{Double, Doubled, LONG, SYSTEM, event, patient, until, within};
 
 #[tokio::test]
 async fn whatever_a_client_says_no_membership_ends_and_it_gets_none() {
@@ -121,7 +121,14 @@ async fn a_certificate_for_clients_does_not_take_the_place_of_a_member_that_is_a
 }
 
 #[tokio::test]
-async fn who_shows_no_certificate_does_not_take_the_place_of_a_member_that_is_away() {
+async fn who_shows_no_certificate_does_not_take_the_place_of_a_member_that_is_away_or_gone() {
+    // Without time it does not leave, so it is a member for some seconds more.
+    for time in [Duration::ZERO, LONG] {
+        assert!(!takes_the_place_of_who_shuts_down(time).await, "{time:?}");
+    }
+}
+
+async fn takes_the_place_of_who_shuts_down(time: Duration) -> bool {
     let authority = Authority::new("the shop");
     let open = Tls::new(authority.identity(&["127.0.0.1"])).allow_anonymous_clients();
     let ada = Node::builder(SYSTEM).listen("tls://127.0.0.1:0").settings(patient()).transport(open);
@@ -130,8 +137,8 @@ async fn who_shows_no_certificate_does_not_take_the_place_of_a_member_that_is_aw
     let stranger = authority.identity_of(&Authority::new("another").issue(&["127.0.0.1"]));
     let stranger = builder(stranger).advertise(bob.listens_on().to_string());
     let stranger = stranger.standalone().start().await.unwrap();
-    // It does not leave, so it is a member for some seconds more.
-    bob.shutdown(Duration::ZERO).await;
+    bob.shutdown(time).await;
+    until("it to be gone", || time.is_zero() || ada.cluster().members().len() == 1).await;
     let mut events = ada.events();
     stranger.resolve(double(&ada)).unwrap().tell(&Double(4)).unwrap();
     let is_let_in = event(&mut events, |event| match event {
@@ -141,7 +148,7 @@ async fn who_shows_no_certificate_does_not_take_the_place_of_a_member_that_is_aw
         NodeEvent::AssociationUp { peer, .. } if peer == stranger.unique_address() => Some(true),
         _ => None,
     });
-    assert!(!is_let_in.await);
+    is_let_in.await
 }
 
 #[tokio::test]
