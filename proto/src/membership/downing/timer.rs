@@ -545,8 +545,8 @@ impl ViewChange {
     }
 }
 
-/// Returns whether a member that counted is Down before anybody has missed it, as when it is started
-/// again at once. It is lost like one that crashes, and no sign of unrest.
+/// Returns whether a member that counted is Down before anybody has missed it, as when it is
+/// started again at once. It is lost like one that crashes, and no sign of unrest.
 fn has_lost_unmissed(old: &View, new: &View) -> bool {
     for member in old.members() {
         let is_down = new.status(&member.address) == Some(ViewStatus::Down);
