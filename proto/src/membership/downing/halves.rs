@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use super::{Decision, DowningStrategy, View};
 use crate::address::UniqueAddress;
 use crate::hash;
+use crate::membership::sets::set_of;
 
 /// The strategy that another one is where a lease decides between halves; with the id of the
 /// lease's engine, if that has one.
@@ -73,7 +74,7 @@ impl Halves {
         if won == lost {
             return None;
         }
-        let members: BTreeSet<_> = view.counted(None).map(|it| it.address.clone()).collect();
+        let members = set_of(view.counted(None).map(|it| it.address.clone()));
         let mut names = vec![name(&members), name(before)];
         names.dedup();
         let side = members.iter().filter(|member| view.is_reachable(member));

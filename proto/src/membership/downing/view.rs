@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 pub use self::table::Marks;
 use self::table::Table;
 use crate::address::UniqueAddress;
+use crate::membership::sets::set_of;
 
 /// Where a member is in its life, as far as downing cares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -504,9 +505,9 @@ impl View {
     fn mutual(&self) -> BTreeSet<&UniqueAddress> {
         let mut rows: Vec<_> = self.rows.iter().collect();
         loop {
-            let observers: BTreeSet<_> = rows.iter().map(|row| &row.observer).collect();
-            let subjects: BTreeSet<_> = rows.iter().map(|row| &row.subject).collect();
-            let both: BTreeSet<_> = observers.intersection(&subjects).copied().collect();
+            let observers = set_of(rows.iter().map(|row| &row.observer));
+            let subjects = set_of(rows.iter().map(|row| &row.subject));
+            let both = set_of(observers.intersection(&subjects).copied());
             let before = rows.len();
             rows.retain(|row| both.contains(&row.observer) && both.contains(&row.subject));
             if rows.len() == before {
