@@ -25,15 +25,12 @@ pub(crate) fn inherit(file: &File, from: &Path) -> io::Result<bool> {
     let old = from.metadata()?;
     #[cfg(unix)]
     {
-        use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+        use std::os::unix::fs::{MetadataExt, fchown};
 
         let new = file.metadata()?;
         let has_group = new.gid() == old.gid() || fchown(file, None, Some(old.gid())).is_ok();
-        let mode = if has_group { old.mode() } else { old.mode() & !0o070 };
         // While it is still this process's own.
-        #[cfg(target_os = "linux")]
-        inherit_acl(file, from)?;
-        file.set_permissions(PermissionsExt::from_mode(mode))?;
+        inherit_rights(file, from, old.mode(), has_group)?;
         let has_owner = new.uid() == old.uid() || fchown(file, Some(old.uid()), None).is_ok();
         Ok(has_group && has_owner)
     }
@@ -41,21 +38,43 @@ pub(crate) fn inherit(file: &File, from: &Path) -> io::Result<bool> {
     file.set_permissions(old.permissions()).map(|()| true)
 }
 
-/// Gives a file the access control list of another, or none. Without the list, the mode would give
-/// its group all that the list allows to anybody.
+/// Gives a file the rights of another, which has this mode; those of the group if it is the same.
+#[cfg(unix)]
+fn inherit_rights(file: &File, from: &Path, mode: u32, has_group: bool) -> io::Result<()> {
+    // Beside a list, the bits of the group are the most that it allows to anybody.
+    let has_list = inherit_acl(file, from, has_group)?;
+    let mode = if has_group || has_list { mode } else { mode & !0o070 };
+    file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(mode))
+}
+
+#[cfg(all(unix, not(target_os = "linux")))]
+fn inherit_acl(_: &File, _: &Path, _: bool) -> io::Result<bool> {
+    Ok(false)
+}
+
+/// Gives a file the access control list of another, or none; returns whether there is one.
 #[cfg(target_os = "linux")]
-fn inherit_acl(file: &File, from: &Path) -> io::Result<()> {
+fn inherit_acl(file: &File, from: &Path, has_group: bool) -> io::Result<bool> {
     use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
     use rustix::io::Errno;
 
     let mut list = vec![0; LONGEST_ACL];
     match getxattr(from, ACL, &mut list[..]) {
-        Ok(length) => Ok(fsetxattr(file, ACL, &list[..length], XattrFlags::empty())?),
+        Ok(length) => {
+            // A version, and then rules: for whom in two bytes, the rights in two, an id in four.
+            for rule in (4..length).step_by(8) {
+                if !has_group && list[rule] == OF_OWN_GROUP {
+                    list[rule + 2] = 0;
+                }
+            }
+            fsetxattr(file, ACL, &list[..length], XattrFlags::empty())?;
+            Ok(true)
+        }
         Err(Errno::NODATA) => match fremovexattr(file, ACL) {
-            Ok(()) | Err(Errno::NODATA | Errno::NOTSUP) => Ok(()),
+            Ok(()) | Err(Errno::NODATA | Errno::NOTSUP) => Ok(false),
             Err(error) => Err(error.into()),
         },
-        Err(Errno::NOTSUP) => Ok(()),
+        Err(Errno::NOTSUP) => Ok(false),
         Err(error) => Err(error.into()),
     }
 }
@@ -82,6 +101,9 @@ fn may_be_secret(path: &Path) -> bool {
 /// Where Linux keeps the access control list of a file.
 #[cfg(target_os = "linux")]
 const ACL: &str = "system.posix_acl_access";
+/// How a rule in there says that it is for the group of the file.
+#[cfg(target_os = "linux")]
+const OF_OWN_GROUP: u8 = 4;
 /// The most bytes that it keeps there.
 #[cfg(target_os = "linux")]
 const LONGEST_ACL: usize = 64 * 1024;
@@ -97,12 +119,16 @@ mod tests {
     fn a_file_that_takes_the_place_of_another_is_open_to_the_same_users() {
         use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-        // Its owner and user 1000 may read and write, and nobody else: tag, rights and id of each.
-        let rules = [(1, 6, u32::MAX), (2, 6, 1_000), (4, 0, u32::MAX), (16, 6, u32::MAX)];
-        let mut list = 2_u32.to_le_bytes().to_vec();
-        for (tag, rights, id) in rules.into_iter().chain([(32_u8, 0_u8, u32::MAX)]) {
-            list.extend([tag, 0, rights, 0].into_iter().chain(id.to_le_bytes()));
-        }
+        // Its owner and user 1000 may read and write, and its group so much: tag, rights and id.
+        let with_group = |group| {
+            let rules = [(1, 6, u32::MAX), (2, 6, 1_000), (4, group, u32::MAX), (16, 6, u32::MAX)];
+            let mut list = 2_u32.to_le_bytes().to_vec();
+            for (tag, rights, id) in rules.into_iter().chain([(32_u8, 0_u8, u32::MAX)]) {
+                list.extend([tag, 0, rights, 0].into_iter().chain(id.to_le_bytes()));
+            }
+            list
+        };
+        let list = with_group(4);
         let folder = tempfile::tempdir().unwrap();
         let make = |name: &str| private().create(true).open(folder.path().join(name)).unwrap();
         let list_of = |name: &str| {
@@ -122,6 +148,8 @@ mod tests {
             assert!(inherit(&make("new"), &folder.path().join(old)).unwrap());
             assert_eq!(list_of("new"), list_of(old), "{old}");
         }
+        inherit_rights(&make("new"), &folder.path().join("listed"), 0o660, false).unwrap();
+        assert_eq!(list_of("new"), Some(with_group(0)), "another group gets nothing");
     }
 
     #[test]
