@@ -14,7 +14,7 @@ use tellwire::service::journal::Store;
 use tellwire::settings::{Preset, WhenDowned};
 use tellwire::testkit::FaultProxy;
 use tellwire::testkit::raw::RawPeer;
-use tellwire::transport::{Identity, TcpTransport, Tls};
+use tellwire::transport::{Identity, Link, TcpTransport, Tls};
 use tellwire::wire::FrameKind;
 use tellwire::{Node, SharedSecret, Uid, UniqueAddress};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
@@ -29,7 +29,7 @@ use tracing_subscriber::layer::{Context as LayerContext, SubscriberExt};
 use crate::command_line::prints;
 use crate::common::log::hear;
 use crate::common::pki::Authority;
-use crate::common::{LONG, Net, until, within};
+use crate::common::{LONG, Net, Wrapped, until, within};
 use crate::{Shop, tellwire, text};
 
 /// The log of this thread, a line for each event.
@@ -760,6 +760,23 @@ async fn a_member_whose_address_leads_nowhere_is_named_until_it_answers_there() 
     says_that(&seed, <[_]>::is_empty).await;
     until("the log to say so", || log.lines().iter().any(|it| it.contains("at that address now")))
         .await;
+}
+
+#[tokio::test]
+async fn members_that_one_cannot_dial_share_a_line_in_explain_and_in_the_log() {
+    let (log, _guard) = Log::start();
+    let ended = |_| Link::new(tokio::io::empty(), tokio::io::sink(), "a firewall");
+    let seed = with_seed("").transport(Wrapped::over(&Net::Tcp, ended)).start().await.unwrap();
+    let mut members = Vec::new();
+    for _ in 0..3 {
+        // Else two of them could have lower addresses than the seed, which then dials nobody.
+        members.push(with_seed(seed.address()).listen("tcp://localhost:0").start().await.unwrap());
+    }
+    let line = format!("{} cannot dial the members", seed.address());
+    says(&seed, &line).await;
+    until("the log to say so", || log.lines().iter().any(|it| it.contains(&line))).await;
+    let single = log.lines().iter().filter(|it| it.contains("not answer at that address")).count();
+    assert!(single <= 1, "one may have come earlier: {:#?}", log.lines());
 }
 
 #[tokio::test]

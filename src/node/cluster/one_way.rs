@@ -28,6 +28,8 @@ pub(crate) struct OneWay {
     dial: Errands<(UniqueAddress, Option<Result<(), String>>)>,
     /// Not dialled again before.
     next: Option<Instant>,
+    /// Whether the log lacks the remark. It gets one for all whose dials fail together.
+    is_news: bool,
 }
 
 impl OneWay {
@@ -56,6 +58,7 @@ impl OneWay {
         if self.next.is_none_or(|at| at > now()) {
             return;
         }
+        self.log_news(core);
         let stays = |node: &UniqueAddress| {
             machine.gossip().member(node).is_some_and(|it| !it.status().is_ending())
         };
@@ -88,17 +91,29 @@ impl OneWay {
         let Some(dialled) = self.dial.join_next().await else {
             return std::future::pending().await;
         };
-        let Ok((node, Some(Err(why)))) = dialled else { return };
+        if let Ok((node, Some(Err(why)))) = dialled {
+            self.note_failure(core, &node, why);
+        }
+        if self.dial.len() == 0 {
+            self.log_news(core);
+        }
+    }
+
+    fn note_failure(&mut self, core: &Core, node: &UniqueAddress, why: String) {
         // That it has crashed, stands still or is cut off is for the failure detector to say.
         let is_heard = core.peers.view(node.address(), |peer| now() < peer.heard_at() + DIAL_EVERY);
-        if is_heard != Some(true) || !runs(core, &node) {
+        if is_heard != Some(true) || !runs(core, node) {
             return;
         }
-        if let Some((failures, last)) = self.doubted.get_mut(&node) {
+        if let Some((failures, last)) = self.doubted.get_mut(node) {
             (*failures, *last) = (failures.saturating_add(1), why);
-            if *failures == FAILURES {
-                tracing::warn!("{}", words(&node, last));
-            }
+            self.is_news |= *failures == FAILURES;
+        }
+    }
+
+    fn log_news(&mut self, core: &Core) {
+        if std::mem::take(&mut self.is_news) {
+            self.remark(core).inspect(|remark| tracing::warn!("{remark}"));
         }
     }
 
@@ -113,7 +128,11 @@ impl OneWay {
         }
         let (node, why) = last?;
         Some(match failing.len() {
-            1 => words(node, why),
+            1 => format!(
+                "the member {} runs, and does not answer at that address, so nodes that come later \
+                 may stay out: see what it advertises, and firewalls in between ({why})",
+                node.address()
+            ),
             _ => format!(
                 "{} cannot dial the members {}, which run: see the firewalls on its way out, and \
                  what they advertise ({why})",
@@ -126,14 +145,6 @@ impl OneWay {
 
 fn runs(core: &Core, node: &UniqueAddress) -> bool {
     core.live_incarnation(node.address()).as_ref() == Some(node)
-}
-
-fn words(node: &UniqueAddress, why: &str) -> String {
-    format!(
-        "the member {} runs, and does not answer at that address, so nodes that come later may \
-         stay out: see what it advertises, and firewalls in between ({why})",
-        node.address()
-    )
 }
 
 /// Members that dial the others.
