@@ -9,11 +9,13 @@ use tellwire::membership::settings::ClusterSettings;
 use tellwire::wire::FrameKind;
 use tellwire::{Address, Node, Settings, Uid, UniqueAddress};
 
+use crate::log::Log;
 use crate::raw::{self, Raw, follower, frame, soon};
 use crate::words::Words;
 
 #[tokio::test]
 async fn gossip_that_is_none_stops_no_cluster() {
+    let log = Log::down_to(tracing::Level::DEBUG);
     let (ada, bob) = pair().await;
     let mut stranger = Raw::join(&ada, follower(7)).await;
     let before = ada.stats().gossip_received;
@@ -28,7 +30,7 @@ async fn gossip_that_is_none_stops_no_cluster() {
     received(&ada, before + 61).await;
     a_third_joins(&[&ada, &bob]).await;
     stranger.send(&frame(FrameKind::GOSSIP, &[])).await;
-    assert_eq!(ada.stats().handshakes_refused, 0, "bad gossip costs nobody a link");
+    assert_eq!(ada.stats().handshakes_refused, 0, "bad gossip costs nobody a link: {}", log.text());
 }
 
 #[tokio::test]

@@ -37,6 +37,19 @@ enum Heard {
     Failure(String),
 }
 
+/// How a dialler stands that wants the address of another incarnation.
+#[derive(Clone, Copy)]
+enum Claim {
+    /// That one is a member, or has a link.
+    Restart,
+    /// The dialler has shown no certificate, and that one is a member.
+    UnprovenRestart,
+    /// The same of a member that has gone: what is told to it waits for the next one there.
+    UnprovenHeir,
+    /// The two were seen to run at the same time.
+    Rival,
+}
+
 /// Why a dialler is not taken for who it says.
 #[derive(Clone, Copy)]
 pub(super) enum Doubt {
@@ -64,7 +77,7 @@ impl Core {
             if self.answers(dialler).await == Some(true) && self.release_uid(&holder).await {
                 return None;
             }
-            self.refuse_uid(&holder, dialler);
+            self.log_uid_taken(&holder, dialler);
             return Some(Doubt::Uid);
         }
         let at = dialler.address();
@@ -83,38 +96,53 @@ impl Core {
         is_unproven: bool,
     ) -> Option<Doubt> {
         let at = dialler.address();
-        let is_rival = self.peers.view(at, |peer| peer.view().rival) == Some(Some(dialler.uid()));
-        let is_member = self.gossip.is_member(known);
-        let has_to_answer = is_rival || is_unproven && is_member;
-        // What is told to a member that has gone waits for the next one there.
-        let is_heir =
-            is_unproven && self.peers.view(at, |it| it.view().has_had_member) == Some(true);
-        let is_linked = || self.linked_at(at) == Some(known.uid());
-        if !is_rival && !is_member && !is_heir && !is_linked() {
-            return None;
-        }
+        let claim = self.claim(dialler, known, is_unproven)?;
         if at.is_nowhere() {
             // A client that is started again has another address.
             return Some(Doubt::Taken);
         }
-        let is_taken = match self.dial_back_in_turn(known).await {
-            Some(Heard::Node(node)) if node == *dialler => false,
-            Some(Heard::Node(node)) => {
+        let heard = self.dial_back_in_turn(known).await;
+        let is_linked = self.linked_at(at) == Some(known.uid());
+        match (heard, claim) {
+            (Some(Heard::Node(node)), _) if node == *dialler => None,
+            (Some(Heard::Node(node)), _) => {
                 if node == *known {
                     self.peers.view(at, |peer| peer.view().rival = Some(dialler.uid()));
                 }
-                return Some(Doubt::AnotherAnswers);
+                Some(Doubt::AnotherAnswers)
             }
-            Some(Heard::Nothing) if is_rival => return Some(Doubt::AnotherAnswers),
-            Some(_) if has_to_answer => return Some(Doubt::NobodyAnswers),
+            (Some(Heard::Nothing), Claim::Rival) => Some(Doubt::AnotherAnswers),
             // Had its process ended, its system would have ended the link too.
-            Some(Heard::Nothing) => is_linked(),
-            Some(_) if is_heir => return Some(Doubt::NobodyAnswers),
-            Some(Heard::Refusal(_) | Heard::Failure(_)) => false,
+            (Some(Heard::Nothing), Claim::Restart | Claim::UnprovenHeir) => {
+                is_linked.then_some(Doubt::Taken)
+            }
+            (Some(_), Claim::Restart) => None,
+            (Some(_), _) => Some(Doubt::NobodyAnswers),
             // Two that have begun anew at the same time would wait for each other for ever.
-            None => has_to_answer || is_heir || is_linked() && !self.peers.is_called_back(at),
-        };
-        is_taken.then_some(Doubt::Taken)
+            (None, Claim::Restart) if !is_linked || self.peers.is_called_back(at) => None,
+            (None, _) => Some(Doubt::Taken),
+        }
+    }
+
+    /// Returns what speaks against a dialler in the place of the known incarnation, if anything.
+    fn claim(
+        &self,
+        dialler: &UniqueAddress,
+        known: &UniqueAddress,
+        is_unproven: bool,
+    ) -> Option<Claim> {
+        let is_member = self.gossip.is_member(known);
+        let peer = self.peers.get(dialler.address())?;
+        let view = peer.view();
+        if view.rival == Some(dialler.uid()) {
+            Some(Claim::Rival)
+        } else if is_unproven && is_member {
+            Some(Claim::UnprovenRestart)
+        } else if is_unproven && view.has_had_member {
+            Some(Claim::UnprovenHeir)
+        } else {
+            (is_member || view.linked == Some(known.uid())).then_some(Claim::Restart)
+        }
     }
 
     /// Returns the incarnation at an address with which there is a link, be it in its handshake.
@@ -161,11 +189,10 @@ impl Core {
     }
 
     /// Reports that a uid stays with its holder.
-    pub(super) fn refuse_uid(&self, holder: &UniqueAddress, refused: &UniqueAddress) -> Refusal {
+    pub(super) fn log_uid_taken(&self, holder: &UniqueAddress, refused: &UniqueAddress) {
         if let Some(held_back) = self.log.admit() {
             tracing::error!(%refused, %holder, held_back, "two live nodes have the same uid");
         }
-        Refusal::UidTaken
     }
 
     /// Returns which incarnation of a node this one has a link with.

@@ -244,13 +244,13 @@ impl Driver {
             return refuse;
         }
         let Some(holder) = self.core.uid_holder(&welcome.from) else { return pdu };
-        let refusal = self.core.refuse_uid(&holder, &welcome.from);
+        self.core.log_uid_taken(&holder, &welcome.from);
         // This one has answered at its address. If the other one does not, the next dial succeeds.
         let core = Arc::clone(&self.core);
         self.core.tasks.spawn(async move {
             core.release_uid(&holder).await;
         });
-        ControlPdu::Refuse(refusal)
+        ControlPdu::Refuse(Refusal::UidTaken)
     }
 
     fn dialled(&mut self, link: LinkId, result: Result<Link, DialError>) {
