@@ -23,7 +23,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream as Blocking;
 use std::path::{Path, PathBuf};
 
@@ -75,7 +75,9 @@ impl UnixSockets {
                     fs::set_permissions(&acceptor.path, Permissions::from_mode(self.mode))?;
                     return Ok(acceptor);
                 }
-                Err(error) if error.kind() == ErrorKind::AddrInUse => taken = error,
+                Err(error) if error.kind() == ErrorKind::AddrInUse => {
+                    taken = in_the_way(&path).filter(|_| at.port() != 0).unwrap_or(error);
+                }
                 Err(error) => {
                     return Err(io::Error::new(
                         error.kind(),
@@ -241,6 +243,19 @@ fn is_abandoned(path: &Path) -> bool {
     is_socket && Blocking::connect(path).is_err_and(is_refused)
 }
 
+/// Says what has taken the path of a socket, unless that is a process which listens there.
+fn in_the_way(path: &Path) -> Option<io::Error> {
+    let file = path.symlink_metadata().ok()?;
+    let what = match file.file_type().is_socket() {
+        true => format!("a socket that cannot be dialled: {}", Blocking::connect(path).err()?),
+        false => "no socket".to_owned(),
+    };
+    let (path, user) = (path.display(), file.uid());
+    let why =
+        format!("{path} is there, of user {user}, and is {what}; remove it if nobody uses it");
+    Some(io::Error::new(ErrorKind::AlreadyExists, why))
+}
+
 fn link(stream: UnixStream) -> Link {
     let process = stream.peer_cred().ok().and_then(|peer| peer.pid());
     let remote = process.map_or_else(|| "a process".to_owned(), |pid| format!("process {pid}"));
@@ -269,6 +284,23 @@ mod tests {
         let path = folder.path().join("web-1.sock");
         let _listener = listen(&path, 0o600).unwrap();
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    #[tokio::test]
+    async fn what_is_in_the_way_of_a_socket_is_named_unless_somebody_listens() {
+        let folder = tempfile::tempdir().unwrap();
+        let sockets = UnixSockets::new(folder.path());
+        let bind = |port| sockets.bind(&format!("unix://web:{port}").parse().unwrap());
+        let _running = bind(1).unwrap();
+        assert_eq!(bind(1).unwrap_err().kind(), ErrorKind::AddrInUse);
+        fs::write(sockets.path("web", 2), "").unwrap();
+        // It cannot be dialled, as that of another user cannot.
+        let _other = std::os::unix::net::UnixDatagram::bind(sockets.path("web", 3)).unwrap();
+        for (port, words) in [(2, "is no socket"), (3, "cannot be dialled: ")] {
+            let why = bind(port).unwrap_err().to_string();
+            assert!(why.contains(&format!("web-{port}.sock")) && why.contains(words), "{why}");
+        }
+        assert_eq!(bind(0).unwrap().endpoint.port(), 4);
     }
 
     #[test]
