@@ -64,6 +64,20 @@ impl<'a> Variable<'a> {
         }
     }
 
+    /// Returns whether the value goes on with `NAME=`, as when two variables stand in one line.
+    #[inline]
+    pub(super) fn has_further(self) -> bool {
+        let is_capital = |it: char| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_';
+        let is_name = |name: &str| match self.name {
+            // A line of base64 may end so.
+            "SECRET" | "SECRET_FORMER" => false,
+            _ => name.starts_with(char::is_uppercase) && name.chars().all(is_capital),
+        };
+        let words = self.value.split(|it: char| it.is_whitespace() || it == ';' || it == ',');
+        let mut names = words.skip(1).filter_map(|word| Some(word.split_once('=')?.0));
+        names.any(|name| name.starts_with(self.prefix) || is_name(name))
+    }
+
     /// Returns whether the value says yes.
     pub(super) fn is_true(self) -> Result<bool, String> {
         match self.value.to_ascii_lowercase().as_str() {

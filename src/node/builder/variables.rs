@@ -119,6 +119,7 @@ impl NodeBuilder {
                     }
                     "" => {}
                     value => {
+                        refuse_further(Variable { prefix: &start, name: &name, value })?;
                         let place = variables.partition_point(|(it, _)| turn(it) <= turn(&name));
                         variables.insert(place, (name, value.to_owned()));
                     }
@@ -264,6 +265,24 @@ fn refuse_misspelt(name: &str) -> Result<(), String> {
         }
         None => Ok(()),
     }
+}
+
+/// Refuses a value that holds a further variable: that one would not count, and an error about the
+/// value would show it. The program's own values may be anything.
+#[inline]
+fn refuse_further(variable: Variable<'_>) -> Result<(), VariableError> {
+    let Variable { prefix, name, .. } = variable;
+    if !variable.has_further() {
+        return Ok(());
+    }
+    let why = "its value has a further variable in it: give each one a line of its own";
+    if known().any(|known| known == name) {
+        return Err(VariableError { name: format!("{prefix}{name}"), why: why.to_owned() });
+    }
+    if variable.value.contains(prefix) {
+        tracing::warn!(name, "{why}");
+    }
+    Ok(())
 }
 
 /// Says that a variable changes nothing because its prefix is written in other letters.
@@ -534,6 +553,32 @@ mod tests {
             let refusal = builder(&[(name, value)]).unwrap_err();
             assert!(refusal.contains(words), "{refusal}");
         }
+    }
+
+    #[test]
+    fn two_variables_in_one_line_are_refused_and_not_shown() {
+        let first = [
+            ("SHOP_OUTBOX_MAX_BYTES", "32MiB"),
+            ("SHOP_SEEDS", "a:2551"),
+            ("SHOP_LISTEN", "tcp://a:2551"),
+            ("SHOP_MEMBERS_FILE", "members"),
+            ("SHOP_TLS_CA", "ca.pem"),
+        ];
+        for (name, value) in first {
+            for further in [" SHOP_SECRET=", ";SHOP_SECRET=", ",SHOP_SECRET=", "\r\nPASSWORD="] {
+                let refusal = builder(&[(name, &format!("{value}{further}6f1ed"))]).unwrap_err();
+                assert!(refusal.contains("further") && !refusal.contains("6f1ed"), "{refusal}");
+            }
+        }
+        let secret = "6f1ed002ab5595859014ebf0951522d9";
+        assert!(builder(&[("SHOP_SECRET", &format!("{secret} SHOP_ROLES=web"))]).is_err());
+        let base64 = format!("{secret}\nQUJDRA==");
+        let others = [
+            ("SHOP_SECRET", &*base64),
+            ("SHOP_DOWNING_STRATEGY", "keep-majority role=db"),
+            ("SHOP_COMMAND", "env SHOP_ROLES=web"),
+        ];
+        assert_eq!(builder(&others).map(drop), Ok(()));
     }
 
     #[test]
