@@ -63,6 +63,8 @@ const FIGURES: &[(&str, &str, Take)] = &[
     ("tellwire_possibly_lost_total", "Messages that broken links may have lost",
         |it| Counter(it.stats.possibly_lost)),
     ("tellwire_handshakes_refused_total", "Handshakes refused", |it| Counter(it.stats.handshakes_refused)),
+    ("tellwire_certificate_troubles", "What is wrong with the certificates of this node, or soon will be",
+        |it| Gauge(it.node.core().concerns().len() as u64)),
     ("tellwire_gossip_dropped_total", "Gossip without room", |it| Counter(it.stats.gossip_dropped)),
     ("tellwire_round_trip_seconds", "Round trips to peers", |it| Times(it.stats.round_trips.clone())),
     ("tellwire_ready", "1 if the node takes part", |it| Gauge(u64::from(is_ready(it.node)))),

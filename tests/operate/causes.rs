@@ -168,6 +168,24 @@ fn over_tls(identity: Identity) -> NodeBuilder {
     builder.transport(Tls::new(identity)).admin(Peers::Trusted)
 }
 
+#[tokio::test]
+async fn a_certificate_that_ends_soon_is_among_the_figures_until_it_is_renewed() {
+    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let file = |name: &str| folder.path().join(name);
+    std::fs::write(file("ca.pem"), authority.pem()).unwrap();
+    renew(folder.path(), &authority, 1);
+    let identity = Identity::from_pem_files(file("cert.pem"), file("key.pem"), file("ca.pem"));
+    let identity = identity.unwrap();
+    let node = over_tls(identity.clone()).page("127.0.0.1:0").start().await.unwrap();
+    for troubles in [1, 0] {
+        let figures = crate::page::get(node.page_address().unwrap(), "/metrics", "x").await;
+        let line = format!("\ntellwire_certificate_troubles {troubles}\n");
+        assert!(figures.contains(&line), "{figures}");
+        renew(folder.path(), &authority, 90);
+        identity.reload().unwrap();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_kept_out_by_the_expired_certificate_of_a_member_hears_whose_it_is() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());

@@ -147,11 +147,12 @@ impl Facts {
     /// Says why it is not valid now, or will soon not be.
     pub(super) fn age(&self, now: SystemTime) -> Option<&'static str> {
         let (from, until) = (self.from.to_system_time(), self.until.to_system_time());
+        let life = until.duration_since(from).unwrap_or_default();
         match now {
             _ if now < from => Some("is not valid yet"),
             // Its last second counts whole, as for peers.
             _ if now >= until + Duration::from_secs(1) => Some("has expired"),
-            _ if now + SOON > until => Some(EXPIRES_SOON),
+            _ if now + SOON.min(life / LAST_PART) > until => Some(EXPIRES_SOON),
             _ => None,
         }
     }
@@ -165,6 +166,8 @@ const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 /// The time before its end from which on a certificate is reported: enough to renew it by hand.
 const SOON: Duration = Duration::from_secs(14 * 24 * 60 * 60);
+/// Of a short life it is the last quarter: programs renew certificates when a third is left.
+const LAST_PART: u32 = 4;
 
 #[cfg(test)]
 mod tests {

@@ -7,6 +7,7 @@ use tellwire::transport::{Identity, Tls, Transport};
 
 const DAY: i64 = 24 * 60 * 60;
 const LASTING: [i64; 2] = [-90 * DAY, 90 * DAY];
+const ENDING: [i64; 2] = [-90 * DAY, DAY];
 
 /// A name with a key.
 struct Subject(CertificateParams, KeyPair);
@@ -48,7 +49,7 @@ fn concerns(tls: &Tls) -> String {
 #[test]
 fn a_copy_that_is_there_before_its_time_is_shown_when_that_has_come() {
     let (node, [root, mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
-    let twice = |it: &Subject, by| it.signed(by, [-DAY, DAY]) + &it.signed(by, [2, 90 * DAY]);
+    let twice = |it: &Subject, by| it.signed(by, ENDING) + &it.signed(by, [2, 90 * DAY]);
     let both = [
         node.showing(&[node.signed(&mid, LASTING), twice(&mid, &root)], &root),
         node.showing(&[twice(&node, &root)], &root),
@@ -58,14 +59,25 @@ fn a_copy_that_is_there_before_its_time_is_shown_when_that_has_come() {
 }
 
 #[test]
+fn a_certificate_with_a_short_life_expires_soon_in_its_last_quarter() {
+    let (node, root) = (Subject::node(), Subject::authority("root"));
+    let is_soon = |days: [i64; 2]| {
+        let own = node.signed(&root, days.map(|days| days * DAY));
+        concerns(&node.showing(&[own], &root)).contains("expires soon")
+    };
+    let lives = [[0, 1], [-4, 2], [-4, 1], [-350, 15], [-350, 13]];
+    assert_eq!(lives.map(is_soon), [false, false, true, false, true]);
+}
+
+#[test]
 fn a_copy_from_an_unknown_root_does_not_hide_the_end_of_the_right_one() {
     let (node, [root, mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
     for unknown in ["root", "other"].map(Subject::authority) {
         let above = node.signed(&mid, LASTING) + &mid.signed(&unknown, LASTING);
         for (beside, right, words) in [
-            (&above, mid.signed(&root, [-DAY, DAY]), "expires soon"),
+            (&above, mid.signed(&root, ENDING), "expires soon"),
             (&above, mid.signed(&root, [-2 * DAY, -DAY]), "has expired"),
-            (&node.signed(&unknown, LASTING), node.signed(&root, [-DAY, DAY]), "expires soon"),
+            (&node.signed(&unknown, LASTING), node.signed(&root, ENDING), "expires soon"),
         ] {
             let said = concerns(&node.showing(&[beside.clone(), right], &root));
             assert!(said.contains(words), "{words}: {said}");
@@ -76,7 +88,7 @@ fn a_copy_from_an_unknown_root_does_not_hide_the_end_of_the_right_one() {
 #[test]
 fn a_renewed_intermediate_that_is_of_no_use_ends_no_warning() {
     let (node, [root, mut mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
-    let former = node.signed(&mid, LASTING) + &mid.signed(&root, [-DAY, DAY]);
+    let former = node.signed(&mid, LASTING) + &mid.signed(&root, ENDING);
     mid.0.is_ca = IsCa::ExplicitNoCa;
     let said = concerns(&node.showing(&[former, mid.signed(&root, LASTING)], &root));
     assert!(said.contains("expires soon") && said.contains("CA:TRUE"), "{said}");
@@ -102,7 +114,7 @@ fn what_is_wrong_with_an_intermediate_is_said_of_that() {
 #[test]
 fn a_renewed_certificate_that_is_passed_over_is_named() {
     let (mut node, root) = (Subject::node(), Subject::authority("root"));
-    let former = node.signed(&root, [-DAY, DAY]);
+    let former = node.signed(&root, ENDING);
     node.0 = CertificateParams::new(["elsewhere".to_owned()]).unwrap();
     let tls = node.showing(&[former, node.signed(&root, [2, 90 * DAY])], &root);
     std::thread::sleep(Duration::from_secs(3));
