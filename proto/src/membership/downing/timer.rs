@@ -325,17 +325,21 @@ impl Downing {
         }
         let Verdict { decision, cause, nodes } = verdict;
         let oldest = if view.has_oldest(role) { "with" } else { "without" };
+        let strategy = self.strategy.identity();
+        // These end all only where this side would stay, were it sure of that.
+        let keeps = strategy.starts_with("KeepMajority") || strategy.starts_with("KeepOldest");
+        let but = if keeps && *decision == Decision::DownAll { UNSURE } else { "" };
         let seen = match view.indirectly_connected().is_empty() {
             _ if *cause == Cause::Unstable => {
                 "only those count that could be reached all the time".to_owned()
             }
-            true => {
-                format!("{here} of {all} members that count are on this side, {oldest} the oldest")
-            }
+            true => format!(
+                "{here} of {all} members that count are on this side, {oldest} the oldest{but}"
+            ),
             false => list(&view.complaints()),
         };
         let seen = self.flaw(view).unwrap_or(seen);
-        let (nodes, strategy) = (list(nodes), self.strategy.identity());
+        let nodes = list(nodes);
         Some(format!(
             "this node decides to {decision} ({nodes}), as {cause}: {seen}; by {strategy}"
         ))
@@ -569,6 +573,9 @@ const LEAST_WAIT: Duration = Duration::from_secs(1);
 const LONGEST_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
 /// What the time for instability goes beyond the wait, at least.
 const LEAST_UNSTABLE: Duration = Duration::from_secs(4);
+/// Why a side goes that has what its strategy asks for.
+const UNSURE: &str = ", but members have come up or left just before, and the other side may go on \
+    if it has not heard of that";
 
 #[cfg(test)]
 mod tests;

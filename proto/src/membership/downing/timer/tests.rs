@@ -23,6 +23,16 @@ fn the_leader_decides_once_all_is_stable_for_long_enough() {
 }
 
 #[test]
+fn a_larger_side_that_goes_says_why() {
+    for (sides, is_unsure) in [("b c | a d:joining e:joining", true), ("a b | c", false)] {
+        let mut scene = TimerScene::new(sides);
+        let verdict = scene.machine.poll_decision(scene.start + WAIT).unwrap();
+        let said = scene.machine.account_for(&verdict).unwrap();
+        assert!(said.contains("2 of 3") && said.contains(UNSURE) == is_unsure, "{said}");
+    }
+}
+
+#[test]
 fn nobody_decides_while_all_are_reachable_downed_or_going() {
     for calm in ["a b c", "a b | c:down", "a b | c:exiting d:down"] {
         let mut scene = TimerScene::new(calm);
