@@ -171,7 +171,7 @@ pub(super) fn is_ready(node: &Node) -> bool {
         Phase::Member => cluster.self_member().is_some_and(|member| is_up(member.status())),
         _ => false,
     };
-    takes_part && node.is_open() && !node.is_stopping()
+    takes_part && node.is_open() && !node.core().is_stopping()
 }
 
 /// Says who a node is, and how its cluster is.
@@ -227,7 +227,7 @@ pub(super) fn members(node: &Node) -> Vec<Member> {
 /// Says why a node is not ready, in words.
 pub(super) fn why_not_ready(node: &Node) -> String {
     let core = node.core();
-    match node.is_stopping() {
+    match node.core().is_stopping() {
         true => "it is about to stop".to_owned(),
         false if !node.is_open() => "it is not open yet".to_owned(),
         false => match node.cluster().self_member() {

@@ -69,7 +69,7 @@ fn is_ending(node: &Node) -> bool {
     let cluster = node.cluster();
     let is_leaving =
         || cluster.self_member().is_some_and(|it| it.status() == MemberStatus::Leaving);
-    node.is_stopping()
+    node.core().is_stopping()
         || cluster.phase() == Phase::Exiting
         || (cluster.phase() == Phase::Member && is_leaving())
 }

@@ -130,14 +130,12 @@ pub(crate) fn last_report(core: &Core) -> Option<ShutdownReport> {
     ending(core).report.borrow().clone()
 }
 
-#[cfg(feature = "admin")]
-impl super::Node {
+impl Core {
     /// Returns whether a shutdown has begun, or the node ends without one.
     pub(crate) fn is_stopping(&self) -> bool {
-        let core = self.core();
-        core.slots.get::<Ending>().is_some_and(|it| it.unhandled.get().is_some())
-            || core.directory.is_closing()
-            || core.tasks.closing.is_cancelled()
+        self.slots.get::<Ending>().is_some_and(|it| it.unhandled.get().is_some())
+            || self.directory.is_closing()
+            || self.tasks.closing.is_cancelled()
     }
 }
 

@@ -122,6 +122,29 @@ async fn who_is_no_member_cannot_be_told_to_leave() {
     assert!(code == 4 && why.contains("is no member"), "{code}: {why}");
 }
 
+#[tokio::test]
+async fn an_order_to_join_that_one_to_leave_overtakes_is_refused() {
+    let (log, _guard) = Log::start();
+    let gone = Net::Tcp.nobody();
+    let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
+    let node = builder
+        .seeds([gone.address.endpoint().to_string()])
+        .page("127.0.0.1:0")
+        .start()
+        .await
+        .unwrap();
+    let ready = crate::page::get(node.page_address().unwrap(), "/readyz", "x").await;
+    assert!(ready.contains("it is joining; `tellwire explain`"), "{ready}");
+    let at = node.address().to_string();
+    let leave = async {
+        until("the order", || !orders(&log, "join").is_empty()).await;
+        node.cluster().leave().await.unwrap();
+    };
+    let order = ["-n", &at, "join", &at];
+    let ((code, why), ()) = tokio::join!(fails(&order), leave);
+    assert!(code == 4 && !why.contains("goes on trying"), "{code}: {why}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn who_waits_for_a_seed_that_is_gone_takes_one_order_after_the_other() {
     let [gone, mistyped] = [(); 2].map(|()| Net::Tcp.nobody());

@@ -412,6 +412,34 @@ async fn one_at_work_has_ended_before_the_next_one_starts_however_its_node_goes(
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn one_that_leaves_goes_on_with_its_work_if_who_is_lost_meanwhile_cannot_take_over() {
+    for (lost, seconds) in [1, 2].into_iter().flat_map(|lost| (0..6).map(move |it| (lost, it))) {
+        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+        let network = Network::builder(3).seed(seconds).seeds([0]).each(lan).start().await.unwrap();
+        network.members().all_up(3).await;
+        let (nodes, books, done) = (network.nodes(), Arc::default(), Arc::<AtomicU64>::default());
+        let start = |node: &Node| {
+            let (books, done) = (Arc::clone(&books), Arc::clone(&done));
+            let begin = move |run| Slow(Only::begin(&run, &books), Arc::clone(&done));
+            node.singleton::<u64, _>("only", begin).start().unwrap()
+        };
+        let singletons: Vec<_> = nodes.iter().map(start).collect();
+        runs_on(&singletons, 0..1).await;
+        let age = |node: usize| nodes[node].cluster().self_member().unwrap().up_number();
+        let is_youngest = age(lost) > age(3 - lost);
+        (0..18).for_each(|_| nodes[0].group("only").tell_any(&1_u64).unwrap());
+        let cluster = nodes[0].cluster();
+        tokio::spawn(async move { cluster.leave().await });
+        sleep(Duration::from_secs(seconds)).await;
+        network.isolate(lost).unwrap();
+        sleep(Duration::from_secs(60)).await;
+        let case = format!("{lost} after {seconds} s");
+        assert_eq!(*books.faults.lock().unwrap(), [""; 0], "{case}");
+        assert!(!is_youngest || done.load(Ordering::SeqCst) == 18, "{case}: {done:?}");
+    }
+}
+
 /// Waits until it runs on one of these.
 async fn runs_on(singletons: &[Singleton], nodes: impl Iterator<Item = usize> + Clone) -> usize {
     let begun = Instant::now();
@@ -540,6 +568,23 @@ async fn a_node_that_has_left_keeps_no_tells_for_it() {
     only.tell_any(&1_u32).unwrap_err();
     only.ask_any::<u32, u32>(&1, Duration::from_secs(30)).await.unwrap_err();
     assert!(asked.elapsed() < Duration::from_secs(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn tells_that_wait_for_it_end_when_their_node_leaves_and_keep_no_later_ones_waiting() {
+    let network = Network::builder(1).seeds([0]).start().await.unwrap();
+    network.members().all_up(1).await;
+    let node = network.node(0).unwrap();
+    let singleton = offer(&node, &Arc::default());
+    runs_on(std::slice::from_ref(&singleton), 0..1).await;
+    let (only, cluster) = (node.group("only"), node.cluster());
+    tokio::spawn(async move { cluster.leave().await });
+    let begun = Instant::now();
+    while only.tell_any(&1_u32).is_ok() {
+        assert!(begun.elapsed() < Duration::from_secs(20), "it goes on taking tells");
+        sleep(Duration::from_millis(20)).await;
+    }
+    assert!(node.stats().dead_letters_total() > 0, "those that have waited");
 }
 
 #[tokio::test(start_paused = true)]

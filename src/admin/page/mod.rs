@@ -34,6 +34,7 @@ use self::live::{OpenPages, live};
 use self::overview::Shown;
 use super::answer::{is_ready, why_not_ready};
 use super::figures::{figures, prometheus};
+use crate::membership::Phase;
 use crate::node::observers::LogLimit;
 use crate::node::seats::{Seat, Seats, within_open_files};
 use crate::node::{Node, NodeBuilder, StartError, WeakNode};
@@ -234,7 +235,11 @@ async fn ready(State(shown): State<Arc<Shown>>) -> (StatusCode, String) {
     let unready = |why: &str| (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
     let Some(node) = shown.node.upgrade() else { return unready("the node has stopped") };
     if !is_ready(&node) {
-        return unready(&why_not_ready(&node));
+        // Everybody gets this answer, so it names no seeds and no reasons of theirs.
+        let is_looking = node.cluster().phase() == Phase::Joining && !node.core().is_stopping();
+        let more =
+            if is_looking { "; `tellwire explain`, asked of this node, says why" } else { "" };
+        return unready(&(why_not_ready(&node) + more));
     }
     // All states come together, whichever is named here.
     match timeout(STATES_WITHIN, node.state::<()>("any").when_ready()).await {

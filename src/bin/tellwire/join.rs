@@ -33,6 +33,12 @@ pub(crate) async fn join(
         }
         now => ("it is not in yet", now.map(|now| now.problems).unwrap_or_default()),
     };
+    // It was told to leave meanwhile.
+    if let Some(why) =
+        obstacles.iter().find(|why| before.cluster.is_none() && why.contains(STAYS_OUT))
+    {
+        return Err(Trouble::Refused(why.clone()));
+    }
     if as_json {
         return json(&true);
     }
@@ -147,6 +153,8 @@ fn as_answer(line: &str) -> String {
 
 /// How a node refuses an order that changes nothing.
 const REPEATED: &str = "through these seeds already";
+/// What a node says that joins no cluster any more.
+const STAYS_OUT: &str = "it stays out until it is started again";
 /// What a node says of another cluster.
 const OTHER_CLUSTER: &str = " belongs to another cluster";
 const ABOUT_TO: &str = "the two are about to become one";

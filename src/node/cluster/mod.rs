@@ -318,7 +318,7 @@ impl Cluster {
     }
 
     /// Returns the members that this node knows, in the order of their addresses; none before it
-    /// has joined.
+    /// has joined. Once its [`phase`](Self::phase) is `Stopped`, they are those that it knew last.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
         self.state().members().to_vec()
@@ -501,7 +501,6 @@ impl Cluster {
     }
 
     /// Returns whether the membership of this node has ended, and it begins no other one.
-    #[cfg(feature = "admin")]
     pub(crate) fn stays_out(&self) -> bool {
         let view = self.shared.view.borrow();
         matches!(view.phase, Phase::Stopped(_)) && !view.begins_anew

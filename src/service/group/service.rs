@@ -448,7 +448,7 @@ impl Groups {
         });
         let mut present: HashMap<_, _> = members.collect();
         let profile = Arc::clone(self.cluster.profile());
-        let stays_out = is_out && !self.cluster.view().borrow().begins_anew;
+        let stays_out = self.cluster.stays_out();
         let itself = || PresentNode { uid: own.uid(), profile, is_open: true, stays_out };
         present.entry(own.address().clone()).or_insert_with(itself);
         let present = Arc::new(Present(present));
@@ -551,6 +551,12 @@ impl Groups {
                     sleep(AGAIN_AFTER).await;
                     continue;
                 }
+                // Else they would keep later ones waiting behind them. A shutdown counts its own.
+                if groups.cluster.stays_out() && !core.is_stopping() {
+                    let why = format!("`{}` {OUT_OF_REACH}", topic.name);
+                    topic.waiting.end(core, None, Reason::Unreachable, &why);
+                    return;
+                }
                 // It takes as long as it takes: the next run is sure to come.
                 let is_handed_over = groups.handing_over(core, &topic.name).is_some();
                 handed_over = is_handed_over.then(now).or(handed_over);
@@ -562,7 +568,7 @@ impl Groups {
                     () = sleep_until((since + patience).into()), if !is_handed_over => {
                         let until = now().checked_sub(patience);
                         let why = match groups.cluster.phase() {
-                            Phase::Joining | Phase::Stopped(_) => "is out of reach: this node is in no cluster",
+                            Phase::Joining | Phase::Stopped(_) => OUT_OF_REACH,
                             _ => "runs nowhere",
                         };
                         let why = format!("`{}` {why}", topic.name);
@@ -641,6 +647,7 @@ const PREFIX: &str = "\0group/";
 /// What the name of a group begins with for which a node stands by while it hands over the
 /// singleton of the rest of the name. Such a group has no members, so nobody lists it.
 const HANDED_OVER: &str = "\0handed-over/";
+const OUT_OF_REACH: &str = "is out of reach: this node is in no cluster";
 /// The wire name of [`Seated`].
 const SEATED: &str = "bincode:tellwire.v1.Seated";
 /// What the names of singletons begin with that services have for themselves.

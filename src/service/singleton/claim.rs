@@ -323,7 +323,7 @@ impl RemoteMessage for Answer {
 /// Why a run ends whose number is not the highest.
 const LATER_RUN: &str =
     "it has had a later run elsewhere, as in a cluster that has joined this one";
-const OUT: &str =
+pub(super) const OUT: &str =
     "others may go on without this node: it is out of its cluster, or not sure to stay";
 /// The time before members are asked again that have not answered.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);

@@ -141,7 +141,7 @@ pub struct Membership {
     /// Who was declared dead here by hand and may not know, each with the time at which the
     /// strategy would have decided.
     unwarned: LiteMap<UniqueAddress, Instant>,
-    /// Since when members that stay are out of reach, and whether they are half of those or more.
+    /// Since when members that stay are out of reach, and whether these may be the ones to go on.
     out_of_reach: Option<(Instant, bool)>,
     /// Whether the state has changed and `settle` has yet to work out what follows.
     is_changed: bool,

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::Membership;
 use crate::address::{Address, UniqueAddress};
+use crate::membership::downing::Decision;
 use crate::membership::explain::{list, seconds};
 use crate::membership::member::{Member, MemberStatus};
 
@@ -111,19 +112,20 @@ impl Membership {
             missing = self.reported.lost_centres.len();
         }
         let since = self.out_of_reach.map_or(now, |(since, _)| since);
-        self.out_of_reach = (missing > 0).then_some((since, 2 * missing >= staying));
+        // As if all had found out: until then it looks like a partial partition.
+        let parted = || self.downing_view(now).parted_from(&self.reported.unreachable);
+        let may_lose = staying == 0
+            || 2 * missing >= staying
+                && self.downing.decide(&parted()) != Decision::DownUnreachable;
+        self.out_of_reach = (missing > 0).then_some((since, may_lose));
     }
 
     /// Returns from when on others may begin what this node runs, if it is Exiting: no decision is
-    /// taken about it. Where it misses few, these have most likely crashed, and are declared dead
-    /// before that time.
+    /// taken about it. Where it misses few, or those that lose, these have most likely crashed,
+    /// and are declared dead before that time.
     pub(super) fn leaver_gives_way_at(&self) -> Option<Instant> {
-        let (since, misses_half) = self.out_of_reach?;
-        Some(if misses_half {
-            since
-        } else {
-            since + self.stable_after() + self.detection_time() / 2
-        })
+        let (since, may_lose) = self.out_of_reach?;
+        Some(if may_lose { since } else { since + self.stable_after() + self.detection_time() / 2 })
     }
 
     /// Notes the former members without which a cluster is formed, and about which this node has

@@ -12,6 +12,7 @@ use crate::node::clock::now;
 use crate::node::{LocalActor, Node};
 use crate::service::group::service::OF_SERVICES;
 use crate::service::singleton::Run;
+use crate::service::singleton::claim::OUT;
 use crate::service::singleton::right::Right;
 use crate::service::state::Members;
 use crate::service::watch::Rest;
@@ -97,18 +98,20 @@ impl Task {
             self.finish(&actor).await;
         }
         self.core.unregister(actor.path().local());
-        self.when_stopped(&actor, at_once).await;
+        let why = if self.when_stopped(&actor, at_once).await { OUT } else { why };
         self.groups.end_hand_over(&self.core, &self.plan.name);
         tracing::info!(singleton = self.plan.name, why, "it has stopped here");
     }
 
     /// Waits for the end of an actor that gets no more, and interrupts it once it has no time.
-    async fn when_stopped(&mut self, actor: &LocalActor, mut is_interrupted: bool) {
-        let (begun, mut warn_after) = (now(), WARN_AFTER);
+    /// Returns whether that was since this node has lost its part in the cluster.
+    async fn when_stopped(&mut self, actor: &LocalActor, mut is_interrupted: bool) -> bool {
+        let (begun, mut warn_after, mut is_out) = (now(), WARN_AFTER, false);
         loop {
             let singleton = &self.plan.name;
             if !is_interrupted && !self.has_time() {
-                if self.takes_part() {
+                is_out = !self.takes_part();
+                if !is_out {
                     tracing::warn!(
                         singleton,
                         "it has not finished in the time that leaving may take"
@@ -118,7 +121,7 @@ impl Task {
                 is_interrupted = true;
             }
             if timeout(LOOK_EVERY, actor.stopped()).await.is_ok() {
-                return;
+                return is_out;
             }
             let waited = now().saturating_duration_since(begun);
             if waited > warn_after {
