@@ -279,6 +279,10 @@ impl Plaintext {
 /// not understand it, or just be stopping: the next dial tells.
 pub(crate) const CUT_SHORT: &str = "the peer ended the link in the middle of the TLS handshake";
 
+/// What is said of a peer that speaks TLS where plain text was expected, and the other way round.
+pub(crate) const SPEAKS_TLS: &str = "the peer speaks TLS";
+pub(crate) const SPEAKS_NO_TLS: &str = "the peer does not speak TLS";
+
 /// Says how a node gets the transport that it lacks for a scheme.
 pub(crate) fn how_to_add(scheme: &str) -> &'static str {
     match scheme {

@@ -458,6 +458,10 @@ async fn who_asks_two_clusters_hears_that_they_are_two() {
         format!("- {other} is in another cluster than {first}: `tellwire join` makes them one");
     assert_eq!(said, [line]);
     assert_eq!(causes(&tellwire(&["-n", &first, "explain", &first]).await.stdout), [""; 0]);
+    let seedless = node().await;
+    let at = seedless.address().to_string();
+    let said = causes(&tellwire(&["-n", &first, "explain", &at]).await.stdout);
+    assert!(matches!(&said[..], [it] if it.contains("is in no cluster, and looks")), "{said:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -127,15 +127,20 @@ fn others(first: &NodeReport) -> Vec<String> {
     others.map(|it| it.address().to_owned()).collect()
 }
 
-/// Says that two nodes are in different clusters: neither of these may know of the other one.
+/// Says that a node is not in the cluster of the first one, which neither of them may find wrong.
 fn apart(first: &NodeReport, other: &NodeReport) -> Vec<String> {
-    let is_apart = first.cluster.is_some() && other.cluster.is_some();
-    let is_apart = is_apart && first.cluster != other.cluster;
-    let say = || {
-        let (first, other) = (first.address(), other.address());
-        format!("{other} is in another cluster than {first}: `tellwire join` makes them one")
-    };
-    is_apart.then(say).into_iter().collect()
+    let (own, node) = (first.address(), other.address());
+    if first.cluster.is_none() || first.cluster == other.cluster {
+        Vec::new()
+    } else if other.cluster.is_some() {
+        vec![format!("{node} is in another cluster than {own}: `tellwire join` makes them one")]
+    } else if other.problems.iter().any(|problem| problem.starts_with(node)) {
+        Vec::new()
+    } else {
+        vec![format!(
+            "{node} is in no cluster, and looks for none: give it seeds, or `tellwire join`"
+        )]
+    }
 }
 
 /// Returns what nobody has said yet. Who has said a part of it says that no more.

@@ -15,6 +15,7 @@ use crate::node::core::Core;
 use crate::node::observers::{NOBODY_ANSWERS, OF_CLIENT, caller};
 use crate::node::peer::input::DialError;
 use crate::node::peer::{AssociationView, Peer};
+use crate::transport::{SPEAKS_NO_TLS, SPEAKS_TLS};
 
 /// The watch over a search that does not get on, which is reported less and less often.
 #[derive(Debug, Default)]
@@ -104,7 +105,7 @@ fn undialled(core: &Core, address: &Address) -> Option<String> {
         .then(|| DialError::UnknownScheme(scheme.to_owned()).to_string())
 }
 
-/// Returns whether a certificate or a secret keeps this node from all of its seeds that run.
+/// Returns whether a certificate, a secret or a scheme keeps this node from all its seeds that run.
 /// Nothing if none is heard: that does not prove those gone that have refused it.
 pub(crate) fn is_unproven(core: &Core, machine: &Membership) -> Option<bool> {
     // To a client they do not listen, though there is a link.
@@ -115,7 +116,13 @@ pub(crate) fn is_unproven(core: &Core, machine: &Membership) -> Option<bool> {
             Some(_) => Some(
                 is_client || !machine.has_heard(now(), &peer.address) && is_refused_one_way(&view),
             ),
-            None => view.last_why.as_deref().is_some_and(is_about_proof).then_some(true),
+            None => {
+                let why = view.last_why.as_deref()?;
+                // While a cluster moves to TLS, the seeds name this node by both schemes.
+                let is_other_scheme = (why.contains(SPEAKS_TLS) || why.contains(SPEAKS_NO_TLS))
+                    && !takes_place_of(core.address(), &peer.address);
+                (is_about_proof(why) || is_other_scheme).then_some(true)
+            }
         }
     };
     let running: Vec<_> =
@@ -346,7 +353,7 @@ pub(crate) fn hopeless(core: &Core, progress: Option<&JoinProgress>) -> Option<(
 
 /// What is said of a first seed that [is unproven](is_unproven).
 pub(crate) const UNPROVEN: &str = "it forms no cluster, as its seeds may be in one: mend the \
-    certificates or secrets, or tell it to `join` with its own address";
+    certificates, secrets or schemes, or tell it to `join` with its own address";
 /// What is said of a node that has no say in whether there is a cluster.
 const MUTE: &str = "there is a link, and no answer, as from a node that was told to leave, or \
     that takes this one for a client";

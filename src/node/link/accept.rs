@@ -30,7 +30,7 @@ use crate::node::peer::input::{
     AcceptedLink, Input, LinkReader, LinkWriter, NewLink, Shown, check_names, listed,
 };
 use crate::node::seats::{Seat, Seats, within_open_files};
-use crate::transport::{Link, Listener, PeerNames, TransportError, with_causes};
+use crate::transport::{Link, Listener, PeerNames, SPEAKS_TLS, TransportError, with_causes};
 use crate::wire::{FrameDecoder, FrameError, HelloPrefix, other_protocol};
 
 /// Returns the seats for handshakes, which all listeners of a node share.
@@ -138,7 +138,14 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
         Err(HelloError::Silent) => tracing::trace!(remote, "a link ended without a word"),
         // The seats have said so.
         Err(HelloError::GaveWay) => Counters::add(&core.observers.counters.handshakes_refused, 1),
-        Err(error) => note_unheard(&core, &remote, &error),
+        Err(error) => {
+            note_unheard(&core, &remote, &error);
+            if matches!(error.other_protocol(), Some(it) if it.contains(SPEAKS_TLS)) {
+                // Any plain text tells it that a node runs here. A proxy without one hangs up.
+                let refusal = Refusal::Version { min: VERSION, max: VERSION };
+                tell_refusal(&core, &mut writer, refusal).await;
+            }
+        }
     }
 }
 
@@ -173,9 +180,8 @@ fn has_hung_up(reader: &mut LinkReader) -> bool {
 /// Counts and reports a link that has brought no Hello.
 fn note_unheard(core: &Core, remote: &str, error: &HelloError) {
     Counters::add(&core.observers.counters.handshakes_refused, 1);
-    if let HelloError::Fault(FrameFault::Frame(FrameError::TooLarge { length, .. })) = error {
-        // Without the length, which would make a new cause of all that a scanner tries.
-        alarm(core, remote, &other_protocol(*length).unwrap_or(UNKNOWN_PROTOCOL));
+    if let Some(protocol) = error.other_protocol() {
+        alarm(core, remote, &protocol);
     } else if error.is_about_the_peer() {
         alarm(core, remote, error);
     } else if let Some(held_back) = admit_line(core, remote, error) {
@@ -456,6 +462,15 @@ pub(super) enum HelloError {
 }
 
 impl HelloError {
+    /// Says what the peer speaks, if that is another protocol. Without the length that was read,
+    /// which would make a new cause of all that a scanner tries.
+    fn other_protocol(&self) -> Option<&'static str> {
+        let Self::Fault(FrameFault::Frame(FrameError::TooLarge { length, .. })) = self else {
+            return None;
+        };
+        Some(other_protocol(*length).unwrap_or(UNKNOWN_PROTOCOL))
+    }
+
     /// Returns whether the peer is one that cannot be let in as it is, rather than a link that
     /// broke.
     fn is_about_the_peer(&self) -> bool {

@@ -7,7 +7,7 @@ use rustls::{AlertDescription, CertificateError, Error};
 use x509_cert::der::DateTime;
 
 use super::identity::Identity;
-use crate::transport::CUT_SHORT;
+use crate::transport::{CUT_SHORT, SPEAKS_NO_TLS};
 
 /// Returns the error with the cause in words; those that are not about TLS stay as they are.
 pub(crate) fn explain(error: io::Error, own: &Identity) -> io::Error {
@@ -44,9 +44,7 @@ fn in_words(error: &Error, own: &Identity) -> String {
         Error::InvalidCertificate(fault) => format!("the certificate of the peer {}", of(fault)),
         Error::NoCertificatesPresented => "the peer shows no certificate".to_owned(),
         Error::AlertReceived(alert) => refused(*alert, own),
-        Error::InvalidMessage(_) => {
-            "the peer does not speak TLS, but plain text perhaps".to_owned()
-        }
+        Error::InvalidMessage(_) => format!("{SPEAKS_NO_TLS}, but plain text perhaps"),
         Error::PeerIncompatible(why) => {
             format!("the peer speaks another version of TLS, or has other ciphers: {why:?}")
         }

@@ -186,6 +186,29 @@ async fn a_first_seed_that_cannot_prove_who_it_is_forms_no_second_cluster() {
 }
 
 #[tokio::test]
+async fn a_first_seed_with_another_scheme_than_its_seeds_forms_no_second_cluster() {
+    let identity = Authority::new("the shop").identity(&["127.0.0.1"]);
+    let start = async |scheme: &str| {
+        let node = builder(identity.clone()).listen(format!("{scheme}://127.0.0.1:0"));
+        node.cluster_settings(ClusterSettings::local()).start().await.unwrap()
+    };
+    let by = |scheme, node: &Node| format!("{scheme}://127.0.0.1:{}", node.address().port());
+    let mut nodes = Vec::new();
+    for [own, other] in [["tls", "tcp"], ["tcp", "tls"]] {
+        let (first, seed, alone) = (start(own).await, start(other).await, start(own).await);
+        first.cluster().join([by(own, &first), by(own, &seed)]).await.unwrap();
+        alone.cluster().join([by(own, &alone), by(other, &alone)]).await.unwrap();
+        nodes.push((first, alone, seed));
+    }
+    tokio::time::sleep(3 * ClusterSettings::local().join.seed_timeout).await;
+    for (first, alone, _) in &nodes {
+        let said = first.cluster().explain().await.unwrap().to_string();
+        assert!(first.cluster().members().is_empty() && said.contains("or schemes"), "{said}");
+        within("one that finds only itself", alone.cluster().when_up()).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn who_does_not_answer_at_its_own_address_is_no_member() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
