@@ -11,11 +11,10 @@
 //! look for each other would otherwise do nothing but dial. One with another shared secret, say, is
 //! dialled when its back-off is over.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::address::{Address, UniqueAddress};
+use crate::address::UniqueAddress;
 use crate::association::AssociationState;
 use crate::membership::state::ClusterState;
 use crate::node::core::Core;
@@ -83,12 +82,13 @@ const ASKED_AT_ONCE: usize = 4;
 
 /// Returns the unreachable members whose association is in back-off.
 fn in_backoff(core: &Core, state: &ClusterState) -> Vec<Arc<Peer>> {
-    let lost: BTreeSet<&Address> = state.unreachable().iter().map(UniqueAddress::address).collect();
+    // In the order of their addresses.
+    let lost = Vec::from_iter(state.unreachable().iter().map(UniqueAddress::address));
     if lost.is_empty() {
         return Vec::new();
     }
     let is_in_backoff = |peer: &Arc<Peer>| {
-        lost.contains(&peer.address) && peer.view().state == AssociationState::Backoff
+        lost.binary_search(&&peer.address).is_ok() && peer.view().state == AssociationState::Backoff
     };
     core.peers.remote().into_iter().filter(is_in_backoff).collect()
 }
