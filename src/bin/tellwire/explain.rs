@@ -156,8 +156,11 @@ fn found(first: &NodeReport, expect: Option<usize>) -> Vec<String> {
         known.insert(0, format!("{expected} members are expected to be up, and {up} are"));
     }
     if known.is_empty() {
-        let is_fine = |it: &MemberReport| it.status == "Up" || is_leaving(it);
-        let on_its_way = first.members.iter().filter(|it| !it.is_reachable || !is_fine(it));
+        // One that has gone is there until it is removed, for which nobody has to reach it.
+        let is_fine = |it: &MemberReport| {
+            it.status == "Exiting" || it.is_reachable && (it.status == "Up" || is_leaving(it))
+        };
+        let on_its_way = first.members.iter().filter(|it| !is_fine(it));
         known.extend(on_its_way.map(|it| match it.is_reachable {
             true => format!("{} is {}", it.address(), it.status),
             false => format!("{} cannot be reached", it.address()),
@@ -273,3 +276,17 @@ const MOST_ASKED: usize = 32;
 const DIRECTLY: Duration = Duration::from_secs(3);
 const MISSING: &str =
     "\na node that is missing here knows why; on that machine: tellwire --node HOST:PORT explain";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_has_gone_in_order_need_not_be_reached() {
+        let said = |status: &str| {
+            let member = format!(r#"{{"node": "b", "status": "{status}", "is_reachable": false}}"#);
+            found(&serde_json::from_str(&format!(r#"{{"members": [{member}]}}"#)).unwrap(), None)
+        };
+        assert_eq!(["Up", "Leaving", "Exiting"].map(|status| said(status).len()), [1, 1, 0]);
+    }
+}
