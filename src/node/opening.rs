@@ -35,6 +35,8 @@ impl Opening {
         if let Some(file) = self.members_file {
             core.tasks.spawn(members_file::run(Arc::clone(core), file, cluster.clone()));
         }
+        let observed = Arc::clone(core);
+        core.tasks.spawn(async move { observed.observers.follow().await });
         note_plain(core);
         let handshakes = accept::handshakes(core);
         for listener in self.listeners {

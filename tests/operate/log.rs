@@ -103,6 +103,13 @@ async fn equal_dead_letters_are_one_line_and_the_next_one_counts_them() {
     }
     let lines = ["/user/till", "/user/post", "held_back=18"].map(|words| count(&log, words));
     assert_eq!(lines, [2, 2, 1], "{:#?}", log.lines());
+
+    // The end of a burst has no next one, nor has the end of the node.
+    tokio::time::sleep(Duration::from_secs(25)).await;
+    (0..6).for_each(|_| node.resolve("/user/till").unwrap().tell(&1_u32).unwrap());
+    node.shutdown(Duration::from_secs(5)).await;
+    let rests = ["2 more dead letters", "5 more dead letters"].map(|words| count(&log, words));
+    assert_eq!(rests, [1, 1], "{:#?}", log.lines());
 }
 
 #[tokio::test]

@@ -3,8 +3,10 @@
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::sleep;
 
-use super::LogLimit;
+use super::{LogLimit, log_trouble};
 use crate::event::DeadLetter;
 use crate::node::clock::now;
 
@@ -15,11 +17,34 @@ pub(super) struct LetterLines {
     pub(super) limit: LogLimit,
     /// The last ones, the latest at the end.
     logged: Mutex<Vec<(Instant, String)>>,
+    /// Tells that one was held back.
+    pub(super) held: Notify,
 }
 
 impl LetterLines {
     pub(super) fn new(per_second: u32) -> Self {
-        Self { limit: LogLimit::new(per_second), logged: Mutex::default() }
+        Self { limit: LogLimit::new(per_second), logged: Mutex::default(), held: Notify::new() }
+    }
+
+    /// Says how many were held back at the end of a burst, which no further line would. Never ends.
+    pub(super) async fn follow(&self) {
+        loop {
+            self.held.notified().await;
+            // While it goes on, its next line comes sooner.
+            sleep(REPEATED_WITHIN + Duration::from_secs(1)).await;
+            let last = self.logged.lock().last().map(|(at, _)| *at);
+            if last.is_some_and(|at| now() >= at + REPEATED_WITHIN) {
+                self.log_rest();
+            }
+        }
+    }
+
+    /// Says how many were held back since the last line, if any.
+    pub(super) fn log_rest(&self) {
+        let count = self.limit.take_held_back();
+        if count > 0 && !self.logged.lock().is_empty() {
+            log_trouble(&format!("{count} more dead letters have had no line of their own"));
+        }
     }
 
     /// Returns whether a letter that the limit has admitted says what no recent line does. If not,
@@ -31,6 +56,7 @@ impl LetterLines {
         for (at, known) in &*logged {
             if *known == text && now < *at + REPEATED_WITHIN {
                 self.limit.hold_back(held_back + 1);
+                self.held.notify_one();
                 return false;
             }
         }

@@ -42,6 +42,11 @@ impl LogLimit {
         self.window.lock().held_back += lines;
     }
 
+    /// Returns how many were held back, which the next line then does not say.
+    pub(crate) fn take_held_back(&self) -> u64 {
+        std::mem::take(&mut self.window.lock().held_back)
+    }
+
     /// Returns how many lines were held back since the last one, for this one to say: nothing if it
     /// was none. The outer `None` means that this one is held back too.
     pub(crate) fn admit(&self) -> Option<Option<u64>> {

@@ -134,8 +134,11 @@ impl Observers {
             return;
         }
         let held_back = self.letters.limit.admit();
-        if held_back.is_none() && !self.dead_letters.has_subscribers() {
-            return;
+        if held_back.is_none() {
+            self.letters.held.notify_one();
+            if !self.dead_letters.has_subscribers() {
+                return;
+            }
         }
         let letter = describe();
         if let Some(held_back) = held_back
@@ -272,8 +275,14 @@ impl Observers {
         EventStream::new(&self.events)
     }
 
+    /// Logs what no other line will. Never ends.
+    pub(crate) fn follow(&self) -> impl Future<Output = ()> {
+        self.letters.follow()
+    }
+
     /// Ends the streams, once nothing more can happen.
     pub(crate) fn end(&self) {
+        self.letters.log_rest();
         self.dead_letters.end();
         self.events.end();
     }
