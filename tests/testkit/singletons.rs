@@ -588,6 +588,32 @@ async fn tells_that_wait_for_it_end_when_their_node_leaves_and_keep_no_later_one
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_sender_that_goes_waits_for_a_long_hand_over_if_somebody_stays_to_take_it() {
+    for (shuts_down, stays) in [(true, true), (false, true), (true, false)] {
+        let network = Network::builder(3).seeds([0]).start().await.unwrap();
+        network.members().all_up(3).await;
+        let (nodes, books) = (network.nodes(), Arc::default());
+        let all = [0, 1, 2].map(|node| offer(&nodes[node], &books));
+        runs_on(&all, 0..1).await;
+        let only = nodes[2].group("only");
+        only.when_members(1).await.unwrap();
+        (0..14).for_each(|_| only.tell_any(&SLOW).unwrap());
+        for node in nodes.iter().take(if stays { 1 } else { 2 }).cloned() {
+            tokio::spawn(async move { node.shutdown(Duration::from_secs(30)).await });
+        }
+        sleep(Duration::from_secs(3)).await;
+        only.tell_any(&1_u32).unwrap();
+        let begun = Instant::now();
+        match shuts_down {
+            true => drop(nodes[2].shutdown(Duration::from_secs(30)).await),
+            false => drop(nodes[2].cluster().leave().await),
+        }
+        let (lost, waited) = (nodes[2].stats().dead_letters_total(), begun.elapsed().as_secs());
+        assert_eq!((lost == 0, waited >= 10), (stays, stays), "{shuts_down}: {lost}, {waited}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn all_say_that_it_finishes_on_a_node_that_leaves() {
     let network = Network::builder(3).seeds([0]).start().await.unwrap();
     network.members().all_up(3).await;

@@ -93,9 +93,12 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
     let groups = Groups::new(core, cluster, core.slots.get()?);
     core.slots.put(Arc::clone(&groups));
     door::on_end(core, &groups, |groups, registration, _| groups.registration_ended(registration));
-    door::before_leaving(core, &groups, |groups: Arc<Groups>, time| async move {
-        drop(timeout(time, groups.when_told()).await);
-    });
+    // Several turns, each within what is left of the deadline: a singleton may take long to move.
+    for _ in 0..TURNS_TO_TELL {
+        door::before_leaving(core, &groups, |groups: Arc<Groups>, time| async move {
+            drop(timeout(time, groups.when_told()).await);
+        });
+    }
     None
 }
 
@@ -515,11 +518,15 @@ impl Groups {
         }
     }
 
-    /// Waits until no singleton that another node can run is still to be told something.
+    /// Waits until no singleton that another node can run is still to be told something. One that
+    /// goes too will not run it.
     async fn when_told(&self) {
         let runs_elsewhere = |name: &str| {
-            let own = self.core.upgrade().map(|core| core.local());
-            self.standing_by(name).iter().any(|node| Some(node) != own.as_ref())
+            let (state, standing) = (self.cluster.state(), self.standing_by(name));
+            state.members().iter().any(|it| {
+                let stays = it.status() != MemberStatus::Leaving && !it.status().is_ending();
+                stays && it.node() != state.own() && standing.contains(it.node())
+            })
         };
         let is_awaited = || {
             let topics: Vec<_> = self.topics.lock().values().filter_map(Weak::upgrade).collect();
@@ -667,6 +674,8 @@ const UNUSED_TURNS: usize = 1_024;
 const MOST_RECENT: usize = 1_024;
 /// How long an entry stands whose node is no member yet.
 const GRACE: Duration = Duration::from_secs(30);
+/// Times that a node which leaves waits for its tells to singletons, as long as for any service.
+const TURNS_TO_TELL: usize = 3;
 /// The time between two looks at a broken link.
 const LOOK_AT_LINK: Duration = Duration::from_millis(100);
 /// The time before a member without room is told again.
