@@ -24,7 +24,7 @@ use crate::address::UniqueAddress;
 /// How many members there must be before any of them is moved to WeaklyUp or Up.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Minimum {
-    /// Members that are not Down, in all data centres; 0 and 1 are the same.
+    /// Members that are neither Exiting nor Down, in all data centres; 0 and 1 are the same.
     pub members: usize,
     /// The same for the members with a role.
     pub of_role: BTreeMap<Label, usize>,
@@ -39,7 +39,7 @@ impl Minimum {
 
     /// Says how many members a state has, and how many it needs, if they are too few.
     pub(super) fn lack(&self, gossip: &Gossip) -> Option<String> {
-        let living = || gossip.members().filter(|it| it.status() != MemberStatus::Down);
+        let living = || gossip.members().filter(|it| !it.status().is_ending());
         for (role, least) in &self.of_role {
             let count = living().filter(|it| it.profile().has_role(role.as_str())).count();
             if count < *least {
@@ -340,6 +340,9 @@ mod tests {
         let three = Minimum { members: 3, ..Minimum::default() };
         assert!(planned(&state, &[], &three).is_empty());
         assert!(look(&state, 1, &[], |view| plan_without_convergence(view, &three)).is_empty());
+
+        let one_goes = gossip_of(&[(1, Up), (2, Exiting), (3, Joining)]);
+        assert_eq!(planned(&one_goes, &[2], &three).promote, []);
 
         let of_role = [(label("backend"), 1)].into();
         let backend = Minimum { members: 3, of_role };
