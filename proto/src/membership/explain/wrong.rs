@@ -44,11 +44,14 @@ impl Explanation {
                 || it.reason == WaitReason::OtherDataCentre && !is_held_up
         };
         // Who runs, and is not let in, is not missing.
-        // Nor may those be that are in a cluster with other settings, of which one alone is known.
+        // Nor may those be that are in a cluster with other settings, of which one alone is known,
+        // unless they cannot be dialled.
         let is_unlike =
             self.islands.iter().any(|it| matches!(it.outlook, IslandOutlook::Settings { .. }));
         let is_away = |it: &&Missing| {
-            !self.is_turned_away(&it.node) && !self.is_elsewhere(&it.node) && !is_unlike
+            let is_off = |why: String| UNDIALLED.iter().any(|words| why.contains(words));
+            let may_be_there = is_unlike && !met(&it.node).why.is_some_and(is_off);
+            !self.is_turned_away(&it.node) && !self.is_elsewhere(&it.node) && !may_be_there
         };
         let (mut all, mut more) = (Vec::new(), 0);
         let mut add = |some: Vec<Wrong>| {
@@ -329,6 +332,8 @@ impl Waiting {
     }
 }
 
+/// What is among the reasons of dials that nobody has taken.
+const UNDIALLED: [&str; 3] = ["(os error ", "no answer", "cannot resolve"];
 /// What is said of singletons and entities that only wait for a member to come up.
 const NOT_UP: [&str; 2] = ["`: this node is not up yet", " until one of their hosts is Up"];
 /// Time that two clusters are about to become one until somebody should know.

@@ -308,6 +308,28 @@ fn who_was_lost_with_the_former_cluster_is_missed_until_it_is_back() {
 }
 
 #[test]
+fn who_cannot_be_dialled_is_missed_also_beside_a_cluster_with_other_settings() {
+    use crate::membership::explain::{Island, IslandOutlook, Met};
+
+    let world = lost_and_formed_anew(&[1, 2, 3, 4], &[1, 2, 3]);
+    let mut said = world.nodes[&1].explain(world.now);
+    said.islands.push(Island {
+        cluster: ClusterId::new(9),
+        member: crate::membership::tests::unique(9),
+        members: None,
+        outlook: IslandOutlook::Settings { names: Vec::new() },
+        known_for: std::time::Duration::ZERO,
+        contacts: Vec::new(),
+        is_sought: true,
+        speakers: None,
+    });
+    let lines = |why: Option<&str>| {
+        said.causes(&|_| Met { why: why.map(str::to_owned), since: None }).len()
+    };
+    assert_eq!([None, Some("Connection refused (os error 111)")].map(lines), [1, 2]);
+}
+
+#[test]
 fn who_never_comes_back_is_not_missed_for_ever() {
     let mut world = lost_and_formed_anew(&[1, 2, 3], &[1, 2]);
     assert_eq!(world.nodes[&1].explain(world.now).missing.len(), 1);
