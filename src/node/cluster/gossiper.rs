@@ -63,6 +63,8 @@ pub(crate) struct Gossiper {
     one_cluster: OneCluster,
     /// Whether this node was asked to leave, or shuts down: it begins no other membership.
     stays_out: bool,
+    /// Whether nothing but its own certificate keeps it from forming a cluster.
+    waits_as_client: bool,
     /// Whether its cluster has removed this node before it heard of that.
     is_given_up: bool,
     /// The PDU that is being sent.
@@ -109,6 +111,7 @@ impl Gossiper {
             halves,
             one_cluster,
             stays_out: false,
+            waits_as_client: false,
             is_given_up: false,
             buffer: Vec::new(),
         }
@@ -365,6 +368,20 @@ impl Gossiper {
         ended
     }
 
+    /// Tells the membership whether its seeds would let this node talk. With the certificate of a
+    /// client they never will, whether they run or not.
+    fn note_proof(&mut self, now: Instant) {
+        let found = is_unproven(&self.core, &self.machine);
+        let is_client = found.is_none()
+            && self.machine.known_elsewhere().next().is_some()
+            && self.core.why_no_member(self.core.address()).is_some();
+        let was_client = self.waits_as_client;
+        self.waits_as_client = is_client && (was_client || !self.machine.waits_for_proof());
+        if found.is_some() || is_client || was_client {
+            self.machine.handle_unproven(now, found.unwrap_or(is_client));
+        }
+    }
+
     /// Returns whether this node shuts down without having been in a cluster.
     fn is_ending(&self) -> bool {
         self.stays_out && self.machine.phase() == Phase::Idle
@@ -489,10 +506,7 @@ impl Gossiper {
         if self.machine.poll_timeout().is_some_and(|due| due <= now) {
             self.note_traffic();
             if self.machine.phase() == Phase::Joining {
-                let found = is_unproven(&self.core, &self.machine);
-                if let Some(is_unproven) = found {
-                    self.machine.handle_unproven(now, is_unproven);
-                }
+                self.note_proof(now);
             }
             self.machine.handle_timeout(now);
         }

@@ -13,14 +13,16 @@ use tellwire::membership::member::{Member, MemberStatus};
 use tellwire::membership::pdu::encode;
 use tellwire::membership::profile::Profile;
 use tellwire::node::{AskError, Context, Observed, Peers};
-use tellwire::transport::{Link, Listener, Privacy, TcpTransport, Tls, Transport, TransportError};
+use tellwire::transport::{
+    Identity, Link, Listener, Privacy, TcpTransport, Tls, Transport, TransportError,
+};
 use tellwire::{Address, Endpoint, Node, Settings, UniqueAddress};
 use tokio::time::timeout;
 
 use super::{ask, builder, double, node};
 use crate::common::pki::Authority;
 use crate::common::words::Words;
-use crate::common::{Double, Doubled, LONG, SYSTEM, event, patient, until, within};
+use crate::common::{Double, Doubled, LONG, Net, SYSTEM, event, patient, until, within};
 
 #[tokio::test]
 async fn whatever_a_client_says_no_membership_ends_and_it_gets_none() {
@@ -183,6 +185,29 @@ async fn a_first_seed_that_cannot_prove_who_it_is_forms_no_second_cluster() {
     // Its operator may know better.
     nodes[3].cluster().join([nodes[3].address()]).await.unwrap();
     within("a cluster", nodes[3].cluster().when_up()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_first_seed_with_the_certificate_of_a_client_forms_no_cluster_until_that_is_mended() {
+    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let [certificate, key, ca] = ["pem", "key", "ca"].map(|name| folder.path().join(name));
+    let write = |uses| {
+        let own = authority.issue_with(&["127.0.0.1"], |params| params.extended_key_usages = uses);
+        std::fs::write(&certificate, own.certificate).unwrap();
+        std::fs::write(&key, own.key).unwrap();
+    };
+    write(vec![ExtendedKeyUsagePurpose::ClientAuth]);
+    std::fs::write(&ca, authority.pem()).unwrap();
+    let identity = Identity::from_pem_files(&certificate, &key, ca).unwrap();
+    let first = builder(identity.clone()).cluster_settings(ClusterSettings::local());
+    let (first, off) = (first.start().await.unwrap(), Net::Tcp.nobody());
+    let seeds = [first.address().to_string(), format!("tls://127.0.0.1:{}", off.address.port())];
+    first.cluster().join(seeds).await.unwrap();
+    tokio::time::sleep(3 * ClusterSettings::local().join.seed_timeout).await;
+    assert!(first.cluster().members().is_empty());
+    write(Vec::new());
+    identity.reload().unwrap();
+    within("a cluster", first.cluster().when_up()).await.unwrap();
 }
 
 #[tokio::test]
