@@ -52,8 +52,8 @@ pub enum AdminError {
         "{node} takes no questions of this node: `.admin(…)` in its program says whose it takes. \
          With `Peers::Members` ask through a member; with `Peers::Trusted` also from its machine, \
          or with a certificate or the shared secret; with `Peers::Authenticated` only with one of \
-         these two; with `Peers::named`, with a certificate that has one of the names, \
-         unless it allows anonymous clients: then it sees none"
+         these two; with `Peers::named`, with a certificate that has one of the names. A node that \
+         allows anonymous clients sees no certificate, whatever its `.admin(…)`"
     )]
     NotAllowed {
         /// Which node.

@@ -9,7 +9,7 @@ mod named;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use self::cause::{Cause, UNASKED, is_said};
+use self::cause::{Cause, UNASKED, is_said, may_be_one};
 use self::named::Named;
 use super::answer::{is_ready, why_not_ready};
 use super::journals;
@@ -109,8 +109,36 @@ fn covers(known: &str, problem: &str) -> bool {
 /// Leaves out of the lines of one more node what others have said, and of theirs what it says
 /// better.
 pub fn say_once(said: &mut [&mut Vec<String>], new: &mut Vec<String>) {
+    for line in said.iter_mut().flat_map(|lines| lines.iter_mut()) {
+        new.iter().for_each(|other| add_callers(line, other));
+    }
     leave_out(new, said.iter().flat_map(|lines| lines.iter()));
     said.iter_mut().for_each(|lines| leave_out(lines, new.iter()));
+}
+
+/// Names in a line about refusals those too that another line has for the same fault.
+fn add_callers(line: &mut String, other: &str) {
+    let (Cause::Refused(known, fault), Cause::Refused(others, its)) =
+        (Cause::of(line), Cause::of(other))
+    else {
+        return;
+    };
+    // A line that has too many says so already.
+    let is_full = |names: &[&str]| names.iter().any(|it| it.starts_with("and "));
+    if fault != its || is_full(&known) || !line.ends_with(')') {
+        return;
+    }
+    let is_new = |peer: &&str| !known.iter().any(|it| may_be_one(peer, it));
+    let mut more: Vec<_> = others.into_iter().filter(is_new).collect();
+    let room = MOST_LISTED.saturating_sub(known.len());
+    if more.len() > room {
+        more.truncate(room);
+        more.push("and more");
+    }
+    if !more.is_empty() {
+        let more = format!(", {}", more.join(", "));
+        line.insert_str(line.len() - 1, &more);
+    }
 }
 
 /// Leaves out what is known: whole lines, and names of singletons or kinds that share one.
@@ -486,6 +514,19 @@ mod tests {
         say_once(&mut [&mut first], &mut next);
         assert_eq!(first, ["entities `b`: shards run nowhere at the moment"]);
         assert_eq!(next.len(), 1);
+    }
+
+    #[test]
+    fn callers_that_different_members_refuse_for_one_reason_are_all_in_its_line() {
+        let line = |who: &str| vec![format!("a handshake was refused: it is unfit ({who})")];
+        let mut said = line("10.0.0.4");
+        for other in ["10.0.0.4, 10.0.0.5", &of([5], "")] {
+            let mut new = line(other);
+            say_once(&mut [&mut said], &mut new);
+            assert_eq!((&said, new), (&line("10.0.0.4, 10.0.0.5"), vec![]));
+        }
+        (10..99).for_each(|n| say_once(&mut [&mut said], &mut line(&format!("10.0.0.{n}"))));
+        assert!(said[0].ends_with("10.0.0.15, and more)"), "{said:?}");
     }
 
     #[test]

@@ -279,6 +279,8 @@ impl Plaintext {
 /// not understand it, or just be stopping: the next dial tells.
 pub(crate) const CUT_SHORT: &str = "the peer ended the link in the middle of the TLS handshake";
 
+/// What is said in front of a name that leads nowhere.
+pub(crate) const UNRESOLVED: &str = "cannot resolve host";
 /// What is said of a peer that speaks TLS where plain text was expected, and the other way round.
 pub(crate) const SPEAKS_TLS: &str = "the peer speaks TLS";
 pub(crate) const SPEAKS_NO_TLS: &str = "the peer does not speak TLS";
@@ -329,7 +331,7 @@ pub enum TransportError {
     /// The host name has no address.
     ///
     /// The fault of the address or of the name service: retry with backoff, names may appear.
-    #[error("cannot resolve host `{host}`")]
+    #[error("{UNRESOLVED} `{host}`")]
     Unresolvable {
         /// The name that was looked up.
         host: String,

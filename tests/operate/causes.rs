@@ -14,9 +14,9 @@ use tellwire::service::journal::Store;
 use tellwire::settings::{Preset, WhenDowned};
 use tellwire::testkit::FaultProxy;
 use tellwire::testkit::raw::RawPeer;
-use tellwire::transport::{Identity, Link, TcpTransport, Tls};
+use tellwire::transport::{Identity, Link, Listener, TcpTransport, Tls, Transport, TransportError};
 use tellwire::wire::FrameKind;
-use tellwire::{Node, SharedSecret, Uid, UniqueAddress};
+use tellwire::{Address, Endpoint, Node, SharedSecret, Uid, UniqueAddress};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -782,6 +782,42 @@ async fn a_member_whose_address_leads_nowhere_is_named_until_it_answers_there() 
     says_that(&seed, <[_]>::is_empty).await;
     until("the log to say so", || log.lines().iter().any(|it| it.contains("at that address now")))
         .await;
+}
+
+/// A network in which no name leads anywhere.
+#[derive(Debug)]
+struct Nameless;
+
+#[async_trait::async_trait]
+impl Transport for Nameless {
+    fn scheme(&self) -> &'static str {
+        "tcp"
+    }
+
+    fn privacy(&self) -> tellwire::transport::Privacy {
+        TcpTransport::new().privacy()
+    }
+
+    async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        TcpTransport::new().listen(at).await
+    }
+
+    async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
+        let (host, source) = (to.host().to_owned(), std::io::ErrorKind::NotFound.into());
+        Err(TransportError::Unresolvable { host, source })
+    }
+}
+
+#[tokio::test]
+async fn who_claims_a_name_that_leads_nowhere_is_named_by_its_ip_address() {
+    let (log, _guard) = Log::start();
+    let gone = "tcp://localhost:1";
+    let node = with_seed(gone).transport(Nameless).allow_plaintext();
+    let node = node.shared_secret("6f1ed002ab5595859014ebf0951522d9").start().await.unwrap();
+    says(&node, "cannot resolve host").await;
+    let _poser = with_seed(node.address()).advertise(gone).start().await.unwrap();
+    let is_named = |line: &String| line.contains("127.0.0.1: ") && line.contains("calls itself");
+    until("its refusal", || log.lines().iter().any(is_named)).await;
 }
 
 #[tokio::test]

@@ -221,6 +221,12 @@ fn may_be(peer: &str, node: &str) -> bool {
     peer == node || peer.parse::<Address>().is_err() && is_there()
 }
 
+/// Returns whether two that were refused may be the same.
+pub(super) fn may_be_one(one: &str, other: &str) -> bool {
+    let is_node = |it: &str| it.parse::<Address>().is_ok();
+    one == other || is_node(other) && may_be(one, other) || is_node(one) && may_be(other, one)
+}
+
 /// Returns the nodes that a line begins with, and what it says of them. Behind each its roles may
 /// stand in brackets.
 fn nodes_of(line: &str) -> (Vec<&str>, &str) {

@@ -26,11 +26,14 @@ use crate::node::link::doubt::Doubt;
 use crate::node::link::{HANDSHAKE_LIMIT, proof};
 use crate::node::observers::log_own_fault;
 use crate::node::observers::{Counters, LogLimit, NOBODY_ANSWERS, OF_CLIENT, OF_POSER};
+use crate::node::peer::Peer;
 use crate::node::peer::input::{
     AcceptedLink, Input, LinkReader, LinkWriter, NewLink, Shown, check_names, listed,
 };
 use crate::node::seats::{Seat, Seats, within_open_files};
-use crate::transport::{Link, Listener, PeerNames, SPEAKS_TLS, TransportError, with_causes};
+use crate::transport::{
+    Link, Listener, PeerNames, SPEAKS_TLS, TransportError, UNRESOLVED, with_causes,
+};
 use crate::wire::{FrameDecoder, FrameError, HelloPrefix, other_protocol};
 
 /// Returns the seats for handshakes, which all listeners of a node share.
@@ -257,11 +260,17 @@ async fn is_posing(core: &Core, node: &UniqueAddress, host: &str) -> bool {
     if core.live_incarnation(at).is_some_and(|live| live != *node) {
         return true;
     }
+    // That name leads nowhere, as this node has found out by itself.
+    let is_gone =
+        |peer: &Peer| peer.view().last_why.as_ref().is_some_and(|it| it.contains(UNRESOLVED));
     let places = match core.transports.get(at.scheme()) {
         Some(transport) if core.peers.get(at).is_some() => places(&**transport, at).await,
         _ => Vec::new(),
     };
-    is_elsewhere(at, host) || !places.is_empty() && places.iter().all(|it| is_elsewhere(it, host))
+    match places.is_empty() {
+        true => is_elsewhere(at, host) || core.peers.view(at, is_gone) == Some(true),
+        false => is_elsewhere(at, host) || places.iter().all(|it| is_elsewhere(it, host)),
+    }
 }
 
 /// Returns whether an address is known to be on another machine than this host.
