@@ -598,14 +598,15 @@ async fn a_sender_that_goes_waits_for_a_long_hand_over_if_somebody_stays_to_take
         let only = nodes[2].group("only");
         only.when_members(1).await.unwrap();
         (0..14).for_each(|_| only.tell_any(&SLOW).unwrap());
-        for node in nodes.iter().take(if stays { 1 } else { 2 }).cloned() {
+        for number in 0..if stays { 1 } else { 2 } {
+            let node = network.node(number).unwrap();
             tokio::spawn(async move { node.shutdown(Duration::from_secs(30)).await });
         }
         sleep(Duration::from_secs(3)).await;
         only.tell_any(&1_u32).unwrap();
         let begun = Instant::now();
         match shuts_down {
-            true => drop(nodes[2].shutdown(Duration::from_secs(30)).await),
+            true => assert!(nodes[2].shutdown(Duration::from_secs(30)).await.has_left),
             false => drop(nodes[2].cluster().leave().await),
         }
         let (lost, waited) = (nodes[2].stats().dead_letters_total(), begun.elapsed().as_secs());
