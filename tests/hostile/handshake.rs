@@ -88,6 +88,9 @@ async fn garbage_in_place_of_a_hello_closes_the_link() {
     for bytes in garbage {
         let mut raw = Raw::connect(&target.node, chooser(1)).await;
         raw.try_send(&bytes).await;
+        if bytes.starts_with(b"\x16\x03") {
+            assert!(raw.next().await.is_some(), "who speaks TLS hears that plain text is due");
+        }
         assert_eq!(raw.next().await, None, "{bytes:02x?}");
     }
     let log = log.text();
