@@ -806,6 +806,10 @@ impl Transport for Nameless {
         let (host, source) = (to.host().to_owned(), std::io::ErrorKind::NotFound.into());
         Err(TransportError::Unresolvable { host, source })
     }
+
+    async fn places(&self, _: &Address) -> Vec<Address> {
+        Vec::new()
+    }
 }
 
 #[tokio::test]
