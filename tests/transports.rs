@@ -240,7 +240,7 @@ mod unix {
         assert_eq!(dialled.unwrap().remote(), format!("process {}", std::process::id()));
         std::fs::write(folder.path().join("node-8.sock"), "no socket").unwrap();
         let taken = sockets.listen(&endpoint("unix://node:8")).await.unwrap_err();
-        assert!(matches!(taken, TransportError::Bind { .. }), "{taken}");
+        assert!(matches!(taken, TransportError::AddressInUse { .. }), "{taken}");
     }
 
     #[tokio::test]

@@ -76,7 +76,11 @@ impl UnixSockets {
                     return Ok(acceptor);
                 }
                 Err(error) if error.kind() == ErrorKind::AddrInUse => {
-                    taken = in_the_way(&path).filter(|_| at.port() != 0).unwrap_or(error);
+                    // Programs go by the kind of the error, which has no room for that.
+                    if let Some(why) = (at.port() != 0).then(|| in_the_way(&path)).flatten() {
+                        tracing::warn!("{why}");
+                    }
+                    taken = error;
                 }
                 Err(error) => {
                     return Err(io::Error::new(
@@ -244,16 +248,14 @@ fn is_abandoned(path: &Path) -> bool {
 }
 
 /// Says what has taken the path of a socket, unless that is a process which listens there.
-fn in_the_way(path: &Path) -> Option<io::Error> {
+fn in_the_way(path: &Path) -> Option<String> {
     let file = path.symlink_metadata().ok()?;
     let what = match file.file_type().is_socket() {
         true => format!("a socket that cannot be dialled: {}", Blocking::connect(path).err()?),
         false => "no socket".to_owned(),
     };
     let (path, user) = (path.display(), file.uid());
-    let why =
-        format!("{path} is there, of user {user}, and is {what}; remove it if nobody uses it");
-    Some(io::Error::new(ErrorKind::AlreadyExists, why))
+    Some(format!("{path} is there, of user {user}, and is {what}; remove it if nobody uses it"))
 }
 
 fn link(stream: UnixStream) -> Link {
@@ -293,11 +295,13 @@ mod tests {
         let bind = |port| sockets.bind(&format!("unix://web:{port}").parse().unwrap());
         let _running = bind(1).unwrap();
         assert_eq!(bind(1).unwrap_err().kind(), ErrorKind::AddrInUse);
+        assert_eq!(in_the_way(&sockets.path("web", 1)), None);
         fs::write(sockets.path("web", 2), "").unwrap();
         // It cannot be dialled, as that of another user cannot.
         let _other = std::os::unix::net::UnixDatagram::bind(sockets.path("web", 3)).unwrap();
         for (port, words) in [(2, "is no socket"), (3, "cannot be dialled: ")] {
-            let why = bind(port).unwrap_err().to_string();
+            assert_eq!(bind(port).unwrap_err().kind(), ErrorKind::AddrInUse);
+            let why = in_the_way(&sockets.path("web", port)).unwrap();
             assert!(why.contains(&format!("web-{port}.sock")) && why.contains(words), "{why}");
         }
         assert_eq!(bind(0).unwrap().endpoint.port(), 4);
