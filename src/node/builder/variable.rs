@@ -68,14 +68,15 @@ impl<'a> Variable<'a> {
     #[inline]
     pub(super) fn has_further(self) -> bool {
         let is_capital = |it: char| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_';
-        let is_name = |name: &str| match self.name {
-            // A line of base64 may end so.
-            "SECRET" | "SECRET_FORMER" => false,
-            _ => name.starts_with(char::is_uppercase) && name.chars().all(is_capital),
-        };
-        let words = self.value.split(|it: char| it.is_whitespace() || it == ';' || it == ',');
-        let mut names = words.skip(1).filter_map(|word| Some(word.split_once('=')?.0));
-        names.any(|name| name.starts_with(self.prefix) || is_name(name))
+        let Self { prefix, name, value } = self;
+        // A line of base64 may end so, and a file may be named after a subject: `O=Shop, CN=web`.
+        let is_free = matches!(name, "SECRET" | "SECRET_FORMER") || Path::new(value).exists();
+        value.match_indices(|it: char| it.is_whitespace() || it == ';' || it == ',').any(|found| {
+            let (at, gap) = found;
+            let name = value[at + gap.len()..].split_once('=').map_or("", |(name, _)| name);
+            let is_name = name.starts_with(char::is_uppercase) && name.chars().all(is_capital);
+            name.starts_with(prefix) || is_name && !is_free && gap.trim().is_empty()
+        })
     }
 
     /// Returns whether the value says yes.

@@ -579,6 +579,12 @@ mod tests {
             ("SHOP_COMMAND", "env SHOP_ROLES=web"),
         ];
         assert_eq!(builder(&others).map(drop), Ok(()));
+        let folder = tempfile::tempdir().unwrap();
+        let [new, there] = ["O=Shop,CN=web", "O=Shop, CN=web"].map(|it| folder.path().join(it));
+        std::fs::write(&there, "").unwrap();
+        for path in [new, there] {
+            assert_eq!(builder(&[("SHOP_MEMBERS_FILE", path.to_str().unwrap())]).map(drop), Ok(()));
+        }
     }
 
     #[test]
