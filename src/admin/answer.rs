@@ -227,7 +227,7 @@ pub(super) fn members(node: &Node) -> Vec<Member> {
 /// Says why a node is not ready, in words.
 pub(super) fn why_not_ready(node: &Node) -> String {
     let core = node.core();
-    match node.core().is_stopping() {
+    match core.is_stopping() {
         true => "it is about to stop".to_owned(),
         false if !node.is_open() => "it is not open yet".to_owned(),
         false => match node.cluster().self_member() {

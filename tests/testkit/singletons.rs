@@ -369,6 +369,13 @@ impl Actor<u64> for Slow {
     }
 }
 
+/// Has a node stand by to run such a one.
+fn offer_slow(node: &Node, books: &Arc<Books>, done: &Arc<AtomicU64>) -> Singleton {
+    let (books, done) = (Arc::clone(books), Arc::clone(done));
+    let begin = move |run| Slow(Only::begin(&run, &books), Arc::clone(&done));
+    node.singleton::<u64, _>("only", begin).start().unwrap()
+}
+
 #[tokio::test(start_paused = true)]
 async fn one_at_work_has_ended_before_the_next_one_starts_however_its_node_goes() {
     // Its jobs in seconds, whether its node leaves, when that is cut off, and how many get done.
@@ -380,12 +387,7 @@ async fn one_at_work_has_ended_before_the_next_one_starts_however_its_node_goes(
         let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
         network.members().all_up(3).await;
         let (nodes, books, done) = (network.nodes(), Arc::default(), Arc::<AtomicU64>::default());
-        let start = |node: &Node| {
-            let (books, done) = (Arc::clone(&books), Arc::clone(&done));
-            let begin = move |run| Slow(Only::begin(&run, &books), Arc::clone(&done));
-            node.singleton::<u64, _>("only", begin).start().unwrap()
-        };
-        let singletons: Vec<_> = nodes.iter().map(start).collect();
+        let singletons = Vec::from_iter(nodes.iter().map(|it| offer_slow(it, &books, &done)));
         let first = runs_on(&singletons, 0..3).await;
         if cut.is_some_and(|seconds| seconds % 2 == 0) {
             // Then another one is the next than that which leads.
@@ -419,12 +421,7 @@ async fn one_that_leaves_goes_on_with_its_work_if_who_is_lost_meanwhile_cannot_t
         let network = Network::builder(3).seed(seconds).seeds([0]).each(lan).start().await.unwrap();
         network.members().all_up(3).await;
         let (nodes, books, done) = (network.nodes(), Arc::default(), Arc::<AtomicU64>::default());
-        let start = |node: &Node| {
-            let (books, done) = (Arc::clone(&books), Arc::clone(&done));
-            let begin = move |run| Slow(Only::begin(&run, &books), Arc::clone(&done));
-            node.singleton::<u64, _>("only", begin).start().unwrap()
-        };
-        let singletons: Vec<_> = nodes.iter().map(start).collect();
+        let singletons = Vec::from_iter(nodes.iter().map(|it| offer_slow(it, &books, &done)));
         runs_on(&singletons, 0..1).await;
         let age = |node: usize| nodes[node].cluster().self_member().unwrap().up_number();
         let is_youngest = age(lost) > age(3 - lost);

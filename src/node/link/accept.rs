@@ -267,10 +267,9 @@ async fn is_posing(core: &Core, node: &UniqueAddress, host: &str) -> bool {
         Some(transport) if core.peers.get(at).is_some() => places(&**transport, at).await,
         _ => Vec::new(),
     };
-    match places.is_empty() {
-        true => is_elsewhere(at, host) || core.peers.view(at, is_gone) == Some(true),
-        false => is_elsewhere(at, host) || places.iter().all(|it| is_elsewhere(it, host)),
-    }
+    let is_nowhere = || core.peers.view(at, is_gone) == Some(true);
+    is_elsewhere(at, host)
+        || places.iter().all(|it| is_elsewhere(it, host)) && (!places.is_empty() || is_nowhere())
 }
 
 /// Returns whether an address is known to be on another machine than this host.
