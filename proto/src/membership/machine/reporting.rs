@@ -46,6 +46,16 @@ impl Membership {
                 remarks.push(format!("all members go as soon as one is lost: {flaw}"));
             }
         }
+        let (lack, waiting) = (self.settings.minimum.lack(&self.gossip), self.waiting(&view));
+        // Who waits for that has a line already.
+        let is_said = waiting.iter().any(|it| it.reason == WaitReason::TooFewMembers);
+        let is_up = self.gossip.member(&self.own).is_some_and(|it| it.status() == MemberStatus::Up);
+        if let Some(lack) = lack.as_ref().filter(|_| is_up && self.is_member() && !is_said) {
+            remarks.push(format!(
+                "the cluster has shrunk below the setting `minimum`: a member that is started \
+                 again does not come Up until there are enough ({lack})"
+            ));
+        }
         let reaches_none = matches!(&joining, Some(JoinProgress::Returning { out_of_reach, .. }) if out_of_reach.is_empty());
         if reaches_none && refused.is_none() && !self.former_centres.is_empty() {
             remarks.push("enough of each data centre are needed, as each goes on alone".to_owned());
@@ -68,10 +78,10 @@ impl Membership {
             across_centres: self.across_centres(),
             turned_away: self.turned_away(now),
             contrasts: self.contrasts(),
-            lack: self.settings.minimum.lack(&self.gossip),
+            lack,
             removed: self.gossip.shared_tombstones().clone(),
             missing: self.missing(now),
-            waiting: self.waiting(&view),
+            waiting,
             // Of halves, nobody knows before the lease has answered.
             downing: self.forecast(now).filter(|_| self.downing.poll_halves().is_none()),
             refusals: self.refusals.clone(),

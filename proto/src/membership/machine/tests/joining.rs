@@ -168,6 +168,29 @@ fn a_joiner_waits_for_enough_members() {
 }
 
 #[test]
+fn a_cluster_that_has_shrunk_below_its_minimum_says_so_before_a_restart_shows_it() {
+    let mut few = settings();
+    few.minimum = Minimum { members: 3, ..Minimum::default() };
+    let mut world = World::new();
+    let said = |world: &mut World| {
+        world.run(40);
+        world.with(1, |node, now| node.explain(now).problems())
+    };
+    for n in [1, 2, 3] {
+        world.start_with(n, &[1, 2], few.clone(), Profile::default());
+    }
+    assert_eq!(said(&mut world), [""; 0]);
+    world.crash(3);
+    let lines = said(&mut world);
+    assert!(lines.len() == 1 && lines[0].ends_with("there are enough (2 of 3)"), "{lines:?}");
+    world.start_with(2, &[1, 2], few.clone(), Profile::default());
+    let lines = said(&mut world);
+    assert!(lines.len() == 1 && lines[0].contains("is Joining: there are too few"), "{lines:?}");
+    world.start_with(3, &[1, 2], few, Profile::default());
+    assert_eq!(said(&mut world), [""; 0]);
+}
+
+#[test]
 fn a_joiner_that_leaves_before_its_welcome_has_left() {
     let mut world = World::formed(&[1, 2]);
     world.cut.insert((1, 3));
