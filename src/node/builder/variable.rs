@@ -29,6 +29,15 @@ impl<'a> Variable<'a> {
         }
     }
 
+    /// Returns the secret that the value is, unless it only holds the place of one: all nodes would
+    /// agree on that, and anybody could guess it.
+    pub(super) fn secret(self) -> Result<&'a str, String> {
+        match is_placeholder(self.value) {
+            true => Err("it has the name of a variable, which nothing has replaced".to_owned()),
+            false => self.itself(),
+        }
+    }
+
     /// Returns the addresses that the value is, unless it reads like a secret: an error about an
     /// address would show it.
     pub(super) fn addresses(self) -> Result<&'a str, String> {
@@ -87,6 +96,14 @@ impl<'a> Variable<'a> {
             _ => Err("it is neither true nor false".to_owned()),
         }
     }
+}
+
+/// Returns whether a text is all that a shell, Kubernetes or a template should have replaced.
+fn is_placeholder(text: &str) -> bool {
+    let is_name = |name: &str| name.bytes().all(|it| it.is_ascii_uppercase() || it == b'_');
+    let is_between = |[open, close]: [&str; 2]| text.starts_with(open) && text.ends_with(close);
+    [["${", "}"], ["$(", ")"], ["{{", "}}"]].into_iter().any(is_between)
+        || text.strip_prefix('$').is_some_and(is_name)
 }
 
 /// Returns whether there is a file, or at least the folder for it: the file may be missing.

@@ -154,7 +154,7 @@ impl NodeBuilder {
             "ROLES" => self.roles(words()).checked()?,
             "DATA_CENTRE" => self.data_centre(value).checked()?,
             "APP_VERSION" => self.app_version(value).checked()?,
-            "SECRET" => self.shared_secret(variable.itself()?),
+            "SECRET" => self.shared_secret(variable.secret()?),
             "SECRET_FILE" => self.shared_secret(variable.contents()?),
             "SECRET_FORMER" => self.change_secret(|secret| Ok(secret.or(variable.itself()?)))?,
             "SECRET_FORMER_FILE" => {
@@ -584,6 +584,19 @@ mod tests {
         std::fs::write(&there, "").unwrap();
         for path in [new, there] {
             assert_eq!(builder(&[("SHOP_MEMBERS_FILE", path.to_str().unwrap())]).map(drop), Ok(()));
+        }
+    }
+
+    #[test]
+    fn what_only_holds_the_place_of_a_secret_is_none() {
+        let name = "THE_SECRET_OF_THE_WHOLE_CLUSTER_OF_THE_SHOP";
+        for [open, close] in [["${", "}"], ["$(", ")"], ["$", ""], ["{{ .", " }}"]] {
+            let value = format!("{open}{name}{close}");
+            let refusal = builder(&[("SHOP_SECRET", &value)]).unwrap_err();
+            assert!(refusal.contains("nothing has replaced"), "{refusal}");
+            // So a cluster that has run with it can be brought to a real one.
+            let next = ("SHOP_SECRET", "$k3+yRZzQv1c0bX8m2Jt5w==}");
+            assert!(builder(&[next, ("SHOP_SECRET_FORMER", &value)]).is_ok());
         }
     }
 
