@@ -28,8 +28,8 @@ use crate::node::cluster::one_way::OneWay;
 use crate::node::cluster::redial::Redial;
 use crate::node::cluster::removed::PendingQuarantines;
 use crate::node::cluster::search::{
-    SearchWatch, UNPROVEN, by_weight, concerns, explain_silence, hopeless, is_unproven, unheard,
-    unproven, unsaid,
+    SearchWatch, UNPROVEN, by_weight, concerns, explain_silence, has_no_voice, hopeless,
+    is_unproven, unheard, unproven, unsaid,
 };
 use crate::node::cluster::view::{EventSummary, OwnMembership, loss};
 use crate::node::cluster::{ClusterCommand, HandleEnds};
@@ -63,8 +63,8 @@ pub(crate) struct Gossiper {
     one_cluster: OneCluster,
     /// Whether this node was asked to leave, or shuts down: it begins no other membership.
     stays_out: bool,
-    /// Whether nothing but its own certificate keeps it from forming a cluster.
-    waits_as_client: bool,
+    /// Whether nothing but [its own set-up](has_no_voice) keeps it from forming a cluster.
+    waits_for_voice: bool,
     /// Whether its cluster has removed this node before it heard of that.
     is_given_up: bool,
     /// The PDU that is being sent.
@@ -111,7 +111,7 @@ impl Gossiper {
             halves,
             one_cluster,
             stays_out: false,
-            waits_as_client: false,
+            waits_for_voice: false,
             is_given_up: false,
             buffer: Vec::new(),
         }
@@ -368,17 +368,14 @@ impl Gossiper {
         ended
     }
 
-    /// Tells the membership whether its seeds would let this node talk. With the certificate of a
-    /// client they never will, whether they run or not.
+    /// Tells the membership whether its seeds would let this node talk.
     fn note_proof(&mut self, now: Instant) {
         let found = is_unproven(&self.core, &self.machine);
-        let is_client = found.is_none()
-            && self.machine.known_elsewhere().next().is_some()
-            && self.core.why_no_member(self.core.address()).is_some();
-        let was_client = self.waits_as_client;
-        self.waits_as_client = is_client && (was_client || !self.machine.waits_for_proof());
-        if found.is_some() || is_client || was_client {
-            self.machine.handle_unproven(now, found.unwrap_or(is_client));
+        let is_voiceless = found.is_none() && has_no_voice(&self.core, &self.machine);
+        let was_voiceless = self.waits_for_voice;
+        self.waits_for_voice = is_voiceless && (was_voiceless || !self.machine.waits_for_proof());
+        if found.is_some() || is_voiceless || was_voiceless {
+            self.machine.handle_unproven(now, found.unwrap_or(is_voiceless));
         }
     }
 

@@ -130,6 +130,19 @@ pub(crate) fn is_unproven(core: &Core, machine: &Membership) -> Option<bool> {
     (!running.is_empty()).then_some(!running.contains(&false))
 }
 
+/// Returns whether none of its seeds can ever listen to this node as it is set up, whether they run
+/// or not: it has the certificate of a client, or may dial none of them.
+pub(crate) fn has_no_voice(core: &Core, machine: &Membership) -> bool {
+    let is_forbidden = |seed: &Address| {
+        let transport = core.transports.get(seed.scheme());
+        transport.is_none_or(|it| !core.plaintext.allows(&**it, seed.host()))
+    };
+    // While a cluster moves to TLS, the seeds name this node by both schemes.
+    let others = || machine.known_elsewhere().filter(|it| !takes_place_of(core.address(), it));
+    others().next().is_some()
+        && (core.why_no_member(core.address()).is_some() || others().all(is_forbidden))
+}
+
 /// Returns whether a peer has dialled this node, whose own dials fail over a certificate. What it
 /// says of its cluster does not count then.
 fn is_refused_one_way(view: &AssociationView) -> bool {

@@ -5,6 +5,7 @@
 use std::sync::{Arc, Mutex};
 
 use tellwire::event::{NodeEvent, Reason};
+use tellwire::membership::ClusterSettings;
 use tellwire::node::{AskError, Context, NodeBuilder, Peers, StartError};
 use tellwire::testkit::raw::RawPeer;
 use tellwire::transport::{
@@ -166,6 +167,28 @@ async fn a_seed_on_another_machine_is_not_asked_in_the_clear() {
     let why = within("the reason", ada.cluster().when_up()).await.unwrap_err().to_string();
     assert!(why.contains("allow_plaintext"), "{why}");
     assert!(!notebook.has("tcp://till.shop:2551"));
+}
+
+#[tokio::test]
+async fn a_first_seed_that_may_dial_none_of_the_others_forms_no_cluster_unless_it_is_told_to() {
+    let authority = Authority::new("the shop");
+    let first_of = async |others: &[&str]| {
+        let node = tls(&authority).0.cluster_settings(ClusterSettings::local());
+        let node = node.start().await.unwrap();
+        let own = node.address().endpoint().to_string();
+        node.cluster().join([&[&*own], others].concat()).await.unwrap();
+        node
+    };
+    let ada = first_of(&["tcp://till.shop:2551"]).await;
+    // One that may be dialled, and is silent.
+    let bob = first_of(&["tcp://till.shop:2551", "tcp://127.0.0.1:2551"]).await;
+    within("a cluster", bob.cluster().when_up()).await.unwrap();
+    tokio::time::sleep(2 * ClusterSettings::local().join.seed_timeout).await;
+    let said = ada.cluster().explain().await.unwrap().to_string();
+    assert!(ada.cluster().members().is_empty(), "{said}");
+    assert!(said.contains("allow_plaintext") && said.contains("forms no cluster"), "{said}");
+    ada.cluster().join([ada.address().to_string()]).await.unwrap();
+    until("a cluster", || !ada.cluster().members().is_empty()).await;
 }
 
 #[tokio::test]
