@@ -15,8 +15,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 
 use super::HANDSHAKE_LIMIT;
-use super::accept::read_frame;
 use super::dial::dial;
+use super::hello::read_frame;
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::association::control::{ControlPdu, Refusal};
 use crate::frame::{self, ClusterFrame, FrameFault};

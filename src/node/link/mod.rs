@@ -12,11 +12,13 @@ mod bulk_stream;
 mod dial;
 mod doubt;
 mod driver;
+mod hello;
 mod peers;
 mod pongs;
 mod proof;
 pub(crate) mod read_half;
 mod reader;
+mod refuse;
 mod reporter;
 mod silence;
 #[cfg(feature = "admin")]

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use tokio::io::AsyncWriteExt;
 
-use super::accept::{HelloError, read_frame};
+use super::hello::{HelloError, read_frame};
 use super::{LinkContext, LinkControl};
 use crate::address::{Address, UniqueAddress};
 use crate::association::control::{Hello, Refusal};

@@ -5,9 +5,10 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use super::HANDSHAKE_LIMIT;
-use super::accept::{read_frame, tell_refusal};
 use super::dial::dial;
+use super::hello::read_frame;
 use super::proof::{answer, write};
+use super::refuse::tell_refusal;
 use crate::address::Address;
 use crate::association::control::{ControlPdu, Refusal};
 use crate::event::NodeEvent;

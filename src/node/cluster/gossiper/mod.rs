@@ -1,0 +1,311 @@
+//! Keeps this node's membership: feeds the machine, sends what it says, publishes what it knows.
+//!
+//! One task per node. It never waits for a peer: what has no room in an outbox is dropped, and the
+//! next round of gossip or heartbeats makes up for it. Whom the cluster has removed it has
+//! quarantined, and a member that says that it has quarantined this node is believed.
+
+mod links;
+mod obstacles;
+mod orders;
+mod output;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::address::{Address, UniqueAddress};
+use crate::membership::event::StopCause;
+use crate::membership::machine::{Membership, Phase};
+use crate::membership::member::{Member, MemberStatus};
+use crate::membership::pdu::{self, MembershipPdu};
+use crate::node::clock::{now, sleep_until};
+use crate::node::cluster::HandleEnds;
+use crate::node::cluster::halves::HalvesAsker;
+use crate::node::cluster::leaving::Duties;
+use crate::node::cluster::lost::Lost;
+use crate::node::cluster::newcomers::Newcomers;
+use crate::node::cluster::one_cluster::OneCluster;
+use crate::node::cluster::one_way::OneWay;
+use crate::node::cluster::redial::Redial;
+use crate::node::cluster::removed::PendingQuarantines;
+use crate::node::cluster::search::SearchWatch;
+use crate::node::core::Core;
+use crate::node::observers::{EventStream, log_error};
+use crate::node::peer::Peer;
+use crate::settings::WhenDowned;
+
+/// Keeps the membership of one node until the node ends.
+pub(crate) struct Gossiper {
+    core: Arc<Core>,
+    machine: Membership,
+    ends: HandleEnds,
+    /// Tells of incarnations that are gone.
+    associations: EventStream,
+    founding: Founding,
+    /// Who has told this node of a cluster when it had not heard of any.
+    told_by: Option<Address>,
+    /// Who was removed and is to be quarantined.
+    quarantines: PendingQuarantines,
+    /// When each peer was last heard, as far as the machine was told.
+    heard: HashMap<Address, Instant>,
+    lost: Lost,
+    redial: Redial,
+    search: SearchWatch,
+    newcomers: Newcomers,
+    one_way: OneWay,
+    duties: Duties,
+    halves: HalvesAsker,
+    one_cluster: OneCluster,
+    /// Whether this node was asked to leave, or shuts down: it begins no other membership.
+    stays_out: bool,
+    /// Whether nothing but [its own set-up](super::search::has_no_voice) keeps it from forming a cluster.
+    waits_for_voice: bool,
+    /// Whether its cluster has removed this node before it heard of that.
+    is_given_up: bool,
+    /// The PDU that is being sent.
+    buffer: Vec<u8>,
+}
+
+/// What a gossiper is made from.
+pub(crate) struct GossiperParts {
+    pub(crate) machine: Membership,
+    pub(crate) ends: HandleEnds,
+    pub(crate) founding: Founding,
+}
+
+/// When a node forms a cluster that it was not told to form.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Founding {
+    /// When somebody asks to be let in: nobody has told this node of any seeds.
+    WhenAsked,
+    /// Never.
+    Never,
+}
+
+impl Gossiper {
+    pub(crate) fn new(core: Arc<Core>, parts: GossiperParts) -> Self {
+        let GossiperParts { machine, ends, founding } = parts;
+        let associations = core.observers.events();
+        let quarantines = PendingQuarantines::new(core.settings.cluster.quarantine_left_after);
+        let (halves, one_cluster) = (HalvesAsker::new(&core), OneCluster::new(&core, &machine));
+        Self {
+            core,
+            machine,
+            ends,
+            associations,
+            founding,
+            told_by: None,
+            quarantines,
+            heard: HashMap::new(),
+            lost: Lost::default(),
+            redial: Redial::default(),
+            search: SearchWatch::default(),
+            newcomers: Newcomers::default(),
+            one_way: OneWay::default(),
+            duties: Duties::None,
+            halves,
+            one_cluster,
+            stays_out: false,
+            waits_for_voice: false,
+            is_given_up: false,
+            buffer: Vec::new(),
+        }
+    }
+
+    /// Takes inputs, sends, publishes and keeps the timer.
+    pub(crate) async fn run(mut self) {
+        let (core, inbox) = (Arc::clone(&self.core), Arc::clone(&self.ends.inbox));
+        let (phase, detection_time) = (self.machine.phase(), self.machine.detection_time());
+        tracing::info!(local = %self.machine.own(), ?phase, ?detection_time, "membership started");
+        loop {
+            self.carry_out();
+            self.halves.look(&core, &mut self.machine);
+            self.one_cluster.look(&core, &mut self.machine);
+            self.one_way.look(&core, &self.machine);
+            let timer = self.timer();
+            // Biased: the node's end goes first; that an incarnation is gone comes before the
+            // gossip of the next one; commands are few. Time comes last, since what waits may
+            // answer what it would ask about, but after each turn it has its own.
+            tokio::select! { biased;
+                () = core.tasks.cancel.cancelled() => break,
+                Some(event) = self.associations.next() => self.association(event),
+                Some(command) = self.ends.commands.recv() => self.command(command),
+                () = self.duties.done() => {}
+                (node, pdus) = self.newcomers.met(&core) => {
+                    let now = self.wake();
+                    pdus.into_iter().for_each(|pdu| self.machine.handle_pdu(now, &node, pdu));
+                }
+                answer = self.halves.answered() => answer.into_iter().for_each(|(halves, is_won)| {
+                    self.machine.handle_halves(now(), halves, is_won);
+                }),
+                may_form = self.one_cluster.answered() => may_form.into_iter().for_each(|id| {
+                    self.machine.handle_may_form(now(), id);
+                }),
+                () = self.one_way.dialled(&core) => {}
+                () = inbox.arrived() => self.read(),
+                () = sleep_until(timer) => {}
+            }
+            self.keep_time();
+            if self.renewal().is_some_and(|due| due <= now()) {
+                self.renew().await;
+            }
+        }
+    }
+
+    /// Returns the time, once the machine knows whether this process has stood still until then.
+    fn wake(&mut self) -> Instant {
+        let now = now();
+        self.machine.handle_wake(now);
+        now
+    }
+
+    fn timer(&self) -> Option<Instant> {
+        let timers = [
+            self.machine.poll_timeout(),
+            self.quarantines.poll_timeout(),
+            self.renewal(),
+            self.halves.poll_timeout(&self.machine),
+            self.one_cluster.poll_timeout(&self.machine),
+            self.one_way.poll_timeout(),
+        ];
+        timers.into_iter().flatten().min()
+    }
+
+    /// Returns when this node begins anew, if its membership has ended and it is to have another.
+    fn renewal(&self) -> Option<Instant> {
+        let Phase::Stopped(cause) = self.machine.phase() else { return None };
+        self.machine.poll_renewal().filter(|_| self.returns_after(cause))
+    }
+
+    /// Returns whether this node is to have another membership when one ends so.
+    fn returns_after(&self, cause: StopCause) -> bool {
+        let core = &self.core;
+        let rejoins =
+            cause != StopCause::Left && core.settings.cluster.when_downed == WhenDowned::Rejoin;
+        let is_open = !core.directory.is_closing() && !core.tasks.closing.is_cancelled();
+        (cause == StopCause::Merged || rejoins) && !self.stays_out && is_open
+    }
+
+    /// Begins anew as another incarnation: first all links, then the membership.
+    async fn renew(&mut self) {
+        self.quarantines =
+            PendingQuarantines::new(self.core.settings.cluster.quarantine_left_after);
+        self.heard.clear();
+        self.is_given_up = false;
+        let own = self.core.renew().await;
+        tracing::info!(%own, "beginning anew");
+        self.machine.handle_renewal(now(), own);
+    }
+
+    /// Returns whether the membership of this node has ended, or is about to without its doing.
+    fn is_over(&self) -> bool {
+        let own = self.machine.gossip().member(self.machine.own());
+        matches!(self.machine.phase(), Phase::Stopped(_))
+            || own.is_some_and(|own| own.status() == MemberStatus::Down)
+    }
+
+    /// Returns whether this node shuts down without having been in a cluster.
+    fn is_ending(&self) -> bool {
+        self.stays_out && self.machine.phase() == Phase::Idle
+    }
+
+    /// Reads some of the gossip that waits.
+    fn read(&mut self) {
+        for _ in 0..READ_AT_ONCE {
+            let Some((from, bytes)) = self.ends.inbox.take() else { return };
+            match pdu::decode(&bytes) {
+                Ok(pdu) => {
+                    self.found(&from, &pdu);
+                    let is_member = self.machine.gossip().contains(&from);
+                    let pdu = match is_member {
+                        true => Some(pdu),
+                        false => self.newcomers.receive(&self.core, &from, (pdu, bytes.len())),
+                    };
+                    if let Some(pdu) = pdu {
+                        self.hear(&from, pdu);
+                    }
+                }
+                Err(error) => {
+                    if let Some(held_back) = self.core.log.admit() {
+                        tracing::warn!(peer = %from, %error, held_back, "gossip that cannot be read");
+                    }
+                }
+            }
+        }
+    }
+
+    /// Takes what a node says. One that stays, and from which this node hears of its own end, knows
+    /// of it.
+    fn hear(&mut self, from: &UniqueAddress, pdu: MembershipPdu) {
+        let was_over = self.is_over();
+        let now = self.wake();
+        self.machine.handle_pdu(now, from, pdu);
+        if was_over || !self.is_over() {
+            return;
+        }
+        let stays = |node: &Member| !node.status().is_ending();
+        self.is_given_up |= self.machine.gossip().member(from).is_some_and(stays);
+        if !matches!(self.machine.phase(), Phase::Stopped(StopCause::Left | StopCause::Merged)) {
+            tracing::info!(%from, "this node has heard of its end; the node that decided logs why");
+        }
+    }
+
+    /// Forms a cluster for the first node that asks for one, if nobody has told this node of
+    /// another; joins that of a member that looks for others, unless nobody answers there.
+    fn found(&mut self, peer: &UniqueAddress, pdu: &MembershipPdu) {
+        let MembershipPdu::InitJoin { from, cluster, .. } = pdu else { return };
+        if from != peer || self.founding == Founding::Never || self.is_ending() {
+            return;
+        }
+        let own = self.core.address();
+        let joined = match (self.machine.phase(), cluster) {
+            (Phase::Idle, None) => self.machine.handle_join(now(), vec![own.clone()]),
+            (Phase::Idle, Some(_)) => {
+                self.told_by = Some(from.address().clone());
+                self.machine.handle_join(now(), vec![from.address().clone()])
+            }
+            (Phase::Joining, None) => {
+                if let Some(told_by) = self.told_by.take() {
+                    self.machine.handle_seeds(now(), vec![own.clone(), told_by], Vec::new());
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        };
+        if let Err(error) = joined {
+            log_error(&error, "not taking part in a cluster");
+        }
+    }
+
+    /// Calls the machine when its time has come, with what was heard of the peers meanwhile.
+    fn keep_time(&mut self) {
+        let now = self.wake();
+        // First: an attempt that is about to be given up says more than the next one.
+        if self.search.is_due(now, self.machine.phase() == Phase::Joining) {
+            let explanation = self.explain().to_string().replace('\n', "; ");
+            tracing::warn!(%explanation, "this node has not found its cluster yet");
+        }
+        if self.machine.poll_timeout().is_some_and(|due| due <= now) {
+            self.note_traffic();
+            if self.machine.phase() == Phase::Joining {
+                self.note_proof(now);
+            }
+            self.machine.handle_timeout(now);
+        }
+        let core = &self.core;
+        let is_awaited = |node: &UniqueAddress| {
+            let is_awaited = |peer: &Peer| peer.view().up_since.is_some() && peer.asks.len() > 0;
+            core.peers.get(node.address()).is_some_and(|peer| is_awaited(&peer))
+        };
+        while let Some(removed) = self.quarantines.poll(now, is_awaited) {
+            self.quarantine(&removed);
+        }
+    }
+}
+
+fn warn(words: &dyn std::fmt::Display) {
+    tracing::warn!("{words}");
+}
+
+/// PDUs that are read before time has its turn.
+const READ_AT_ONCE: usize = 64;

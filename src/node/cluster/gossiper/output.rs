@@ -1,0 +1,170 @@
+//! What the machine says: sent to peers, shown to the program, and logged.
+
+use std::sync::atomic::Ordering;
+
+use super::{Gossiper, warn};
+use crate::event::NodeEvent;
+use crate::membership::event::{ClusterEvent, StopCause};
+use crate::membership::machine::{Phase, Transmit};
+use crate::membership::member::MemberStatus;
+use crate::membership::pdu::{self, MembershipPdu};
+use crate::node::clock::now;
+use crate::node::cluster::view::{EventSummary, OwnMembership, loss};
+use crate::node::observers::{log_error, log_over};
+use crate::node::shutdown;
+use crate::settings::WhenDowned;
+
+impl Gossiper {
+    /// Sends and publishes until the machine has nothing more to say.
+    pub(super) fn carry_out(&mut self) {
+        if self.machine.phase() == Phase::Exiting && !self.duties.are_open() {
+            self.machine.handle_exit_done(now());
+        }
+        while let Some(transmit) = self.machine.poll_transmit() {
+            self.transmit(&transmit);
+        }
+        if self.machine.poll_futile_order()
+            && self.ends.given.send_if_modified(|list| !std::mem::take(&mut list.told).is_empty())
+        {
+            warn(&"an order to join was refused, and is forgotten: the clusters are kept apart");
+        }
+        if let Some(decided) = self.machine.poll_decided() {
+            warn(&decided);
+        }
+        let events: Vec<ClusterEvent> = std::iter::from_fn(|| self.machine.poll_event()).collect();
+        self.publish(&events);
+        let is_change = |it: &ClusterEvent| {
+            use ClusterEvent::{Joined, Removed, Up, WeaklyUp};
+            matches!(it, Joined(_) | WeaklyUp(_) | Up(_) | Removed { .. })
+        };
+        if events.iter().any(is_change) {
+            self.one_way.note_members(&self.core, &self.machine);
+            self.forget_mended();
+        }
+        for event in events {
+            self.act_on(&event);
+        }
+    }
+
+    fn transmit(&mut self, Transmit { to, pdu }: &Transmit) {
+        self.buffer.clear();
+        if let Err(error) = pdu::encode(pdu, &mut self.buffer) {
+            log_error(&error, "gossip that cannot be written");
+            return;
+        }
+        if to == self.core.address() {
+            return;
+        }
+        match pdu {
+            MembershipPdu::Heartbeat(beat) if !beat.is_proof() => {
+                self.redial.beat(&self.core, &self.ends.view.borrow().state, beat.sequence);
+            }
+            _ => {}
+        }
+        match self.core.peer(to) {
+            Ok(peer) => {
+                if peer.outbox.offer_gossip(&self.buffer).is_err() {
+                    tracing::debug!(peer = %to, "no room for gossip; the next round will do");
+                }
+                // After a standstill, the dead links that have piled up put the next dial far off.
+                if matches!(pdu, MembershipPdu::InitJoin { .. }) || self.machine.may_be_removed() {
+                    self.redial.ask(now(), &peer);
+                }
+            }
+            Err(error) => tracing::debug!(peer = %to, %error, "gossip to nobody"),
+        }
+    }
+
+    /// Shows the state, then the events that led to it, numbered: whoever subscribes in between
+    /// skips them.
+    fn publish(&mut self, events: &[ClusterEvent]) {
+        for event in events {
+            if let Some(member) = loss(event) {
+                self.lost.note(member.node());
+            }
+            if let ClusterEvent::Downed(member) | ClusterEvent::Removed { member, .. } = event {
+                if let Some(peer) = self.core.peers.get(member.node().address()) {
+                    peer.view().has_had_member = true;
+                }
+            }
+        }
+        let state = self.machine.state();
+        let lost = self.lost.last(&self.core, &state, self.machine.detection_time()).cloned();
+        let own = OwnMembership {
+            phase: self.machine.phase(),
+            state,
+            begins_anew: self.renewal().is_some(),
+            gives_way_at: self.machine.gives_way_at(),
+            lost: lost.max(self.machine.last_unwarned()),
+            is_given_up: self.is_given_up,
+        };
+        let summary = EventSummary::new(events, self.machine.own());
+        let (generation, first) = (&self.ends.generation, self.ends.view.borrow().last + 1);
+        self.ends.view.send_if_modified(|view| {
+            if own.phase != view.phase || own.state.members() != view.state.members() {
+                // Who sees the number waits for the view, which is locked.
+                generation.fetch_add(1, Ordering::Release);
+            }
+            view.update(own, summary)
+        });
+        for (number, event) in (first..).zip(events) {
+            match (event, self.machine.cluster()) {
+                (ClusterEvent::Stopped(StopCause::Left), None) => {
+                    log_over("this node looks for no cluster any more");
+                }
+                _ => log(event),
+            }
+            // A send fails only when nobody listens.
+            drop(self.ends.events.send((number, event.clone())));
+        }
+    }
+
+    fn act_on(&mut self, event: &ClusterEvent) {
+        if let ClusterEvent::Removed { member, previous } = event {
+            self.quarantines.handle_removed(now(), member.node(), *previous);
+            // Nobody counts on its actors any more.
+            if let Some(peer) = self.core.peers.get(member.node().address()) {
+                peer.asks.forget_silence();
+            }
+        }
+        let ClusterEvent::Stopped(cause) = event else { return };
+        // The name of the variant: programs match on it.
+        self.core.observers.event(NodeEvent::MembershipEnded { why: format!("{cause:?}") });
+        if self.renewal().is_some() {
+            // What the peers have received would count as lost once the links are closed.
+            self.core.peers.remote().iter().for_each(|peer| peer.settle_soon());
+        }
+        let is_given_up = matches!(cause, StopCause::Downed | StopCause::Removed);
+        if is_given_up && self.core.settings.cluster.when_downed == WhenDowned::ShutDown {
+            tracing::error!(%cause, "the cluster has given this node up; shutting down");
+            shutdown::begin(&self.core, self.ends.view.borrow().is_left());
+        }
+    }
+}
+
+/// Writes a line for each event, whatever else is logged: there are no more of them than changes of
+/// the cluster.
+fn log(event: &ClusterEvent) {
+    match event {
+        // Who leaves in order ends before all others have heard of it.
+        ClusterEvent::Unreachable(member)
+            if matches!(member.status(), MemberStatus::Leaving | MemberStatus::Exiting) =>
+        {
+            tracing::info!("{event}");
+        }
+        // That one was declared dead says more.
+        ClusterEvent::Unreachable(member) if member.status() == MemberStatus::Down => {
+            tracing::debug!("{event}");
+        }
+        ClusterEvent::Downed(_)
+        | ClusterEvent::Island { .. }
+        | ClusterEvent::JoinRefused { .. }
+        | ClusterEvent::Unreachable(_)
+        | ClusterEvent::DataCentreUnreachable(_)
+        | ClusterEvent::Starved { .. }
+        | ClusterEvent::Stopped(StopCause::Downed | StopCause::Removed | StopCause::Merged) => {
+            warn(&event);
+        }
+        _ => tracing::info!("{event}"),
+    }
+}

@@ -1,0 +1,100 @@
+//! Reading the frames of a handshake, and why that fails.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use tokio::io::AsyncReadExt;
+
+use crate::association::control::{Hello, VERSION, decode_pdu};
+use crate::frame::{ClusterFrame, FrameFault};
+use crate::node::peer::input::LinkReader;
+use crate::wire::{FrameDecoder, FrameError, HelloPrefix, other_protocol};
+
+/// Reads the Hello, and nothing else.
+pub(super) async fn hello(
+    reader: &mut LinkReader,
+    decoder: &mut FrameDecoder,
+) -> Result<(HelloPrefix, Hello), HelloError> {
+    let hello = read_frame(reader, decoder, |frame| match frame {
+        ClusterFrame::Hello(versions, body) => {
+            if !(versions.min_version..=versions.max_version).contains(&VERSION) {
+                return Err(HelloError::Version);
+            }
+            Ok((versions, decode_pdu(body).map_err(FrameFault::from)?))
+        }
+        _ => Err(FrameFault::OutOfTurn.into()),
+    });
+    let hello = hello.await;
+    // Whoever only looks whether the port is open, as load balancers do, ends the link so.
+    let was_silent = decoder.buffered() == 0;
+    hello.map_err(|error| if was_silent && error.is_end() { HelloError::Silent } else { error })
+}
+
+/// Reads the next frame, and returns what `take` makes of it.
+pub(super) async fn read_frame<T>(
+    reader: &mut LinkReader,
+    decoder: &mut FrameDecoder,
+    take: impl Fn(ClusterFrame<'_>) -> Result<T, HelloError>,
+) -> Result<T, HelloError> {
+    loop {
+        if let Some(raw) = decoder.next_frame().map_err(FrameFault::from)? {
+            return take(ClusterFrame::parse(raw)?);
+        }
+        match reader.read(decoder.space()).await? {
+            0 => return Err(HelloError::Ended),
+            bytes => decoder.filled(bytes),
+        }
+    }
+}
+
+/// The reason why no valid Hello was read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HelloError {
+    #[error("no common version")]
+    Version,
+    /// The link ended before its first byte.
+    #[error("nothing was said")]
+    Silent,
+    #[error("it was silent while others wanted to connect")]
+    GaveWay,
+    #[error(
+        "it has not said who it is within {0:?}; if it is a node, large packets may be lost on the way (MTU)"
+    )]
+    Late(Duration),
+    #[error("the link ended")]
+    Ended,
+    #[error(transparent)]
+    Fault(#[from] FrameFault),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
+
+impl HelloError {
+    /// Says what the peer speaks, if that is another protocol. Without the length that was read,
+    /// which would make a new cause of all that a scanner tries.
+    pub(super) fn other_protocol(&self) -> Option<&'static str> {
+        let Self::Fault(FrameFault::Frame(FrameError::TooLarge { length, .. })) = self else {
+            return None;
+        };
+        Some(other_protocol(*length).unwrap_or(UNKNOWN_PROTOCOL))
+    }
+
+    /// Returns whether the peer is one that cannot be let in as it is, rather than a link that
+    /// broke.
+    pub(super) fn is_about_the_peer(&self) -> bool {
+        match self {
+            Self::Version | Self::Fault(_) => true,
+            Self::Io(error) => error.kind() == ErrorKind::PermissionDenied,
+            Self::Ended | Self::Silent | Self::GaveWay | Self::Late(_) => false,
+        }
+    }
+
+    /// Returns whether the other side has ended the link.
+    pub(super) fn is_end(&self) -> bool {
+        let is_reset = |error: &std::io::Error| error.kind() == ErrorKind::ConnectionReset;
+        matches!(self, Self::Ended) || matches!(self, Self::Io(error) if is_reset(error))
+    }
+}
+
+/// What is said of a dialler whose first frame is larger than any Hello.
+const UNKNOWN_PROTOCOL: &str = "the peer speaks another protocol than that of nodes";

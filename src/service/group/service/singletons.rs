@@ -1,0 +1,179 @@
+//! What the group of a singleton has beside its member: nodes that stand by to run it, and tells
+//! that wait until one does.
+
+use std::collections::HashSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::{sleep, sleep_until};
+
+use super::Groups;
+use super::entry::{Seated, state_of};
+use crate::address::{Uid, UniqueAddress};
+use crate::event::Reason;
+use crate::membership::{MemberStatus, Phase};
+use crate::node::clock::now;
+use crate::node::core::Core;
+use crate::service::group::topic::{Selector, Topic};
+use crate::service::state::pdu::Entry;
+
+impl Groups {
+    /// Returns whether a node stands by to run the singleton of this name. Looks at the nodes
+    /// alone: a group may have far more members.
+    pub(super) fn is_of_singleton(&self, name: &str) -> bool {
+        let present = Arc::clone(&self.present.read());
+        let state = state_of(name);
+        present.0.iter().any(|(address, node)| {
+            let entry = self.states.get(&state, &address.to_string());
+            let seated = entry.and_then(|entry| Seated::read(&entry));
+            seated.is_some_and(|(path, seated)| path.is_none() && seated.uid == node.uid.get())
+        })
+    }
+
+    /// Says that this node would run the singleton of this name, on members that `selector`
+    /// includes.
+    pub(crate) fn stand_by(&self, core: &Arc<Core>, name: &str, selector: &Selector) {
+        let registration = (!selector.includes(self.cluster.profile())).then_some(0);
+        let place = (state_of(name), core.address().to_string());
+        let stands_by = self.own.lock().joined.contains_key(&place);
+        if !stands_by {
+            if let Err(error) = self.put(core, (name, place.1), registration) {
+                tracing::debug!(singleton = name, %error, "not said that this node stands by");
+            }
+        }
+    }
+
+    /// Takes that back.
+    pub(crate) fn stand_down(&self, core: &Arc<Core>, name: &str) {
+        self.take_away(core, &(state_of(name), core.address().to_string()));
+    }
+
+    /// Says that the singleton of this name finishes here what it was told, and takes no more.
+    pub(crate) fn begin_hand_over(&self, core: &Arc<Core>, name: &str) {
+        self.stand_by(core, &format!("{HANDED_OVER}{name}"), &Selector::default());
+    }
+
+    /// Takes that back.
+    pub(crate) fn end_hand_over(&self, core: &Arc<Core>, name: &str) {
+        self.stand_down(core, &format!("{HANDED_OVER}{name}"));
+    }
+
+    /// Returns the member that has said so, if this node has a link with it, or is that one.
+    pub(crate) fn handing_over(&self, core: &Core, name: &str) -> Option<UniqueAddress> {
+        let present = Arc::clone(&self.present.read());
+        self.standing_by(&format!("{HANDED_OVER}{name}")).into_iter().find(|node| {
+            let at = node.address();
+            present.0.get(at).is_some_and(|it| it.uid == node.uid())
+                && (at == core.address() || core.live_incarnation(at).as_ref() == Some(node))
+        })
+    }
+
+    /// Returns the nodes that can run the singleton of this name.
+    pub(crate) fn standing_by(&self, name: &str) -> HashSet<UniqueAddress> {
+        let node = |entry: &Arc<Entry>| {
+            let (path, seated) = Seated::read(entry)?;
+            let can_run = path.is_none() && seated.registration.is_none();
+            let address = entry.key.parse().ok().filter(|_| can_run)?;
+            Some(UniqueAddress::new(address, Uid::new(seated.uid)))
+        };
+        self.states.of_state(&state_of(name)).iter().filter_map(node).collect()
+    }
+
+    /// Waits until no singleton that another node can run is still to be told something. One that
+    /// goes too will not run it.
+    pub(super) async fn when_told(&self) {
+        let runs_elsewhere = |name: &str| {
+            let (state, standing) = (self.cluster.state(), self.standing_by(name));
+            state.members().iter().any(|it| {
+                let stays = it.status() != MemberStatus::Leaving && !it.status().is_ending();
+                stays && it.node() != state.own() && standing.contains(it.node())
+            })
+        };
+        let is_awaited = || {
+            let topics: Vec<_> = self.topics.lock().values().filter_map(Weak::upgrade).collect();
+            topics.iter().any(|topic| topic.waiting.has_some() && runs_elsewhere(&topic.name))
+        };
+        while is_awaited() {
+            sleep(AGAIN_AFTER).await;
+        }
+    }
+
+    /// Waits for the first member of a group, and tells it what has waited.
+    pub(in crate::service::group) fn serve_waiting(
+        self: &Arc<Self>,
+        core: &Arc<Core>,
+        topic: Arc<Topic>,
+    ) {
+        let (groups, core_of_task) = (Arc::clone(self), Arc::clone(core));
+        let serving = Serving { core: core_of_task, topic };
+        core.tasks.spawn(async move {
+            let Serving { core, topic } = &serving;
+            let patience = core.settings.association.give_up_after;
+            let mut changes = topic.changes.subscribe();
+            let mut handed_over = None;
+            while let Some(since) = topic.waiting.since() {
+                changes.borrow_and_update();
+                let view = groups.view(topic, &Selector::default());
+                let first = view.members.first().and_then(|member| member.actor(core).ok());
+                let first = first.filter(|actor| !actor.is_away());
+                if let Some(first) = first {
+                    if topic.waiting.tell(core, first) {
+                        return;
+                    }
+                    sleep(AGAIN_AFTER).await;
+                    continue;
+                }
+                // Else they would keep later ones waiting behind them. A shutdown counts its own.
+                if groups.cluster.stays_out() && !core.is_stopping() {
+                    let why = format!("`{}` {OUT_OF_REACH}", topic.name);
+                    topic.waiting.end(core, None, Reason::Unreachable, &why);
+                    return;
+                }
+                // It takes as long as it takes: the next run is sure to come.
+                let is_handed_over = groups.handing_over(core, &topic.name).is_some();
+                handed_over = is_handed_over.then(now).or(handed_over);
+                let since = handed_over.map_or(since, |until| since.max(until));
+                tokio::select! {
+                    _ = changes.changed() => {}
+                    // Its link may be there again.
+                    () = sleep(LOOK_AT_LINK) => {}
+                    () = sleep_until((since + patience).into()), if !is_handed_over => {
+                        let until = now().checked_sub(patience);
+                        let why = match groups.cluster.phase() {
+                            Phase::Joining | Phase::Stopped(_) => OUT_OF_REACH,
+                            _ => "runs nowhere",
+                        };
+                        let why = format!("`{}` {why}", topic.name);
+                        if topic.waiting.end(core, until, Reason::Unreachable, &why) {
+                            return;
+                        }
+                    }
+                }
+            }
+        });
+    }
+}
+
+/// Ends what waits if the node ends first.
+struct Serving {
+    core: Arc<Core>,
+    topic: Arc<Topic>,
+}
+
+impl Drop for Serving {
+    fn drop(&mut self) {
+        if self.core.tasks.cancel.is_cancelled() {
+            let why = format!("this node has stopped while it waited for `{}`", self.topic.name);
+            self.topic.waiting.end(&self.core, None, Reason::NodeStopped, &why);
+        }
+    }
+}
+
+/// What the name of a group begins with for which a node stands by while it hands over the
+/// singleton of the rest of the name. Such a group has no members, so nobody lists it.
+const HANDED_OVER: &str = "\0handed-over/";
+const OUT_OF_REACH: &str = "is out of reach: this node is in no cluster";
+/// The time between two looks at a broken link.
+const LOOK_AT_LINK: Duration = Duration::from_millis(100);
+/// The time before a member without room is told again.
+const AGAIN_AFTER: Duration = Duration::from_millis(5);
