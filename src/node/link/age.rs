@@ -46,10 +46,22 @@ impl Age {
             return false;
         }
         let LinkContext { peer, shared, .. } = context;
-        if shared.unwelcome.get().is_none() && shared.misjudged.get().is_none() {
+        if shared.own_reason.get().is_none() {
+            shared.own_reason.get_or_init(|| format!("this node has ended the link {AT_ITS_AGE}"));
             tracing::info!(peer = %peer.address, "a link ends at `association.max_link_age`");
         }
         true
+    }
+
+    /// Says why a link has ended that the peer has closed in order.
+    pub(super) fn why_closed(&self, context: &LinkContext, why: String) -> String {
+        // For the peer it may have begun a moment sooner.
+        let is_old = |most| !self.is_of_client && now() - self.born + BETWEEN_LOOKS >= most;
+        match context.shared.own_reason.get() {
+            Some(own) => own.clone(),
+            None if self.most.is_some_and(is_old) => format!("{why} {AT_ITS_AGE}"),
+            None => why,
+        }
     }
 
     /// Returns whether its time is over. Not while an ask waits for a reply, which would be lost,
@@ -95,6 +107,7 @@ pub(super) async fn watch_right(context: &LinkContext) {
     };
     let why = format!("the certificate of the peer {fault}");
     tracing::info!(peer = %context.peer.address, why, "a link ends");
+    context.shared.own_reason.get_or_init(|| why.clone());
     context.shared.unwelcome.get_or_init(now);
     for _ in 0..2 {
         context.shared.cork.wake();
@@ -121,6 +134,7 @@ pub(super) async fn watch_own_right(context: &LinkContext) {
         return;
     }
     tracing::info!(peer = %peer.address, "a link is made anew, with a certificate that is not for clients alone");
+    shared.own_reason.get_or_init(|| "this node makes the link anew, as no client".to_owned());
     shared.misjudged.get_or_init(now);
     shared.cork.wake();
     while !has_ended_within(BETWEEN_LOOKS, context).await {
@@ -140,6 +154,7 @@ async fn has_ended_within(time: Duration, context: &LinkContext) -> bool {
     tokio::time::timeout(time, context.closing.cancelled()).await.is_ok()
 }
 
+const AT_ITS_AGE: &str = "at the age of `association.max_link_age`";
 /// The parts of `max_link_age`: one to see that a certificate is not good any more, one for the
 /// asks, and one for the peer to leave.
 const PARTS: u32 = 4;
@@ -157,7 +172,9 @@ mod tests {
 
     use super::*;
     use crate::address::Address;
+    use crate::event::NodeEvent;
     use crate::node::Context;
+    use crate::node::observers::{EventStream, Observed};
     use crate::transport::certified::{Certified, of_client};
     use crate::transport::{InProcessNetwork, Proven};
     use crate::{AssociationState, Node, Settings};
@@ -188,6 +205,33 @@ mod tests {
         with_peer.is_some_and(|it| it.state == AssociationState::Up)
     }
 
+    async fn why_down(events: &mut EventStream) -> String {
+        loop {
+            let event = tokio::time::timeout(MINUTE, events.next()).await.unwrap().unwrap();
+            if let Observed::Item(NodeEvent::AssociationDown { why, .. }) = event {
+                return why;
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn both_sides_say_that_a_link_has_ended_at_its_age() {
+        let net = InProcessNetwork::new();
+        let (server, _) = start(&net).await;
+        let mut settings = Settings::local();
+        // So it is the server that ends the link.
+        settings.association.max_link_age = Some(MINUTE + Duration::from_millis(900));
+        let node = Node::builder("Test").listen("mem://ada:1").transport(net).settings(settings);
+        let node = node.start().await.unwrap();
+        let (mut here, mut there) = (server.events(), node.events());
+        let double = node.resolve(server.path("/user/double").unwrap()).unwrap();
+        assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
+        tokio::time::sleep(MINUTE).await;
+        assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
+        assert_eq!(why_down(&mut here).await, format!("this node has ended the link {AT_ITS_AGE}"));
+        assert_eq!(why_down(&mut there).await, format!("the peer closed the link {AT_ITS_AGE}"));
+    }
+
     #[tokio::test(start_paused = true)]
     async fn the_link_of_a_client_stays_until_its_certificate_ends_and_another_one_makes_a_new_link()
      {
@@ -196,6 +240,7 @@ mod tests {
         let client = Node::builder("Test").client().settings(Settings::local()).transport(net);
         let client = client.start().await.unwrap();
         let double = client.resolve(server.path("/user/double").unwrap()).unwrap();
+        let mut events = [server.events(), client.events()];
         for links in 1..4 {
             assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
             tokio::time::sleep(10 * MINUTE).await;
@@ -206,6 +251,8 @@ mod tests {
             ended.store(links, Ordering::Relaxed);
             tokio::time::sleep(MINUTE).await;
             assert!(!is_up(&server, &client.address()), "it outlives its certificate");
+            assert_eq!(why_down(&mut events[0]).await, "the certificate of the peer has expired");
+            assert_eq!(why_down(&mut events[1]).await, "the peer closed the link");
         }
         assert_eq!((client.stats().possibly_lost, client.stats().dead_letters_total()), (0, 0));
     }

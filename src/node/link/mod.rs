@@ -93,6 +93,8 @@ struct LinkControl {
     /// Since when it is known that the peer takes this node for a client, and would not on a new
     /// link.
     misjudged: OnceLock<Instant>,
+    /// Why this node ends the link. The peer then closes it, which is not the reason.
+    own_reason: OnceLock<String>,
 }
 
 /// The context that the halves of a link share.

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
+use super::age::Age;
 use super::pongs::Pongs;
 use super::proof::Answering;
 use super::read_half::ReadHalf;
@@ -39,7 +40,7 @@ enum Next {
 
 /// Reads until the link ends or is closed.
 pub(super) async fn read(context: LinkContext, mut read_half: ReadHalf) {
-    let closing = context.closing.clone();
+    let (closing, age) = (context.closing.clone(), Age::new(&context));
     // Biased: a closed link must not deliver anything more.
     let why = tokio::select! { biased;
         () = closing.cancelled() => None,
@@ -51,6 +52,7 @@ pub(super) async fn read(context: LinkContext, mut read_half: ReadHalf) {
             // knows.
             let is_nobody = read_half.was_mute && context.peer_names.is_none();
             let is_fault = !read_half.has_ended && !is_nobody;
+            let why = if read_half.has_ended { age.why_closed(&context, why) } else { why };
             report(&context, Input::Lost { link: context.link, why, is_fault }).await;
         }
         None => read_half.linger().await,
