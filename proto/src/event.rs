@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::one_line::OneLine;
 #[doc(hidden)]
-pub use self::one_line::{CALLED_FROM, Words, brief, cause};
+pub use self::one_line::{CALLED_FROM, CHECKED_AT, Words, brief, cause};
 
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::path::ActorPath;

@@ -115,7 +115,7 @@ mod tests {
     fn a_certificate_that_has_expired_is_reported_once_a_day() {
         let (mut told, start) = (Told::default(), now());
         let mut is_told = |hour: u32| {
-            let why = format!("it has expired, and now it is 2026-12-01T{hour:02}:00:00Z");
+            let why = format!("it has expired, and was checked at 2026-12-01T{hour:02}:00:00Z");
             !told.news(vec![why], start + hour * Duration::from_secs(60 * 60)).is_empty()
         };
         assert_eq!([0, 1, 23, 24, 25].map(&mut is_told), [true, false, false, true, false]);

@@ -399,7 +399,7 @@ mod tests {
         let observers = Observers::new(address, &ObserveSettings::default());
         let mut lines = 0;
         for time in 0..12 {
-            let why = format!("10.0.0.7: it has expired, and now it is {time}");
+            let why = format!("10.0.0.7: it has expired, and was checked at {time}");
             let event = NodeEvent::HandshakeRefused { peer: None, uid: None, why };
             lines += u32::from(!observers.repeats(&event, true));
             assert_eq!(observers.alarms().len(), 1, "{time}");
@@ -416,7 +416,7 @@ mod tests {
     async fn a_certificate_for_which_a_peer_has_refused_this_node_is_logged_once() {
         let observers =
             Observers::new("mem://Test@here:1".parse().unwrap(), &ObserveSettings::default());
-        let expired = |time: u32| format!("the certificate has expired, and now it is {time}");
+        let expired = |time: u32| format!("the certificate has expired, and was checked at {time}");
         let event = NodeEvent::Certificate { why: expired(2) };
         assert!(!observers.repeats(&event, true));
         let why = format!("the peer refuses the handshake: {}", expired(1));

@@ -7,6 +7,7 @@ use rustls::{AlertDescription, CertificateError, Error};
 use x509_cert::der::DateTime;
 
 use super::identity::Identity;
+use crate::event::CHECKED_AT;
 use crate::transport::{CUT_SHORT, SPEAKS_NO_TLS};
 
 /// Returns the error with the cause in words; those that are not about TLS stay as they are.
@@ -67,15 +68,11 @@ fn of(fault: &CertificateError) -> String {
     };
     match fault {
         CertificateError::ExpiredContext { time, not_after } => {
-            format!(
-                "has expired: it was valid until {}, and now it is {}",
-                date(not_after),
-                date(time)
-            )
+            format!("has expired: it was valid until {}{CHECKED_AT}{}", date(not_after), date(time))
         }
         CertificateError::NotValidYetContext { time, not_before } => {
             format!(
-                "is not valid yet: it will be from {}, and now it is {}",
+                "is not valid yet: it will be from {}{CHECKED_AT}{}",
                 date(not_before),
                 date(time)
             )
