@@ -163,6 +163,13 @@ async fn the_commands_of_the_manual_make_an_identity() {
     let trusting = identity.allow(["web-*"]);
     let (ada, bob) = (node(trusting.clone()).await, node(trusting).await);
     assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
+
+    // A request gets nothing that it asks for.
+    let greedy =
+        commands.replace("-keyout node.key", "-addext subjectAltName=DNS:admin -keyout node.key");
+    let run = Command::new("sh").args(["-ec", &greedy]).current_dir(&folder.0).output().unwrap();
+    assert!(run.status.success() && greedy != commands);
+    assert!(!format!("{:?}", folder.identity().unwrap()).contains("admin"));
 }
 
 #[test]
