@@ -264,9 +264,9 @@ impl Trouble {
         ];
         let runs_again = node.core().peers.view(address, |peer| {
             let view = peer.view();
-            view.up_since.is_some()
-                && !view.is_outsider()
-                && view.peer.as_ref() != Some(member.node())
+            // The link that the lost incarnation had may outlast it.
+            let is_new = |began| began > since || view.peer.as_ref() != Some(member.node());
+            view.up_since.is_some_and(is_new) && !view.is_outsider()
         });
         let why = met_with(node, address, explanation).why;
         let why = why.or_else(|| (runs_again == Some(true)).then(|| RUNS_AGAIN.to_owned()));
@@ -296,7 +296,7 @@ fn lives_at(member: &Member, node: &Address) -> bool {
     member.status() != MemberStatus::Down && member.node().address() == node
 }
 
-/// What is said of a lost member to whose next incarnation there is a link.
+/// What is said of a lost member to whose process there is a new link.
 const RUNS_AGAIN: &str = "the process runs; `explain` there says why it is no member";
 /// Troubles that are remembered.
 const MOST_TROUBLES: usize = 32;

@@ -166,7 +166,7 @@ impl Explanation {
         let what = match (self.members, silent.len()) {
             (0 | 1, _) => format!(
                 "{} is a member alone, and none of its other seeds answers: {seeds}; if they run, there \
-                 are two clusters",
+                 are two clusters, or they are in none",
                 self.own
             ),
             (_, 1) => format!(
