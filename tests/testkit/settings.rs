@@ -3,12 +3,14 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::admin::Admin;
 use tellwire::membership::downing::{DownAll, KeepMajority, StaticQuorum, Unstable};
 use tellwire::membership::settings::{ClusterSettings, Islands};
 use tellwire::node::{Context, Peers};
+use tellwire::service::singleton::Run;
 use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tellwire::{Node, NodeBuilder};
@@ -537,6 +539,59 @@ async fn who_is_shut_down_between_the_clusters_of_a_merge_is_not_missed() {
         let said = said(&network, 4).await;
         assert_eq!(said.is_empty(), is_in_order, "{said:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_singleton_that_goes_on_has_a_higher_number_than_that_of_a_cluster_that_was_stopped() {
+    for (is_older, is_held_up) in [(true, false), (true, true), (false, true)] {
+        let network = start(4, |_, node| node.preset(Preset::Lan)).await;
+        let numbers = Arc::<Mutex<Vec<u64>>>::default();
+        let run_on = async |nodes: &[usize]| {
+            for node in nodes {
+                let numbers = Arc::clone(&numbers);
+                let factory = move |node: &Node, run: Run| {
+                    numbers.lock().unwrap().push(run.number);
+                    node.spawn(run.path, async |_: u32, _: &mut Context| {})
+                };
+                network.node(*node).unwrap().singleton_with("one", factory).start().unwrap();
+            }
+            sleep(LONG).await;
+        };
+        run_on(if is_older { &[1, 2] } else { &[] }).await;
+        form_another(&network).await;
+        run_on(&[0]).await;
+        run_on(if is_older { &[] } else { &[1, 2] }).await;
+        let stray = network.node(0).unwrap();
+        if is_held_up {
+            network.crash(3).await.unwrap();
+            network.recover();
+            sleep(LONG / 8).await;
+        } else {
+            network.recover();
+            stray.cluster().when_stopped().await.unwrap();
+        }
+        drop(stray);
+        network.crash(0).await.unwrap();
+        sleep(2 * LONG).await;
+        let numbers = numbers.lock().unwrap();
+        let runs = 2 + usize::from(is_older);
+        assert!(numbers.len() == runs && numbers.is_sorted(), "{is_held_up}: {numbers:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_member_whose_process_runs_on_is_said_to_also_by_a_cluster_that_is_formed_anew() {
+    let network = start(3, |_, node| node.preset(Preset::Lan)).await;
+    let nodes = network.nodes();
+    nodes[0].cluster().down(&nodes[0].address()).await.unwrap();
+    nodes[0].cluster().leave().await.unwrap();
+    sleep(LONG / 6).await;
+    for node in [2, 1] {
+        nodes[1].cluster().down(&nodes[node].address()).await.unwrap();
+    }
+    sleep(LONG).await;
+    let said = said(&network, 1).await;
+    assert!(matches!(&said[..], [it] if it.contains("is not back (the process runs")), "{said:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -36,6 +36,12 @@ impl ClusterId {
         Self((time.seconds() << RANDOM_BITS) | (drawn >> (u64::BITS - RANDOM_BITS)))
     }
 
+    /// Returns the second since 1970 in which the cluster was formed, but none after it was heard:
+    /// the id may be all random, or of a wrong clock.
+    pub(super) fn formed(self, heard: RemovalTime) -> u64 {
+        (self.0 >> RANDOM_BITS).min(heard.seconds())
+    }
+
     /// Returns the number.
     #[must_use]
     pub const fn get(self) -> u64 {

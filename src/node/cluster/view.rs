@@ -34,6 +34,9 @@ pub(crate) struct ClusterView {
     pub(crate) lost: Option<(Instant, UniqueAddress)>,
     /// From when on this node has to expect that the others have declared it dead.
     pub(crate) gives_way_at: Option<Instant>,
+    /// The second since 1970 in which the last cluster was formed that this node has met beside its
+    /// own, and that is gone.
+    pub(crate) stray_formed: Option<u64>,
 }
 
 /// How the membership stands at the moment.
@@ -42,6 +45,7 @@ pub(super) struct OwnMembership {
     pub(super) state: ClusterState,
     pub(super) begins_anew: bool,
     pub(super) gives_way_at: Option<Instant>,
+    pub(super) stray_formed: Option<u64>,
     pub(super) lost: Option<(Instant, UniqueAddress)>,
     /// Whether the cluster has removed this node before it heard of that.
     pub(super) is_given_up: bool,
@@ -71,12 +75,14 @@ impl ClusterView {
             is_missed: false,
             lost: None,
             gives_way_at: None,
+            stray_formed: None,
         }
     }
 
     /// Shows how the membership stands after some events; returns whether that is worth a look.
     pub(super) fn update(&mut self, own: OwnMembership, events: EventSummary) -> bool {
-        let OwnMembership { phase, state, begins_anew, gives_way_at, lost, is_given_up } = own;
+        let OwnMembership { phase, state, begins_anew, gives_way_at, lost, is_given_up, .. } = own;
+        self.stray_formed = own.stray_formed;
         let is_new = events.count > 0
             || (phase, begins_anew) != (self.phase, self.begins_anew)
             || state != self.state;

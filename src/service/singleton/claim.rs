@@ -322,7 +322,7 @@ impl RemoteMessage for Answer {
 
 /// Why a run ends whose number is not the highest.
 const LATER_RUN: &str =
-    "it has had a later run elsewhere, as in a cluster that has joined this one";
+    "it may have had a later run elsewhere, as in another cluster that this one has met";
 pub(super) const OUT: &str =
     "others may go on without this node: it is out of its cluster, or not sure to stay";
 /// The time before members are asked again that have not answered.

@@ -284,6 +284,7 @@ impl Task {
             }
             self.end_after_standstill(now().saturating_duration_since(waits_since)).await;
             self.end_with_node().await;
+            self.note_stray();
             let facts = self.facts();
             let takes_part = facts.incarnation.is_some();
             self.remark(takes_part);
@@ -454,6 +455,19 @@ impl Task {
         let states: Option<Arc<States>> = self.core.slots.get();
         let noted = states.and_then(|states| states.get(RUNS, &self.plan.name));
         noted.map_or(0, |entry| entry.version)
+    }
+
+    /// Notes the least number that a run has had in another cluster which is gone: its nodes may
+    /// have been stopped before they brought theirs. A run here that is older then begins anew.
+    fn note_stray(&self) {
+        let formed = self.singletons.cluster.view().borrow().stray_formed;
+        // One that is leased has not run there, and has the number of its lease.
+        let Some(least) = formed.filter(|_| self.right.is_none()).map(|it| it * 1_000) else {
+            return;
+        };
+        if self.noted_number() < least {
+            self.note_number(least);
+        }
     }
 
     /// Notes the number of a run, for clusters that become one with this one.

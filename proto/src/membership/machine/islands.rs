@@ -146,15 +146,7 @@ impl Membership {
     /// Returns the other clusters that were heard of lately.
     pub(super) fn other_clusters(&self, now: Instant) -> Vec<Island> {
         let own = self.card();
-        // A former member of one that has given itself up may be in this one by now, or in a third.
-        let is_over = |known: &KnownIsland| {
-            let mut is_over = self.gossip.members_at(known.member.address()).next().is_some();
-            for other in self.islands.values() {
-                is_over |= known.has_moved_to(other);
-            }
-            is_over
-        };
-        let lately = self.islands.iter().filter(|(_, it)| self.is_recent(now, it) && !is_over(it));
+        let lately = self.islands.iter().filter(|(_, it)| self.is_there(now, it));
         let island = |(cluster, known): (&ClusterId, &KnownIsland)| Island {
             cluster: *cluster,
             member: known.member.clone(),
@@ -169,6 +161,33 @@ impl Membership {
             known_for: known.heard.saturating_duration_since(known.met),
         };
         lately.map(island).collect()
+    }
+
+    /// Returns in which second since 1970 the youngest other cluster was formed that has run beside
+    /// this one by accident, and has given itself up or is heard no more. It may have ended
+    /// before it could tell what it has done.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_stray_formed(&self, now: Instant) -> Option<u64> {
+        let mut last = self.pledges.taken_in;
+        for (cluster, known) in self.islands.iter() {
+            let has_run = known.card.as_ref().map_or(!known.differs.is_empty(), |it| it.size > 0);
+            let is_other = self.cluster != Some(*cluster) && !known.stays_apart();
+            if has_run && is_other && !self.is_there(now, known) {
+                last = last.max(Some(cluster.formed(self.removal_time(known.heard))));
+            }
+        }
+        last
+    }
+
+    /// Returns whether another cluster was heard of lately. A former member of one that has given
+    /// itself up may be in this one by now, or in a third.
+    fn is_there(&self, now: Instant, known: &KnownIsland) -> bool {
+        let mut is_over = self.gossip.members_at(known.member.address()).next().is_some();
+        for other in self.islands.values() {
+            is_over |= known.has_moved_to(other);
+        }
+        self.is_recent(now, known) && !is_over
     }
 
     /// Returns some members of each cluster that may become one with this one: the one that was met

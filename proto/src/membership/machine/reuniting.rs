@@ -40,6 +40,8 @@ pub(super) struct Pledges {
     waiting: Option<(Offer, u64)>,
     /// Until when its cluster does not give itself up.
     promised: Option<Instant>,
+    /// In which second the youngest cluster with Up members was formed that has got a promise.
+    pub(super) taken_in: Option<u64>,
     /// What this node knows, while its members stay the same, of removed ones that go on without
     /// them.
     estranged: Option<Estranged>,
@@ -213,6 +215,10 @@ impl Membership {
         }
         self.pledges.promised = Some(now + PROMISE);
         let removal_time = self.removal_time(now);
+        if card.size > 0 {
+            let formed = card.cluster.formed(removal_time);
+            self.pledges.taken_in = self.pledges.taken_in.max(Some(formed));
+        }
         if self.gossip.add_tombstones(removed, removal_time) {
             self.stamp();
         }
