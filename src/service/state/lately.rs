@@ -20,7 +20,8 @@ pub(super) struct Lately {
     entries: VecDeque<(Instant, Arc<Entry>)>,
     bytes: usize,
     known: HashSet<UniqueAddress>,
-    was_up: bool,
+    /// Those of them that are Up, and this node if it is.
+    up: HashSet<UniqueAddress>,
 }
 
 impl Lately {
@@ -40,16 +41,26 @@ impl Lately {
         }
     }
 
-    /// Returns the members that may have missed something: those that are new here, and all once
-    /// this node has come Up, for only then do all know it.
+    /// Returns the members that may have missed something: those that are new here; and again when
+    /// one of them or this node has come Up, for only then are the two sure to know each other.
     pub(super) fn who_missed(
         &mut self,
         members: Vec<UniqueAddress>,
-        is_up: bool,
+        own: &UniqueAddress,
+        is_up: &dyn Fn(&UniqueAddress) -> bool,
     ) -> HashSet<UniqueAddress> {
-        let known = std::mem::replace(&mut self.known, members.into_iter().collect());
-        let has_come_up = !std::mem::replace(&mut self.was_up, is_up) && is_up;
-        self.known.iter().filter(|it| has_come_up || !known.contains(it)).cloned().collect()
+        let (known, were_up) = (std::mem::take(&mut self.known), std::mem::take(&mut self.up));
+        let mut has_come_up = |node: &UniqueAddress| {
+            is_up(node) && self.up.insert(node.clone()) && !were_up.contains(node)
+        };
+        let (are_all, mut missed) = (has_come_up(own), HashSet::new());
+        for member in members {
+            if has_come_up(&member) || are_all || !known.contains(&member) {
+                missed.insert(member.clone());
+            }
+            self.known.insert(member);
+        }
+        missed
     }
 
     /// Returns the message about those writes that nothing has replaced, if there are any.
@@ -63,3 +74,31 @@ impl Lately {
 
 /// The time in which the members hear of one that has joined, with a good margin.
 const RECENT: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_told_when_it_is_new_and_again_when_it_or_this_node_comes_up() {
+        let node = |port: u16| {
+            let address = format!("mem://Shop@a:{port}").parse().unwrap();
+            UniqueAddress::new(address, crate::Uid::new(1))
+        };
+        let mut lately = Lately::default();
+        let mut missed = |members: &[u16], up: &[u16]| {
+            let is_up = |it: &UniqueAddress| up.contains(&it.address().port());
+            let members = members.iter().copied().map(node).collect();
+            let missed = lately.who_missed(members, &node(1), &is_up);
+            let mut ports: Vec<_> = missed.iter().map(|it| it.address().port()).collect();
+            ports.sort_unstable();
+            ports
+        };
+        assert_eq!(missed(&[2], &[2]), [2]);
+        assert_eq!(missed(&[2, 3], &[2]), [3]);
+        assert_eq!(missed(&[2, 3], &[1, 2]), [2, 3]);
+        assert_eq!(missed(&[2, 3], &[1, 2]), [0; 0]);
+        assert_eq!(missed(&[2, 3], &[1, 2, 3]), [3]);
+        assert_eq!(missed(&[2, 3], &[1, 2, 3]), [0; 0]);
+    }
+}

@@ -342,8 +342,9 @@ impl States {
 
     /// Tells the last writes to members that may have missed them.
     fn tell_again(&self, core: &Arc<Core>, lately: &mut Lately) {
-        let is_up = self.cluster.self_member().is_some_and(|it| it.status() == MemberStatus::Up);
-        let missed = lately.who_missed(self.members(&[]), is_up);
+        let state = self.cluster.state();
+        let is_up = |node: &_| state.member(node).is_some_and(|it| it.status() == MemberStatus::Up);
+        let missed = lately.who_missed(self.members(&[]), state.own(), &is_up);
         if missed.is_empty() {
             return;
         }
