@@ -1,6 +1,5 @@
 //! What keeps a node from finding its cluster: for `explain()`, for the log, and for whoever waits.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -133,14 +132,16 @@ pub(crate) fn is_unproven(core: &Core, machine: &Membership) -> Option<bool> {
 /// Returns whether none of its seeds can ever listen to this node as it is set up, whether they run
 /// or not: it has the certificate of a client, or may dial none of them.
 pub(crate) fn has_no_voice(core: &Core, machine: &Membership) -> bool {
-    let is_forbidden = |seed: &Address| {
-        let transport = core.transports.get(seed.scheme());
-        transport.is_none_or(|it| !core.plaintext.allows(&**it, seed.host()))
-    };
-    // While a cluster moves to TLS, the seeds name this node by both schemes.
-    let others = || machine.known_elsewhere().filter(|it| !takes_place_of(core.address(), it));
-    others().next().is_some()
-        && (core.why_no_member(core.address()).is_some() || others().all(is_forbidden))
+    let (mut has_seeds, mut may_dial) = (false, false);
+    for seed in machine.known_elsewhere() {
+        // While a cluster moves to TLS, the seeds name this node by both schemes.
+        if !takes_place_of(core.address(), seed) {
+            let transport = core.transports.get(seed.scheme());
+            has_seeds = true;
+            may_dial |= transport.is_some_and(|it| core.plaintext.allows(&**it, seed.host()));
+        }
+    }
+    has_seeds && (!may_dial || core.why_no_member(core.address()).is_some())
 }
 
 /// Returns whether a peer has dialled this node, whose own dials fail over a certificate. What it
@@ -276,14 +277,16 @@ pub(crate) fn by_weight(unordered: Vec<NodeEvent>, known: &[&Address]) -> Vec<No
         texts.insert(place, text);
         refusals.insert(place, event);
     }
-    let (mut counts, mut ranked) = (BTreeMap::new(), BTreeMap::new());
+    let (mut weights, mut ranked) = (Vec::new(), Vec::new());
     for (place, event) in refusals.iter().enumerate() {
-        let turn = caller(event).map_or(0, |from| {
-            *counts.entry(from).and_modify(|count| *count += 1).or_insert(0_usize)
-        });
-        ranked.insert((rank(event), turn, place), event);
+        let from = caller(event);
+        let is_before = |other: &&NodeEvent| from.is_some() && caller(other) == from;
+        let weight = (rank(event), refusals[..place].iter().filter(is_before).count());
+        let place = weights.partition_point(|other| *other <= weight);
+        weights.insert(place, weight);
+        ranked.insert(place, event.clone());
     }
-    ranked.into_values().cloned().collect()
+    ranked
 }
 
 /// Returns the failed handshakes whose cause no other line of an explanation has for the same node:
