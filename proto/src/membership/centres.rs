@@ -79,6 +79,17 @@ pub fn unreachable(view: &Perspective<'_>, before: &LostCentres) -> LostCentres 
     lost
 }
 
+/// Returns whether none of those who have found a data centre lost has a word any more, and the one
+/// who looks watches it in their place.
+pub(super) fn is_inherited(view: &Perspective<'_>, observers: &BTreeSet<UniqueAddress>) -> bool {
+    for watcher in watchers(view) {
+        if observers.contains(watcher.node()) {
+            return false;
+        }
+    }
+    speakers(view.gossip, view.data_centre).any(|member| member.node() == view.own)
+}
+
 /// Returns the members of the own data centre whose word about the others counts.
 fn watchers<'a>(view: &Perspective<'a>) -> Vec<&'a Member> {
     let accused = view.unreachable();

@@ -24,6 +24,8 @@ pub(super) struct ReportedState {
     pub(super) unreachable: BTreeSet<UniqueAddress>,
     /// Data centres that cannot be reached from the own one.
     pub(super) lost_centres: LostCentres,
+    /// Members of those whose accusers have gone, and that this node has not heard since.
+    pub(super) unheard: Vec<UniqueAddress>,
     leader: Option<UniqueAddress>,
     /// Members that anybody finds unreachable, observers that are Down included.
     accused: BTreeSet<UniqueAddress>,
@@ -40,7 +42,7 @@ impl ReportedState {
 impl Membership {
     /// Reports what has changed to subscribers, and hands it to heartbeats and downing.
     pub(super) fn report_changes(&mut self, now: Instant) {
-        if self.reported.shows(&self.gossip) {
+        if self.reported.shows(&self.gossip) && self.reported.unheard.is_empty() {
             // Only the marks of who has seen it are new.
             self.hasten_gossip(now);
             self.is_view_stale |= !self.reported.accused.is_empty();
@@ -48,6 +50,7 @@ impl Membership {
         }
         let before = std::mem::take(&mut self.reported);
         self.reported = self.present(&before);
+        self.keep_lost(now, &before);
         if self.is_member() {
             self.hasten_gossip(now);
             let is_same = || before.members.keys().eq(self.reported.members.keys());
@@ -100,8 +103,33 @@ impl Membership {
             reachability: Arc::clone(self.gossip.shared_reachability()),
             unreachable: self.unreachable(),
             lost_centres: centres::unreachable(&self.view(), &before.lost_centres),
+            unheard: Vec::new(),
             leader: leader::leader(&self.view()).filter(is_heard).cloned(),
             accused: accused.into_iter().cloned().collect(),
+        }
+    }
+
+    /// Has a data centre stay lost when all who said so have gone, until this node hears it: that
+    /// nobody complains is no answer.
+    fn keep_lost(&mut self, now: Instant, before: &ReportedState) {
+        for (centre, observers) in &before.lost_centres {
+            let is_there = |node: &UniqueAddress| {
+                let member = self.gossip.member(node);
+                matches!(member, Some(it) if it.profile().data_centre() == centre && !it.status().is_ending())
+            };
+            if self.reported.lost_centres.contains_key(centre)
+                || !centres::is_inherited(&self.view(), observers)
+                || self.heartbeats.heard(now).any(is_there)
+            {
+                continue;
+            }
+            for node in &before.unreachable {
+                if is_there(node) {
+                    self.reported.lost_centres.insert(centre.clone(), observers.clone());
+                    self.reported.unreachable.insert(node.clone());
+                    self.reported.unheard.push(node.clone());
+                }
+            }
         }
     }
 

@@ -524,6 +524,8 @@ impl Membership {
     fn settle(&mut self, now: Instant) {
         self.take_join_steps(now);
         self.stop_if_exit_is_seen(now);
+        // An answer of theirs changes no gossip.
+        self.is_changed |= !self.reported.unheard.is_empty();
         while std::mem::take(&mut self.is_changed) {
             self.snapshot = OnceLock::new();
             self.remove_clients();

@@ -96,11 +96,15 @@ impl Membership {
         let lost = self.gossip.reachability().unreachable_from(&self.own);
         let mut unreachable_centres = BTreeSet::new();
         unreachable_centres.extend(self.reported.lost_centres.keys().cloned());
+        let mut unreachable = self.unreachable();
+        for node in &self.reported.unheard {
+            unreachable.insert(node.clone());
+        }
         ClusterState::new(StateParts {
             own: self.own.clone(),
             cluster: self.cluster,
             members: self.gossip.members().cloned().collect(),
-            unreachable: self.unreachable(),
+            unreachable,
             lost: lost.into_iter().cloned().collect(),
             unreachable_centres,
             leader: leader::leader(&view).cloned(),

@@ -100,6 +100,36 @@ fn a_newcomer_neither_hides_nor_repeats_an_alarm() {
 }
 
 #[test]
+fn a_data_centre_stays_lost_when_those_who_said_so_go_and_is_back_when_it_answers() {
+    for heals_at_once in [false, true] {
+        let mut world = formed(&[1, 2], &[11, 12]);
+        world.cut_off(&[1, 2, 3], &[11, 12]);
+        world.run(8);
+        world.start(3, &[1, 2]);
+        world.run(2);
+        for n in [1, 2] {
+            world.with(n, |node, now| node.handle_leave(now, &address(n)).unwrap());
+        }
+        world.run(2);
+        assert_eq!(world.status(2, 3), Some(MemberStatus::Exiting));
+        if heals_at_once {
+            world.heal();
+        }
+        world.run(2);
+        for n in [2, 3] {
+            let (alarms, missed) = (alarms(&world, n), world.nodes[&n].state().unreachable().len());
+            match heals_at_once {
+                true => assert!(alarms == [LOST, FOUND] && missed == 0, "by {n}: {alarms:?}"),
+                false => assert!(alarms == [LOST] && missed == 2, "by {n}: {alarms:?}"),
+            }
+        }
+        world.heal();
+        world.run(8);
+        assert_eq!(alarms(&world, 3), [LOST, FOUND]);
+    }
+}
+
+#[test]
 fn a_data_centre_of_one_may_restart_leave_and_be_downed() {
     let mut world = formed(&[1, 2, 3], &[11]);
     world.crash(11);
