@@ -69,6 +69,8 @@ struct PresentNode {
     /// Whether it takes new messages of this node: it neither leaves, nor is it unreachable from
     /// here.
     is_open: bool,
+    /// Whether it has heard that this node is a member. Until then its actors may refuse this one.
+    has_heard: bool,
     /// Whether its membership has ended, and it begins no other: it will run no singleton.
     stays_out: bool,
 }
@@ -183,6 +185,7 @@ impl Groups {
             let life = (node.uid, seated.registration.unwrap_or(0));
             match path {
                 None => has_stand_ins |= !node.stays_out,
+                Some(_) if !node.has_heard => {}
                 Some(path) if node.is_open => members.push((path, life)),
                 Some(path) => away.push((path, life)),
             }

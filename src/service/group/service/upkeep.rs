@@ -66,6 +66,18 @@ impl Groups {
         };
         // A node whose membership has ended knows only who was there.
         let is_out = matches!(self.cluster.phase(), Phase::Stopped(_));
+        let is_joining = state.self_member().is_some_and(|it| it.status() == MemberStatus::Joining);
+        let before = Arc::clone(&self.present.read());
+        let as_before = |node: &UniqueAddress| {
+            before.0.get(node.address()).is_some_and(|it| it.uid == node.uid() && it.has_heard)
+        };
+        // Who has seen an earlier state of this membership has not forgotten it.
+        let has_heard = |node: &UniqueAddress| {
+            !is_joining
+                || *node == own
+                || state.seen().contains(node)
+                || as_before(node) && as_before(&own)
+        };
         let members = state.members().iter();
         let members = members.filter(|it| !is_out && it.status() != MemberStatus::Down);
         let members = members.map(|member| {
@@ -74,13 +86,20 @@ impl Groups {
                 open(member.status()) && !is_lost(node) && !core.keeps_out(node.address());
             (
                 node.address().clone(),
-                PresentNode { uid: node.uid(), profile, is_open, stays_out: false },
+                PresentNode {
+                    uid: node.uid(),
+                    profile,
+                    is_open,
+                    has_heard: has_heard(node),
+                    stays_out: false,
+                },
             )
         });
         let mut present: HashMap<_, _> = members.collect();
         let profile = Arc::clone(self.cluster.profile());
         let stays_out = self.cluster.stays_out();
-        let itself = || PresentNode { uid: own.uid(), profile, is_open: true, stays_out };
+        let itself =
+            || PresentNode { uid: own.uid(), profile, is_open: true, has_heard: true, stays_out };
         present.entry(own.address().clone()).or_insert_with(itself);
         let present = Arc::new(Present(present));
         let mut known = self.present.write();
