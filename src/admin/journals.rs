@@ -1,6 +1,7 @@
 //! What the journals of a node pass on: what keeps that up, what waits, and what was set aside. And
 //! what keeps their stores from being written.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ pub(super) async fn problems(node: &Node) -> Vec<String> {
     let others = all.iter().filter_map(|outflow| outflow.problem()).filter(is_new);
     let others = others.chain(all.iter().flat_map(|outflow| outflow.failing_members()));
     let others = others.chain(slow_actors(node.core()));
+    let others = together(others.collect()).into_iter();
     let others = others.chain(unfed(node.core()).into_iter().filter_map(|it| it.problem()));
     let line =
         |why| format!("{}{} cannot be written: {why}", super::problems::STORE_OF, node.address());
@@ -71,6 +73,34 @@ pub(super) async fn set_aside(node: &Node) -> Result<Vec<AsideReport>, String> {
     Ok(reports)
 }
 
+/// Makes one line of those about many journals whose records one receiver does not get past for one
+/// reason. It names the first journal by name, so that the two nodes say the same.
+fn together(lines: Vec<String>) -> Vec<String> {
+    let mut alike = BTreeMap::<_, BTreeMap<_, _>>::new();
+    for (place, line) in lines.iter().enumerate() {
+        if let Some((cause, journal)) = held_up(line) {
+            alike.entry(cause).or_default().entry(journal).or_insert(place);
+        }
+    }
+    let shown = |(place, line): (usize, &String)| {
+        let journals = held_up(line).and_then(|(cause, _)| alike.get(&cause));
+        let Some(journals) = journals.filter(|it| it.len() > MOST_APART) else {
+            return Some(line.clone());
+        };
+        let (start, more) = (line.strip_suffix(')')?, journals.len() - 1);
+        (journals.values().next() == Some(&place))
+            .then(|| format!("{start}; so do the records of {more} more journals)"))
+    };
+    lines.iter().enumerate().filter_map(shown).collect()
+}
+
+/// Returns receiver, reason and journal of a line that says that records are held up.
+fn held_up(line: &str) -> Option<((&str, &str), &str)> {
+    let (to, rest) = line.split_once(" does not get past record ")?;
+    let (journal, rest) = rest.split_once('`')?.1.split_once("`: ")?;
+    Some(((to, rest.strip_suffix(')')?.rsplit_once(" (")?.0), journal))
+}
+
 /// Has those of one journal tried again, or one of them, and returns how many.
 pub(super) async fn try_again(
     node: &Node,
@@ -117,3 +147,5 @@ const FOR_ANSWER: Duration = Duration::from_secs(4);
 const MOST_LISTED: usize = 16;
 /// Records that are shown.
 const MOST_ASIDE: usize = 1_000;
+/// Journals that have a line each, though the same holds them up.
+const MOST_APART: usize = 3;

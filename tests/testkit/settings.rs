@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::admin::Admin;
+use tellwire::membership::Phase;
 use tellwire::membership::downing::{DownAll, KeepMajority, StaticQuorum, Unstable};
 use tellwire::membership::settings::{ClusterSettings, Islands};
 use tellwire::node::{Context, Peers};
@@ -592,6 +593,70 @@ async fn a_lost_member_whose_process_runs_on_is_said_to_also_by_a_cluster_that_i
     sleep(LONG).await;
     let said = said(&network, 1).await;
     assert!(matches!(&said[..], [it] if it.contains("is not back (the process runs")), "{said:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_joins_finds_in_a_group_only_who_takes_it_for_a_member() {
+    let network = start(6, |_, node| node.preset(Preset::Lan)).await;
+    let host = network.node(4).unwrap();
+    let echo = async |number: u32, cx: &mut Context| cx.reply(&number);
+    let actor = host.actor::<u32, _>("/user/a", echo).accept::<u32>().only_from(Peers::Members);
+    host.group("guarded").join(actor.spawn().unwrap().path()).unwrap();
+    for round in 0..8 {
+        network.node(5).unwrap().shutdown(LONG).await;
+        sleep(LONG / 6 + round * Duration::from_millis(130)).await;
+        let group = network.restart(5).await.unwrap().group("guarded");
+        group.when_members(1).await.unwrap();
+        assert_eq!(group.ask_any::<u32, u32>(&round, LONG).await.unwrap(), round);
+        sleep(LONG / 6).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_is_cut_off_while_it_leaves_is_not_said_to_be_in_no_cluster() {
+    let network = start(3, |_, node| node.preset(Preset::Lan)).await;
+    let node = network.node(2).unwrap();
+    let slow = |_| async |_: u32, _: &mut Context| sleep(LONG).await;
+    let _singleton = node.singleton::<u32, _>("one", slow).start().unwrap();
+    sleep(LONG / 6).await;
+    node.group("one").tell_any(&1_u32).unwrap();
+    let cluster = node.cluster();
+    let leaving = tokio::spawn(async move { cluster.leave().await });
+    sleep(LONG / 15).await;
+    network.isolate(2).unwrap();
+    let mut all = String::new();
+    while !leaving.is_finished() && node.cluster().phase() == Phase::Exiting {
+        all += &said(&network, 2).await.join("\n");
+        sleep(LONG / 120).await;
+    }
+    assert!(all.contains("others may go on without it") && !all.contains("no cluster"), "{all}");
+}
+
+#[cfg(feature = "store")]
+#[tokio::test(start_paused = true)]
+async fn an_actor_that_holds_up_many_journals_has_one_line_as_long_as_they_wait() {
+    let network = start(3, |_, node| node).await;
+    let (host, sender) = (network.node(0).unwrap(), network.node(2).unwrap());
+    let hang = async |_: u64, _: &mut Context| std::future::pending::<()>().await;
+    host.spawn("/user/printer", hang).unwrap();
+    let printer = sender.resolve(host.path("/user/printer").unwrap()).unwrap();
+    let (store, mut followers) = (tellwire::service::journal::Store::in_memory(), Vec::new());
+    for name in 10..50 {
+        let journal = sender.journal::<u64>(&format!("j{name}"), &store).unwrap();
+        journal.append_all(&[1, 2]).await.unwrap();
+        followers.push(journal.follow(&printer).start().unwrap());
+    }
+    sleep(LONG).await;
+    let of_journals = async |node| {
+        Vec::from_iter(said(&network, node).await.into_iter().filter(|it| it.contains("journal")))
+    };
+    for node in [0, 2] {
+        let said = of_journals(node).await;
+        let is_it = |it: &str| it.contains("`j10`") && it.ends_with("of 39 more journals)");
+        assert!(matches!(&said[..], [it] if is_it(it)), "{said:?}");
+    }
+    sender.shutdown(LONG).await;
+    assert_eq!(of_journals(0).await, [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -383,7 +383,8 @@ impl Subscription {
     pub(super) fn slow(&self, longest: Duration) -> Option<u64> {
         let state = self.state.lock();
         // If another one had ended since then, who waits would know.
-        let (_, since) = state.asker.as_ref().filter(|_| state.is_awaited)?;
+        let (_, since) =
+            state.asker.as_ref().filter(|(by, _)| state.is_awaited && by.is_heard())?;
         let (_, number) = state.at_hand?;
         (now() >= *since + longest).then_some(number)
     }

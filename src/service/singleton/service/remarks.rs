@@ -34,8 +34,11 @@ impl Task {
             )
         } else if !takes_part && !is_new {
             // It may be about to be declared dead by the other side of a partition.
-            let is_member = self.singletons.cluster.phase() == Phase::Member;
-            let why = if is_member { "may have to go" } else { "is in no cluster" };
+            let why = match self.singletons.cluster.phase() {
+                Phase::Member => "may have to go",
+                Phase::Exiting => "leaves, and others may go on without it",
+                _ => "is in no cluster",
+            };
             Some(format!("this node {why}, so it does not start it"))
         } else if !state.members().iter().any(fits) {
             Some(format!("no member has {}", self.plan.selector))
