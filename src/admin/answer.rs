@@ -204,6 +204,9 @@ pub(super) async fn report(
         node: node.unique_address().to_string(),
         tellwire: VERSION.to_owned(),
         phase: match explanation {
+            Some(it) if it.phase == Phase::Stopped(StopCause::Left) && it.cluster.is_none() => {
+                "told to leave while it looked for one".to_owned()
+            }
             Some(explanation) => explanation.phase.to_string(),
             None => "in no cluster".to_owned(),
         },

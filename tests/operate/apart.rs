@@ -31,7 +31,7 @@ async fn a_first_seed_that_starts_again_while_it_is_cut_off_says_that_there_may_
     let output = tellwire(&["-n", &at, "explain"]).await;
     let said = causes(&output.stdout);
     let line = format!(
-        "- {at} is a member alone, and none of its other seeds answers: {}, {}; if they run, there are \
+        "- {at} is a member alone, and has seeds that do not answer: {}, {}; if they run, there are \
          two clusters, or they are in none (",
         shop.address(0),
         shop.address(1)

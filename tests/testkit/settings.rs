@@ -596,6 +596,26 @@ async fn a_lost_member_whose_process_runs_on_is_said_to_also_by_a_cluster_that_i
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_second_cluster_of_one_names_its_silent_seeds_though_another_one_runs_beside_it() {
+    let each = |_, node: NodeBuilder| node.preset(Preset::Lan).admin(Peers::Any);
+    let network = Network::builder(5).seeds([0, 1, 2]).each(each).invariants(Vec::new());
+    let network = network.start().await.unwrap();
+    sleep(LONG).await;
+    network.node(1).unwrap().cluster().leave().await.unwrap();
+    network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
+    network.restart(0).await.unwrap();
+    sleep(LONG).await;
+    let (said, silent) = (said(&network, 0).await, network.address(2).unwrap());
+    let line = format!("do not answer: {silent}; if they run, there are two clusters");
+    assert!(matches!(&said[..], [it] if it.contains(&line)), "{said:?}");
+
+    let outside = network.restart(1).await.unwrap();
+    outside.cluster().leave().await.unwrap();
+    let report = Admin::new(&outside, &outside.address()).unwrap().node().await.unwrap();
+    assert_eq!(report.phase, "told to leave while it looked for one");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_that_joins_finds_in_a_group_only_who_takes_it_for_a_member() {
     let network = start(6, |_, node| node.preset(Preset::Lan)).await;
     let host = network.node(4).unwrap();

@@ -45,7 +45,7 @@ pub struct Explanation {
     /// Nodes that it asks in vain, and what went wrong with each.
     pub silent: Vec<SilentSeed>,
     /// Seeds that do not answer, and were never members with it: there may be another cluster. Of
-    /// one that is a member alone, all its other seeds, if none of them answers.
+    /// one that is a member alone, also those that were, unless it has seen them leave.
     pub unheard: Vec<SilentSeed>,
     /// Handshakes that fail because one of the nodes cannot prove who it is: a change of
     /// certificates or of the shared secret may have left a node out. One for each cause, and none

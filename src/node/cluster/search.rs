@@ -70,7 +70,7 @@ pub(crate) fn explain_silence(core: &Core, machine: &Membership, explanation: &m
 }
 
 /// Returns the seeds that may be in another cluster and do not answer, and what went wrong with
-/// each; of a member that is alone, only if none of them answers.
+/// each. That another seed has a link says nothing of these: it may be in no cluster.
 pub(crate) fn unheard(core: &Core, machine: &Membership) -> Vec<SilentSeed> {
     let is_alone = machine.gossip().member_count() <= 1;
     // It has answered, as one that was a member here before this node came: so it has no link.
@@ -88,11 +88,7 @@ pub(crate) fn unheard(core: &Core, machine: &Membership) -> Vec<SilentSeed> {
         let why = why.or_else(|| (is_alone && !is_up).then(|| "no answer".to_owned()))?;
         Some(SilentSeed { address, why })
     };
-    let silent = machine.seeds_elsewhere().into_iter().map(silent);
-    match is_alone {
-        true => silent.collect::<Option<_>>().unwrap_or_default(),
-        false => silent.flatten().collect(),
-    }
+    machine.seeds_elsewhere().into_iter().filter_map(silent).collect()
 }
 
 /// Says why this node cannot dial another one, if it has no transport for its address: a seed may

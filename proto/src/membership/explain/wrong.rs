@@ -146,7 +146,7 @@ impl Explanation {
     }
 
     /// Says that there may be two clusters, since seeds do not answer that were never members of
-    /// this one, or none does of a member that is alone; unless each of them has a line of its own.
+    /// this one, or any of a member that is alone; unless each of them has a line of its own.
     #[doc(hidden)]
     #[must_use]
     #[inline]
@@ -165,7 +165,7 @@ impl Explanation {
         let seeds = list(&silent.iter().map(|seed| &seed.address).collect::<Vec<_>>());
         let what = match (self.members, silent.len()) {
             (0 | 1, _) => format!(
-                "{} is a member alone, and none of its other seeds answers: {seeds}; if they run, there \
+                "{} is a member alone, and has seeds that do not answer: {seeds}; if they run, there \
                  are two clusters, or they are in none",
                 self.own
             ),
