@@ -193,6 +193,11 @@ const RARE: &[(&str, &str)] = &[
     ("PathLenConstraint", "is signed by an authority that another one has not allowed (pathlen)"),
     ("Maximum", "has more authorities above it than nodes look at"),
     (
+        "MalformedDnsIdentifier",
+        "has a DNS name that is none, such as an IP address, which the name constraints of its \
+         authority do not allow",
+    ),
+    (
         "NameConstraint",
         "has a name for which its authority may not sign (name constraints), or a URI and an \
          authority with any constraint on URIs, which nodes cannot check",

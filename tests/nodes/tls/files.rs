@@ -449,6 +449,18 @@ async fn a_certificate_that_no_peer_takes_is_reported_at_the_start_in_words() {
             }),
             "has a name for which its authority may not sign",
         ),
+        (
+            {
+                let between = root.below_with("its nodes", |params| {
+                    let permitted_subtrees = vec![GeneralSubtree::DnsName("shop".to_owned())];
+                    params.name_constraints =
+                        Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
+                });
+                let name = rcgen::SanType::DnsName("127.0.0.1".try_into().unwrap());
+                of(&between, &between.issue_with(&[], |it| it.subject_alt_names = vec![name]))
+            },
+            "has a DNS name that is none",
+        ),
     ] {
         let node = node(identity).await;
         nodes.push((node.events(), node, why));
