@@ -24,6 +24,7 @@ use crate::node::error::ResolveError;
 use crate::node::link::doubt::Doubt;
 use crate::node::link::{HANDSHAKE_LIMIT, proof};
 use crate::node::observers::{Counters, LogLimit};
+use crate::node::peer::Peer;
 use crate::node::peer::input::{
     AcceptedLink, Input, LinkReader, LinkWriter, NewLink, Shown, check_names, listed,
 };
@@ -181,9 +182,12 @@ fn check(core: &Core, hello: &Hello, names: Option<&PeerNames>) -> Result<(), Re
     let claimed = hello.from.address();
     check_names(names, claimed)?;
     let shown = names.cloned().unwrap_or_default();
+    let is_sought = |peer: &Peer| peer.view().is_sought();
     let but = if shown.are_of_client() && core.gossip.has_member_at(claimed) {
         // Else it would be taken for the next incarnation whenever that member is slow to answer.
         ", but is for clients alone, and a member has that address"
+    } else if shown.are_of_client() && core.peers.view(claimed, is_sought) == Some(true) {
+        ", but is for clients alone, and that address is asked for the cluster"
     } else if is_of_other_client(core, claimed, &shown) {
         ", but a client with other names has had that address"
     } else {

@@ -101,6 +101,8 @@ pub(crate) struct AssociationView {
     pub(crate) rival: Option<Uid>,
     /// Which incarnation has a link, be it in its handshake.
     pub(crate) linked: Option<Uid>,
+    /// When this node last looked there for its cluster.
+    pub(crate) sought_at: Option<Instant>,
     /// Whether one was a member, and has gone.
     pub(crate) has_had_member: bool,
     /// When the peer has last said that another node has the address of this one.
@@ -489,6 +491,7 @@ impl Default for AssociationView {
             answered: None,
             rival: None,
             linked: None,
+            sought_at: None,
             has_had_member: false,
             knows_other_at: None,
             peer_names: None,

@@ -9,13 +9,40 @@
 //! Members do not hear such a node. Its gossip is dropped, and nothing that it sends is a sign of
 //! life, so one that is a member all the same is unreachable before long, and downing removes it.
 //! [`Peers::Members`](crate::node::Peers) does not include it, and it is told no states, nor
-//! anything for a group.
+//! anything for a group. Nor may it have an address at which this node looks for its cluster: its
+//! link would be in the way of that with the node which answers there.
 
-use super::AssociationView;
+use std::time::Duration;
+
+use super::input::Input;
+use super::{AssociationView, Peer};
 use crate::address::UniqueAddress;
+use crate::node::clock::now;
 use crate::transport::PeerNames;
 
+impl Peer {
+    /// Notes that this node looks here for its cluster, and ends the link of a client that has come
+    /// before that.
+    pub(crate) fn seek(&self) {
+        let mut view = self.view();
+        view.sought_at = Some(now());
+        let is_of_client = view.peer_names.as_ref().is_some_and(PeerNames::are_of_client);
+        drop(view);
+        let link = self.gate().active;
+        if let (Some(link), Some(inputs), true) = (link, &self.inputs, is_of_client) {
+            let why = "a client has had this address".to_owned();
+            // If there is no room, it is sought again soon.
+            drop(inputs.try_send(Input::Lost { link, why, is_fault: false }));
+        }
+    }
+}
+
 impl AssociationView {
+    /// Returns whether this node has looked for its cluster at the address of the peer just now.
+    pub(crate) fn is_sought(&self) -> bool {
+        self.sought_at.is_some_and(|at| now() < at + SOUGHT_FOR)
+    }
+
     /// Notes with which certificate a node has dialled this one, if with any.
     pub(crate) fn note_dialler(
         &mut self,
@@ -50,11 +77,13 @@ impl AssociationView {
     }
 }
 
+/// Longer than the time between two rounds in which a node asks its seeds, with every preset.
+const SOUGHT_FOR: Duration = Duration::from_secs(15);
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
-    use std::time::Duration;
 
     use super::*;
     use crate::transport::certified::{self, Certified};

@@ -123,6 +123,58 @@ async fn a_certificate_for_clients_does_not_take_the_place_of_a_member_that_is_a
 }
 
 #[tokio::test]
+async fn a_certificate_for_clients_keeps_no_node_from_the_seed_whose_address_it_claims() {
+    let authority = Authority::new("the shop");
+    let seed = member(&authority, &[]).await;
+    let issued = authority.issue_with(&["127.0.0.1"], |params| {
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    });
+    let laptop = builder(authority.identity_of(&issued)).advertise(seed.listens_on().to_string());
+    let laptop = laptop.standalone().start().await.unwrap();
+    // It is there first, and comes again and again.
+    let ada = member(&authority, &[]).await;
+    let (path, mut events) = (double(&ada), ada.events());
+    assert_eq!(ask(&laptop, &path).await, Ok(Doubled(8)));
+    let to = laptop.resolve(path).unwrap();
+    let telling = tokio::spawn(async move {
+        loop {
+            drop(to.tell(&Double(4)));
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    });
+    ada.cluster().join([seed.address()]).await.unwrap();
+    within("its cluster", ada.cluster().when_up()).await.unwrap();
+    let is_it = |why: String| why.contains("but is for clients alone").then_some(());
+    event(&mut events, |event| match event {
+        NodeEvent::HandshakeRefused { why, .. } => is_it(why),
+        _ => None,
+    })
+    .await;
+    telling.abort();
+}
+
+#[tokio::test]
+async fn a_node_that_waits_for_its_seed_refuses_a_client_with_that_address() {
+    let authority = Authority::new("the shop");
+    let gone = member(&authority, &[]).await;
+    let seed = gone.listens_on().to_string();
+    gone.shutdown(Duration::ZERO).await;
+    let ada = builder(authority.identity(&["127.0.0.1"])).seeds([&seed]).start().await.unwrap();
+    let issued = authority.issue_with(&["127.0.0.1"], |params| {
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    });
+    let mut events = ada.events();
+    let laptop = builder(authority.identity_of(&issued)).advertise(seed).seeds([ada.address()]);
+    let _laptop = laptop.start().await.unwrap();
+    let is_it = |why: String| why.contains("that address is asked for the cluster").then_some(());
+    event(&mut events, |event| match event {
+        NodeEvent::HandshakeRefused { why, .. } => is_it(why),
+        _ => None,
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn who_shows_no_certificate_does_not_take_the_place_of_a_member_that_is_away_or_gone() {
     // Without time it does not leave, so it is a member for some seconds more.
     for time in [Duration::ZERO, LONG] {

@@ -58,7 +58,7 @@ pub(crate) struct Gossiper {
     one_cluster: OneCluster,
     /// Whether this node was asked to leave, or shuts down: it begins no other membership.
     stays_out: bool,
-    /// Whether nothing but [its own set-up](super::search::has_no_voice) keeps it from forming a cluster.
+    /// Whether nothing but its own set-up keeps it from forming a cluster.
     waits_for_voice: bool,
     /// Whether its cluster has removed this node before it heard of that.
     is_given_up: bool,

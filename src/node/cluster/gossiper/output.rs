@@ -63,6 +63,9 @@ impl Gossiper {
         }
         match self.core.peer(to) {
             Ok(peer) => {
+                if self.machine.phase() == Phase::Joining {
+                    peer.seek();
+                }
                 if peer.outbox.offer_gossip(&self.buffer).is_err() {
                     tracing::debug!(peer = %to, "no room for gossip; the next round will do");
                 }
