@@ -183,11 +183,11 @@ fn check(core: &Core, hello: &Hello, names: Option<&PeerNames>) -> Result<(), Re
     check_names(names, claimed)?;
     let shown = names.cloned().unwrap_or_default();
     let is_sought = |peer: &Peer| peer.view().is_sought();
-    let but = if shown.are_of_client() && core.gossip.has_member_at(claimed) {
-        // Else it would be taken for the next incarnation whenever that member is slow to answer.
-        ", but is for clients alone, and a member has that address"
-    } else if shown.are_of_client() && core.peers.view(claimed, is_sought) == Some(true) {
-        ", but is for clients alone, and that address is asked for the cluster"
+    let is_of_node =
+        || core.gossip.has_member_at(claimed) || core.peers.view(claimed, is_sought) == Some(true);
+    let but = if shown.are_of_client() && is_of_node() {
+        // Else it would be taken for the next incarnation whenever that node is slow to answer.
+        ", but is for clients alone, and a member or seed has that address"
     } else if is_of_other_client(core, claimed, &shown) {
         ", but a client with other names has had that address"
     } else {

@@ -166,7 +166,7 @@ async fn a_node_that_waits_for_its_seed_refuses_a_client_with_that_address() {
     let mut events = ada.events();
     let laptop = builder(authority.identity_of(&issued)).advertise(seed).seeds([ada.address()]);
     let _laptop = laptop.start().await.unwrap();
-    let is_it = |why: String| why.contains("that address is asked for the cluster").then_some(());
+    let is_it = |why: String| why.contains("a member or seed has that address").then_some(());
     event(&mut events, |event| match event {
         NodeEvent::HandshakeRefused { why, .. } => is_it(why),
         _ => None,
