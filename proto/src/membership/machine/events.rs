@@ -88,7 +88,12 @@ impl Membership {
             let place = observer.profile().data_centre();
             let is_close =
                 place == self.profile.data_centre() || place == subject.profile().data_centre();
-            is_close && self.gossip.has_say(record.observer) && *record.subject != self.own
+            // Others discount a member that is Exiting and out of reach, as they would not hear it
+            // take anything back. It does hear itself.
+            let is_own = *record.observer == self.own && observer.status() == MemberStatus::Exiting;
+            is_close
+                && (is_own || self.gossip.has_say(record.observer))
+                && *record.subject != self.own
         };
         let complaints = self.gossip.reachability().complaints().filter(counts);
         complaints.map(|record| record.subject.clone()).collect()

@@ -439,6 +439,30 @@ impl Membership {
         stays_with(&[]) && stays_with(&self.former_leavers) && stays_with(&lost)
     }
 
+    /// Says who is in no cluster either, and adds nothing to those that are too few.
+    pub(super) fn outside_count(&self, now: Instant) -> Option<String> {
+        if self.phase != Phase::Joining {
+            return None;
+        }
+        let company = self.joiner.before()?.company(now, &[])?.nodes;
+        let former = self.with_unheard_losses(self.former.as_ref()?, &company);
+        let mut counted = addresses_of(None, &self.former_centres, &self.former_leavers);
+        for member in former.members() {
+            if member.status.is_counted() {
+                counted.insert(member.address.address().clone());
+            }
+        }
+        let mut uncounted = Vec::new();
+        for node in &company {
+            if !counted.contains(node) && node != self.own.address() {
+                uncounted.push(node);
+            }
+        }
+        (!uncounted.is_empty() && !self.would_stay(&company)).then(|| {
+            format!("it does not count {}: no member when its cluster ended", list(&uncounted))
+        })
+    }
+
     fn would_stay_in(&self, former: &View, company: &BTreeSet<Address>) -> bool {
         let is_here = |member: &&ViewMember| company.contains(member.address.address());
         let counted = || former.members().iter().filter(|member| member.status.is_counted());

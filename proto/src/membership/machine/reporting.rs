@@ -29,6 +29,7 @@ impl Membership {
         let obstacles = view.obstacles();
         let mut remarks = self.probations(now);
         self.joiner.add_uncounted(now, &mut remarks);
+        remarks.extend(self.outside_count(now));
         if let (Some(since), Phase::Joining) = (self.can_form_since, self.phase) {
             let time = seconds(self.turn.saturating_sub(now.saturating_duration_since(since)));
             remarks

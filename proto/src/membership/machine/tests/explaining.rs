@@ -420,3 +420,45 @@ fn who_waits_for_its_turn_to_form_a_cluster_says_how_long() {
     let said = world.nodes[&4].explain(world.now).problems().concat();
     assert!(said.contains("enough are there: it forms a cluster in 1"), "{said}");
 }
+
+#[test]
+fn nodes_that_wait_say_whom_they_do_not_count_since_it_was_declared_dead_before() {
+    let mut world = World::formed(&[1, 2, 3, 4, 5]);
+    world.cut_off(&[1, 2, 3, 4], &[5]);
+    world.run(16);
+    assert_eq!(world.status(5, 3), Some(super::MemberStatus::Down));
+    world.crash(1);
+    world.crash(2);
+    for second in 0..60 {
+        if second == 30 {
+            world.heal();
+        }
+        world.run(1);
+        super::restarting::renew(&mut world, 0);
+    }
+    assert_eq!(world.phase(3), Phase::Joining);
+    let said = world.nodes[&3].explain(world.now).problems().join("\n");
+    let line = format!("it does not count {}: no member when its cluster ended", address(5));
+    assert!(said.contains(&line), "{said}");
+}
+
+#[test]
+fn a_member_that_leaves_goes_on_missing_one_whose_other_accusers_are_declared_dead() {
+    let mut world = World::formed(&[1, 2, 3, 4, 5]);
+    world.with(3, |node, now| node.handle_leave(now, &address(3)).unwrap());
+    world.run(3);
+    assert_eq!(world.phase(3), Phase::Exiting);
+    // So it is not removed, and what it says counts for nobody else.
+    world.crash(5);
+    world.cut.insert((3, 2));
+    world.run(7);
+    world.crash(2);
+    world.run(7);
+    for node in [4, 1] {
+        world.with(1, |it, now| it.handle_down(now, &address(node)).unwrap());
+    }
+    world.run(1);
+    assert_eq!(world.phase(3), Phase::Exiting);
+    let state = world.nodes[&3].state();
+    assert!(state.unreachable().iter().any(|it| *it.address() == address(2)), "{state:?}");
+}
