@@ -29,13 +29,17 @@ impl<'a> Variable<'a> {
         }
     }
 
-    /// Returns the secret that the value is, unless it only holds the place of one: all nodes would
-    /// agree on that, and anybody could guess it.
+    /// Returns the secret that the value is, and warns if it only holds the place of one. That is no
+    /// error: all nodes agree on it, so a cluster may run with it.
     pub(super) fn secret(self) -> Result<&'a str, String> {
-        match is_placeholder(self.value) {
-            true => Err("it has the name of a variable, which nothing has replaced".to_owned()),
-            false => self.itself(),
+        let Self { prefix, name, value } = self;
+        if is_placeholder(value) {
+            tracing::warn!(
+                "{prefix}{name} has the name of a variable, which nothing has replaced: anybody \
+                 can guess that secret"
+            );
         }
+        self.itself()
     }
 
     /// Returns the addresses that the value is, unless it reads like a secret: an error about an
@@ -99,7 +103,7 @@ impl<'a> Variable<'a> {
 }
 
 /// Returns whether a text is all that a shell, Kubernetes or a template should have replaced.
-fn is_placeholder(text: &str) -> bool {
+pub(super) fn is_placeholder(text: &str) -> bool {
     let is_name = |name: &str| name.bytes().all(|it| it.is_ascii_uppercase() || it == b'_');
     let is_between = |[open, close]: [&str; 2]| text.starts_with(open) && text.ends_with(close);
     [["${", "}"], ["$(", ")"], ["{{", "}}"]].into_iter().any(is_between)

@@ -588,16 +588,16 @@ mod tests {
     }
 
     #[test]
-    fn what_only_holds_the_place_of_a_secret_is_none() {
+    fn what_only_holds_the_place_of_a_secret_is_noticed_and_still_taken() {
+        use super::super::variable::is_placeholder;
+
         let name = "THE_SECRET_OF_THE_WHOLE_CLUSTER_OF_THE_SHOP";
         for [open, close] in [["${", "}"], ["$(", ")"], ["$", ""], ["{{ .", " }}"]] {
             let value = format!("{open}{name}{close}");
-            let refusal = builder(&[("SHOP_SECRET", &value)]).unwrap_err();
-            assert!(refusal.contains("nothing has replaced"), "{refusal}");
-            // So a cluster that has run with it can be brought to a real one.
-            let next = ("SHOP_SECRET", "$k3+yRZzQv1c0bX8m2Jt5w==}");
-            assert!(builder(&[next, ("SHOP_SECRET_FORMER", &value)]).is_ok());
+            assert!(is_placeholder(&value), "{value}");
+            assert!(builder(&[("SHOP_SECRET", &value)]).unwrap().secret.is_some());
         }
+        assert!(!is_placeholder("$k3+yRZzQv1c0bX8m2Jt5w==}"));
     }
 
     #[test]

@@ -81,8 +81,15 @@ impl ClusterView {
 
     /// Shows how the membership stands after some events; returns whether that is worth a look.
     pub(super) fn update(&mut self, own: OwnMembership, events: EventSummary) -> bool {
-        let OwnMembership { phase, state, begins_anew, gives_way_at, lost, is_given_up, .. } = own;
-        self.stray_formed = own.stray_formed;
+        let OwnMembership {
+            phase,
+            state,
+            begins_anew,
+            gives_way_at,
+            stray_formed,
+            lost,
+            is_given_up,
+        } = own;
         let is_new = events.count > 0
             || (phase, begins_anew) != (self.phase, self.begins_anew)
             || state != self.state;
@@ -101,7 +108,7 @@ impl ClusterView {
         };
         self.endings += u64::from(events.ended.is_some());
         self.ended = events.ended.or(self.ended);
-        self.lost = lost;
+        (self.lost, self.stray_formed) = (lost, stray_formed);
         self.last += events.count;
         (self.phase, self.state) = (phase, state);
         (self.begins_anew, self.gives_way_at) = (begins_anew, gives_way_at);

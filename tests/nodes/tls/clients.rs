@@ -59,9 +59,7 @@ async fn whatever_a_client_says_no_membership_ends_and_it_gets_none() {
 async fn a_certificate_for_clients_makes_no_member_though_it_names_the_host() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
-    let issued = authority.issue_with(&["127.0.0.1"], |params| {
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    });
+    let issued = for_clients(&authority);
     let mut events = ada.events();
     let bob = builder(authority.identity_of(&issued)).seeds([ada.address()]);
     let bob = bob.start().await.unwrap();
@@ -85,9 +83,7 @@ async fn a_link_with_a_certificate_for_clients_mends_no_refusal_of_its_machine()
     let stranger = stranger.seeds([ada.address()]).start().await.unwrap();
     event(&mut events, |it| matches!(it, NodeEvent::HandshakeRefused { .. }).then_some(())).await;
     stranger.shutdown(Duration::ZERO).await;
-    let issued = authority.issue_with(&["127.0.0.1"], |params| {
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    });
+    let issued = for_clients(&authority);
     let laptop = builder(authority.identity_of(&issued)).standalone().start().await.unwrap();
     assert_eq!(ask(&laptop, &double(&ada)).await, Ok(Doubled(8)));
     let said = ada.cluster().explain().await.unwrap().to_string();
@@ -99,9 +95,7 @@ async fn a_certificate_for_clients_does_not_take_the_place_of_a_member_that_is_a
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
     let bob = member(&authority, &[&ada]).await;
-    let issued = authority.issue_with(&["127.0.0.1"], |params| {
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    });
+    let issued = for_clients(&authority);
     let laptop = builder(authority.identity_of(&issued)).advertise(bob.listens_on().to_string());
     let laptop = laptop.standalone().start().await.unwrap();
     assert_eq!(laptop.address(), bob.address());
@@ -126,9 +120,7 @@ async fn a_certificate_for_clients_does_not_take_the_place_of_a_member_that_is_a
 async fn a_certificate_for_clients_keeps_no_node_from_the_seed_whose_address_it_claims() {
     let authority = Authority::new("the shop");
     let seed = member(&authority, &[]).await;
-    let issued = authority.issue_with(&["127.0.0.1"], |params| {
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    });
+    let issued = for_clients(&authority);
     let laptop = builder(authority.identity_of(&issued)).advertise(seed.listens_on().to_string());
     let laptop = laptop.standalone().start().await.unwrap();
     // It is there first, and comes again and again.
@@ -160,9 +152,7 @@ async fn a_node_that_waits_for_its_seed_refuses_a_client_with_that_address() {
     let seed = gone.listens_on().to_string();
     gone.shutdown(Duration::ZERO).await;
     let ada = builder(authority.identity(&["127.0.0.1"])).seeds([&seed]).start().await.unwrap();
-    let issued = authority.issue_with(&["127.0.0.1"], |params| {
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    });
+    let issued = for_clients(&authority);
     let mut events = ada.events();
     let laptop = builder(authority.identity_of(&issued)).advertise(seed).seeds([ada.address()]);
     let _laptop = laptop.start().await.unwrap();
@@ -210,9 +200,7 @@ async fn a_first_seed_that_cannot_prove_who_it_is_forms_no_second_cluster() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
     let _bob = member(&authority, &[&ada]).await;
-    let of_client = authority.issue_with(&["127.0.0.1"], |params| {
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    });
+    let of_client = for_clients(&authority);
     let unfit = [
         builder(authority.identity_of(&of_client)),
         builder(authority.identity(&["elsewhere"])),
@@ -379,6 +367,13 @@ async fn to_be_dialled_before_it_is_let_in_disturbs_no_node() {
         }
         assert!(matches!(&seen[..], [NodeEvent::AssociationUp { .. }]), "{seen:?}");
     }
+}
+
+/// Issues a certificate that names the host of the nodes, and is for clients alone.
+fn for_clients(authority: &Authority) -> crate::common::pki::Issued {
+    authority.issue_with(&["127.0.0.1"], |params| {
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    })
 }
 
 async fn member(authority: &Authority, seeds: &[&Node]) -> Node {
