@@ -29,8 +29,8 @@ impl<'a> Variable<'a> {
         }
     }
 
-    /// Returns the secret that the value is, and warns if it only holds the place of one. That is no
-    /// error: all nodes agree on it, so a cluster may run with it.
+    /// Returns the secret that the value is, and warns if it only holds the place of one. That is
+    /// no error: all nodes agree on it, so a cluster may run with it.
     pub(super) fn secret(self) -> Result<&'a str, String> {
         let Self { prefix, name, value } = self;
         if is_placeholder(value) {
