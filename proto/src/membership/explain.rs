@@ -42,6 +42,8 @@ pub struct Explanation {
     pub members: usize,
     /// What it does to get in; none unless it is joining.
     pub joining: Option<JoinProgress>,
+    /// Nodes whose answer would help it to form a cluster anew.
+    pub(super) wanted: Vec<Address>,
     /// Nodes that it asks in vain, and what went wrong with each.
     pub silent: Vec<SilentSeed>,
     /// Seeds that do not answer, and were never members with it: there may be another cluster. Of
@@ -306,7 +308,7 @@ impl fmt::Display for Explanation {
             None => writeln!(f, "cluster: none")?,
             Some(id) => writeln!(f, "cluster: {id}, members: {}", self.members)?,
         }
-        if let Some(progress) = &self.joining {
+        if let Some(progress) = self.progress() {
             writeln!(f, "{progress}")?;
         }
         if let Some((by, why)) = &self.refused {
@@ -343,6 +345,19 @@ impl fmt::Display for Explanation {
 }
 
 impl Explanation {
+    /// Says what this node does to get in, and who is missing while others wait with it.
+    fn progress(&self) -> Option<String> {
+        let progress = self.joining.as_ref()?;
+        let has_company = matches!(progress, JoinProgress::Returning { free, out_of_reach, .. }
+            if !free.is_empty() && out_of_reach.is_empty());
+        Some(match self.wanted.len() {
+            count @ 1.. if has_company => {
+                format!("{progress}; missing: {count} ({}); {WAY_OUT}", list(&self.wanted))
+            }
+            _ => progress.to_string(),
+        })
+    }
+
     fn write_cluster(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.leader {
             Some(leader) => writeln!(f, "leader: {leader}")?,
@@ -422,7 +437,13 @@ impl fmt::Display for JoinProgress {
                             "none of them lets it in, or says that it is in no cluster; {WAY_OUT}"
                         )
                     }
-                    (free, _) => write_company(f, free, asked),
+                    (free, _) => write!(
+                        f,
+                        "{} {} in no cluster either; forms one with them once they are enough, and \
+                         all others are in none, or have had their time to answer",
+                        list(free),
+                        if free.len() == 1 { "is" } else { "are" }
+                    ),
                 }
             }
             Self::Barred { out_of_reach } => {
@@ -438,22 +459,6 @@ impl fmt::Display for JoinProgress {
                 )
             }
         }
-    }
-}
-
-/// Says who waits as well, and who is still missing.
-fn write_company(f: &mut fmt::Formatter<'_>, free: &[Address], asked: &[Address]) -> fmt::Result {
-    let are = if free.len() == 1 { "is" } else { "are" };
-    write!(
-        f,
-        "{} {are} in no cluster either; forms one with them once they are enough, and all others are in \
-         none, or have had their time to answer",
-        list(free)
-    )?;
-    let missing: Vec<_> = asked.iter().filter(|it| !free.contains(it)).collect();
-    match missing.len() {
-        0 => Ok(()),
-        count => write!(f, "; missing: {count} ({}); {WAY_OUT}", list(&missing)),
     }
 }
 
@@ -579,24 +584,3 @@ pub(super) fn seconds(time: Duration) -> String {
 const MOST_LISTED: usize = 8;
 /// Remarks of services that are passed on.
 const MOST_REMARKS: usize = 256;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::membership::tests::unique;
-
-    #[test]
-    fn who_waits_for_former_members_says_how_many_are_missing() {
-        let address = |n: &u16| unique(*n).address().clone();
-        let said = |free: &[u16]| {
-            let (asked, out_of_reach) = ([2, 3, 4, 5].iter().map(address).collect(), Vec::new());
-            let free = free.iter().map(address).collect();
-            JoinProgress::Returning { asked, free, out_of_reach }.to_string()
-        };
-        let one = said(&[3]);
-        assert!(one.contains("node:3 is in no cluster either"), "{one}");
-        assert!(one.contains("missing: 3 (mem://Test@node:2, ") && one.contains("`join`"), "{one}");
-        let all = said(&[2, 3, 4, 5]);
-        assert!(all.contains("node:5 are in no") && !all.contains("missing"), "{all}");
-    }
-}

@@ -544,6 +544,24 @@ impl Joiner {
         }
     }
 
+    /// Returns who has not said that it is in no cluster, of those that count for forming one. A
+    /// seed that had left before counts only if all seeds have to answer.
+    pub(super) fn wanted(&self, now: Instant) -> Vec<Address> {
+        let Some(returning) = &self.returning else { return Vec::new() };
+        let mut wanted = set_of(returning.former());
+        if self.needs_all_seeds() {
+            wanted.extend(self.other_seeds());
+        }
+        for free in returning.answers.free(now) {
+            wanted.remove(free);
+        }
+        wanted.into_iter().filter(|it| !self.names.contains(it)).cloned().collect()
+    }
+
+    fn needs_all_seeds(&self) -> bool {
+        self.is_unlike && (self.goes_by_file() || self.is_first())
+    }
+
     /// Says which seeds keep this node from forming a cluster, since members have refused it.
     pub(super) fn awaited_seeds(&self, now: Instant) -> Option<String> {
         let mut silent = Vec::new();
@@ -552,9 +570,8 @@ impl Joiner {
                 silent.push(seed);
             }
         }
-        let is_waiting = self.is_unlike && (self.goes_by_file() || self.is_first());
         let alike = if self.is_first() { ", and have its settings" } else { "" };
-        (is_waiting && !silent.is_empty()).then(|| {
+        (self.needs_all_seeds() && !silent.is_empty()).then(|| {
             format!(
                 "members with other settings have refused it, so however many are there, all seeds \
                  have to say that they are in no cluster{alike} (not yet: {})",

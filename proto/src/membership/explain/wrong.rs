@@ -200,7 +200,7 @@ impl Explanation {
         };
         let of_own = format!("{}: ", own.address());
         why.extend(self.remarks.iter().map(|it| it.strip_prefix(&of_own).unwrap_or(it).to_owned()));
-        let progress = self.joining.iter().filter(|_| self.refused.is_none());
+        let progress = self.progress().filter(|_| self.refused.is_none());
         why.extend(progress.map(|it| format!("it {it}")));
         Some(format!("{own} is in no cluster yet: {}", why.join("; ")))
     }

@@ -68,6 +68,7 @@ impl Membership {
             leader: leader::leader(&view).cloned(),
             members: self.gossip.member_count(),
             joining,
+            wanted: self.joiner.wanted(now),
             silent: Vec::new(),
             unheard: Vec::new(),
             unproven: Vec::new(),
