@@ -222,6 +222,44 @@ async fn so_does_who_waits_for_its_first_seed() {
     assert!(said.contains(&mute), "{said}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn who_waits_for_former_members_misses_no_seed_that_had_left_before() {
+    let network = cluster(6, WhenDowned::Rejoin).await;
+    assert_eq!(network.node(0).unwrap().cluster().leave().await, Ok(StopCause::Left));
+    let waiting = network.node(1).unwrap();
+    until(|| waiting.cluster().members().len() == 5).await;
+    for node in 3..6 {
+        network.crash(node).await.unwrap();
+    }
+    sleep(Duration::from_secs(60)).await;
+    let explanation = waiting.cluster().explain().await.unwrap();
+    let lost = [3, 4, 5].map(|node| network.address(node).unwrap().to_string()).join(", ");
+    for said in [explanation.problems().join("\n"), explanation.to_string()] {
+        assert!(said.contains(&format!("; missing: 3 ({lost}); only if these are gone")), "{said}");
+    }
+}
+
+#[cfg(feature = "admin")]
+#[tokio::test(start_paused = true)]
+async fn members_that_were_declared_dead_and_then_told_to_leave_are_one_line() {
+    let network = cluster(5, WhenDowned::Rejoin).await;
+    let first = network.node(0).unwrap();
+    // The one is told before it begins anew, the other one after.
+    for (node, begins_anew) in [(3, false), (4, true)] {
+        let node = network.node(node).unwrap();
+        let (cluster, was) = (node.cluster(), node.unique_address());
+        first.cluster().down(&node.address()).await.unwrap();
+        cluster.when_stopped().await.unwrap();
+        until(|| !begins_anew || node.unique_address() != was).await;
+        cluster.leave().await.unwrap();
+    }
+    sleep(Duration::from_secs(60)).await;
+    let admin = tellwire::admin::Admin::new(&first, &first.address()).unwrap();
+    let said = admin.problems().await.unwrap();
+    let both = "were declared dead, and are not back (the process runs; `explain` there";
+    assert!(matches!(&said[..], [it] if it.contains(both)), "{said:#?}");
+}
+
 #[cfg(feature = "admin")]
 #[tokio::test(start_paused = true)]
 async fn both_sides_say_why_a_node_that_was_started_again_is_not_let_in_while_another_is_missed() {

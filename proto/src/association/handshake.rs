@@ -31,7 +31,7 @@ impl Association {
                 return self.violation(now, link, REPLACED);
             }
             self.close(link, QUARANTINED);
-            self.outgoing_failed(now, QUARANTINED.to_owned());
+            self.outgoing_failed(now, STAYS_OUT.to_owned());
             return self.give_up_quarantined();
         }
         let is_later = known_before == self.peer.map(|peer| peer.uid);
@@ -278,8 +278,11 @@ impl Association {
 }
 
 /// Why the links of a quarantined incarnation are closed.
-pub(super) const QUARANTINED: &str =
-    "the peer is quarantined until it begins anew, or is started again";
+#[doc(hidden)]
+pub const QUARANTINED: &str = "the peer is quarantined until it begins anew, or is started again";
+/// Why there is no link to a quarantined incarnation that has answered or dialled.
+#[doc(hidden)]
+pub const STAYS_OUT: &str = "it runs, and is quarantined until it begins anew, or is started again";
 /// Why the link to one is closed that still answers, though another one has taken its place.
 const REPLACED: &str = "a node answered that another one has replaced at its address: if that was \
                         one with a copy of the address, stop it, and start this one again";

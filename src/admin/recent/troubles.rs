@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use crate::address::Address;
 use crate::admin::problems::met_with;
+use crate::association::handshake::{QUARANTINED, STAYS_OUT};
 use crate::membership::event::ClusterEvent;
 use crate::membership::explain::{Explanation, Met, Wrong};
 use crate::membership::{Member, MemberStatus};
@@ -268,9 +269,20 @@ impl Trouble {
             let is_new = |began| began > since || view.peer.as_ref() != Some(member.node());
             view.up_since.is_some_and(is_new) && !view.is_outsider()
         });
-        let why = met_with(node, address, explanation).why;
-        let why = why.or_else(|| (runs_again == Some(true)).then(|| RUNS_AGAIN.to_owned()));
-        Wrong::of_each(address, &name, said, Met { why, since: Some(since) })
+        let met = met_with(node, address, explanation).why;
+        // The quarantine comes of being declared dead, and is not why it stays away.
+        let why = match met.as_deref() {
+            Some(STAYS_OUT) => Some(RUNS),
+            Some(QUARANTINED) => Some(MAY_RUN),
+            None if runs_again == Some(true) => Some(RUNS),
+            why => why,
+        };
+        Wrong::of_each(
+            address,
+            &name,
+            said,
+            Met { why: why.map(str::to_owned), since: Some(since) },
+        )
     }
 }
 
@@ -296,8 +308,11 @@ fn lives_at(member: &Member, node: &Address) -> bool {
     member.status() != MemberStatus::Down && member.node().address() == node
 }
 
-/// What is said of a lost member to whose process there is a new link.
-const RUNS_AGAIN: &str = "the process runs; `explain` there says why it is no member";
+/// What is said of a lost member whose process has been heard since.
+const RUNS: &str = "the process runs; `explain` there says why it is no member";
+/// What is said of one that has not been dialled since its link was closed.
+const MAY_RUN: &str =
+    "not heard since; if the process runs, `explain` there says why it is no member";
 /// Troubles that are remembered.
 const MOST_TROUBLES: usize = 32;
 /// How long a trouble counts, if nobody mends it: somebody who is called has come by then.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::association::AssociationState;
 use crate::association::control::Refusal;
+use crate::association::handshake::STAYS_OUT;
 use crate::event::{NodeEvent, Reason};
 use crate::node::clock::now;
 use crate::node::core::Core;
@@ -164,8 +165,7 @@ impl Reporter<'_> {
     pub(super) fn refused_here(&self, uid: Uid, why: &Refusal) {
         if *why == Refusal::Quarantined {
             // However the last dial has failed, the network is whole again.
-            let runs = "it runs, and stays out until it begins anew, or is started again";
-            self.peer.view().last_why = Some(runs.to_owned());
+            self.peer.view().last_why = Some(STAYS_OUT.to_owned());
         }
         self.refusal(Some(uid), why, why.to_string());
     }
