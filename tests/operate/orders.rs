@@ -112,7 +112,7 @@ async fn an_order_whose_outcome_is_not_known_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_no_member_cannot_be_told_to_leave() {
+async fn who_is_no_member_cannot_be_told_to_leave_nor_asked_through_one() {
     let shop = Shop::start_asked_by(by_members_but_the_first, 2, |_, builder| builder).await;
     shop.when_up(2).await;
     let (first, second) = (shop.address(0), shop.address(1));
@@ -120,6 +120,11 @@ async fn who_is_no_member_cannot_be_told_to_leave() {
     until("its removal", || shop.nodes[0].cluster().members().len() == 1).await;
     let (code, why) = fails(&["-n", &first, "leave", &second]).await;
     assert!(code == 4 && why.contains("is no member"), "{code}: {why}");
+    let outside = format!("{second} is no member, as {first} sees it");
+    let (code, why) = fails(&["-n", &first, "ping", &second]).await;
+    assert!(code == 4 && why.contains(&outside), "{code}: {why}");
+    let said = text(&tellwire(&["-n", &first, "explain", &second]).await.stdout);
+    assert!(said.contains(&outside) && !said.contains(".admin("), "{said}");
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use crate::connection::{Connection, find, is_named, persist};
 use crate::explain::explain;
 use crate::join::join;
 use crate::output::{json, line, lines, table, time};
+use crate::silence::{closed_outsider, is_outside};
 use crate::trouble::Trouble;
 
 pub(crate) async fn ask(
@@ -141,13 +142,16 @@ fn no_member(named: &str, report: &NodeReport) -> Trouble {
 
 /// Returns the way to another member, or to the node at hand.
 async fn of(connection: &Connection, node: Option<String>) -> Result<Admin, Trouble> {
-    match node {
-        None => Ok(connection.admin.clone()),
-        Some(node) => {
-            let members = connection.admin.node().await?.members;
-            connection.to(&node, &members).await
-        }
+    let Some(node) = node else { return Ok(connection.admin.clone()) };
+    let report = connection.admin.node().await?;
+    let admin = connection.to(&node, &report.members).await?;
+    if is_outside(&node, &report) {
+        admin.ping().await.map_err(|error| match error {
+            AdminError::NotAllowed { node } => Trouble::Refused(closed_outsider(&node, &report)),
+            error => error.into(),
+        })?;
     }
+    Ok(admin)
 }
 
 fn members(report: &NodeReport, as_json: bool) -> Result<(), Trouble> {

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::connection::{Connection, find};
 use crate::output::{json, line, lines};
-use crate::silence::{CANNOT_ASK, Silence, is_not_allowed};
+use crate::silence::{CANNOT_ASK, Silence, closed_outsider, is_not_allowed, is_outside};
 use crate::trouble::Trouble;
 
 /// What one node says.
@@ -63,6 +63,9 @@ pub(crate) async fn explain(
                 continue;
             }
             Err(Silence::Failed(error)) if !is_named => blame(connection, &node, error).await?,
+            Err(Silence::Failed(AdminError::NotAllowed { .. })) if is_outside(&node, &first) => {
+                Some(closed_outsider(&node, &first))
+            }
             Err(silence) => Some(silence.line(&node)),
         };
         // So says the node that has asked it.

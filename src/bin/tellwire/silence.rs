@@ -2,7 +2,9 @@
 
 use std::net::SocketAddr;
 
-use tellwire::admin::AdminError;
+use tellwire::admin::{AdminError, NodeReport};
+
+use crate::connection::find;
 
 /// Why a node has not answered `explain`.
 pub(crate) enum Silence {
@@ -50,6 +52,21 @@ impl Silence {
             Self::Failed(error) => format!("{node} does not answer: {}", reason(error)),
         }
     }
+}
+
+/// Returns whether a node is no member of the cluster that the one at hand is in.
+pub(crate) fn is_outside(named: &str, report: &NodeReport) -> bool {
+    !report.members.is_empty() && find(named, &report.members).is_none()
+}
+
+/// Says of such a node that it has refused this command. While it was a member, the same question
+/// was passed on and answered, so that comes first.
+pub(crate) fn closed_outsider(node: &str, report: &NodeReport) -> String {
+    format!(
+        "{node} is no member, as {} sees it, so no question is passed on to it; it runs, and takes \
+         none from here: on that machine, `tellwire --node HOST:PORT explain` says why it is out",
+        report.address()
+    )
 }
 
 /// Returns whether a node answers whom its program lets ask, and not this one.
