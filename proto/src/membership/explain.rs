@@ -462,6 +462,11 @@ impl fmt::Display for JoinProgress {
     }
 }
 
+/// Says why nodes that are in no cluster either are no company for one that waits.
+pub(super) fn not_counted(nodes: &[&Address], why: &str) -> String {
+    format!("it does not count {}: {why}", list(nodes))
+}
+
 /// What helps a node that waits for others.
 const WAY_OUT: &str =
     "only if these are gone for good, tell one node to `join` with its own address";

@@ -37,7 +37,7 @@ use super::answers::{Answer, Answers};
 use super::card::{Card, MOST_CONTACTS};
 use super::cluster_id::ClusterId;
 use super::event::JoinRefusal;
-use super::explain::{JoinProgress, list};
+use super::explain::{JoinProgress, list, not_counted};
 use super::returning::{Company, Returning};
 use super::seed_list::SeedList;
 use super::sets::set_of;
@@ -539,7 +539,7 @@ impl Joiner {
             &[(unlike, other.as_str()), (later, "last in a cluster without this node")]
         {
             if !nodes.is_empty() {
-                remarks.push(format!("it does not count {}: {why}", list(nodes)));
+                remarks.push(not_counted(nodes, why));
             }
         }
     }

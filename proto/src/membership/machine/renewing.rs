@@ -13,7 +13,7 @@ use crate::membership::centres;
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::downing::{Decision, View, ViewMember, ViewStatus};
 use crate::membership::event::{ClusterEvent, StopCause};
-use crate::membership::explain::list;
+use crate::membership::explain::{list, not_counted};
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::returning::{Company, Returning};
 use crate::membership::sets::set_of;
@@ -458,9 +458,8 @@ impl Membership {
                 uncounted.push(node);
             }
         }
-        (!uncounted.is_empty() && !self.would_stay(&company)).then(|| {
-            format!("it does not count {}: no member when its cluster ended", list(&uncounted))
-        })
+        (!uncounted.is_empty() && !self.would_stay(&company))
+            .then(|| not_counted(&uncounted, "no member when its cluster ended"))
     }
 
     fn would_stay_in(&self, former: &View, company: &BTreeSet<Address>) -> bool {

@@ -27,40 +27,15 @@ impl Membership {
     pub fn explain(&self, now: Instant) -> Explanation {
         let view = self.view();
         let obstacles = view.obstacles();
-        let mut remarks = self.probations(now);
-        self.joiner.add_uncounted(now, &mut remarks);
-        remarks.extend(self.outside_count(now));
-        if let (Some(since), Phase::Joining) = (self.can_form_since, self.phase) {
-            let time = seconds(self.turn.saturating_sub(now.saturating_duration_since(since)));
-            remarks
-                .push(format!("enough are there: it forms a cluster in {time}, if no other does"));
-        }
         let joining = self.joiner.progress(now);
         let refused = self.refused.get(&self.own).cloned().filter(|(by, _)| {
             self.is_still_refused(now) && !self.joiner.is_refusal_over(now, by.address())
         });
-        if refused.is_none() && joining.is_some() {
-            remarks.extend(self.joiner.awaited_seeds(now));
-        }
-        if self.is_member() && view.neighbours().nth(1).is_some() {
-            if let Some(flaw) = self.downing.flaw(&self.downing_view(now)) {
-                remarks.push(format!("all members go as soon as one is lost: {flaw}"));
-            }
-        }
         let (lack, waiting) = (self.settings.minimum.lack(&self.gossip), self.waiting(&view));
-        // Who waits for that has a line already.
-        let is_said = waiting.iter().any(|it| it.reason == WaitReason::TooFewMembers);
-        let is_up = self.gossip.member(&self.own).is_some_and(|it| it.status() == MemberStatus::Up);
-        if let Some(lack) = lack.as_ref().filter(|_| is_up && self.is_member() && !is_said) {
-            remarks.push(format!(
-                "the cluster has shrunk below the setting `minimum`: a member that is started \
-                 again does not come Up until there are enough ({lack})"
-            ));
-        }
-        let reaches_none = matches!(&joining, Some(JoinProgress::Returning { out_of_reach, .. }) if out_of_reach.is_empty());
-        if reaches_none && refused.is_none() && !self.former_centres.is_empty() {
-            remarks.push("enough of each data centre are needed, as each goes on alone".to_owned());
-        }
+        let mut remarks = self.probations(now);
+        self.remark_on_search(now, joining.as_ref().filter(|_| refused.is_none()), &mut remarks);
+        remarks.extend(self.frailty(now, &view));
+        remarks.extend(lack.as_ref().and_then(|lack| self.shrinkage(lack, &waiting)));
         Explanation {
             own: self.own.clone(),
             phase: self.phase,
@@ -90,6 +65,51 @@ impl Membership {
             remarks,
             detection_time: self.detection_time(),
         }
+    }
+
+    /// Says what else counts for a node that looks for a cluster. `progress` is none while members
+    /// refuse it, which says more.
+    fn remark_on_search(
+        &self,
+        now: Instant,
+        progress: Option<&JoinProgress>,
+        remarks: &mut Vec<String>,
+    ) {
+        self.joiner.add_uncounted(now, remarks);
+        remarks.extend(self.outside_count(now));
+        if let (Some(since), Phase::Joining) = (self.can_form_since, self.phase) {
+            let time = seconds(self.turn.saturating_sub(now.saturating_duration_since(since)));
+            remarks
+                .push(format!("enough are there: it forms a cluster in {time}, if no other does"));
+        }
+        let Some(progress) = progress else { return };
+        remarks.extend(self.joiner.awaited_seeds(now));
+        let reaches_none = matches!(progress, JoinProgress::Returning { out_of_reach, .. } if out_of_reach.is_empty());
+        if reaches_none && !self.former_centres.is_empty() {
+            remarks.push("enough of each data centre are needed, as each goes on alone".to_owned());
+        }
+    }
+
+    /// Says why the cluster would not outlive the loss of a member, if so.
+    fn frailty(&self, now: Instant, view: &Perspective<'_>) -> Option<String> {
+        if !self.is_member() || view.neighbours().nth(1).is_none() {
+            return None;
+        }
+        let flaw = self.downing.flaw(&self.downing_view(now))?;
+        Some(format!("all members go as soon as one is lost: {flaw}"))
+    }
+
+    /// Says what comes of it that the members are too few, unless somebody waits for that: such a
+    /// one has a line already.
+    fn shrinkage(&self, lack: &str, waiting: &[Waiting]) -> Option<String> {
+        let is_said = waiting.iter().any(|it| it.reason == WaitReason::TooFewMembers);
+        let is_up = self.gossip.member(&self.own).is_some_and(|it| it.status() == MemberStatus::Up);
+        (is_up && self.is_member() && !is_said).then(|| {
+            format!(
+                "the cluster has shrunk below the setting `minimum`: a member that is started \
+                 again does not come Up until there are enough ({lack})"
+            )
+        })
     }
 
     fn take_snapshot(&self) -> ClusterState {
