@@ -340,3 +340,25 @@ async fn a_node_that_never_got_in_does_not_say_that_it_has_left() {
     outside.cluster().leave().await.unwrap();
     assert_eq!(["has left", "looks for no cluster"].map(|it| count(&log, it)), [0, 1]);
 }
+
+/// In a process of its own, whose variables no other test shares.
+#[test]
+fn a_secret_that_protects_nothing_is_a_warning_that_does_not_show_it() {
+    const NAME: &str = "THE_SECRET_OF_THE_WHOLE_CLUSTER_OF_THE_SHOP";
+    if std::env::var_os("LOOSE_SECRET").is_some() {
+        let (log, _guard) = Log::start();
+        drop(Node::builder("Shop").from_env("LOOSE").unwrap());
+        return eprint!("{}", log.lines().join("\n"));
+    }
+    let said = |secret: &str| {
+        let test = "log::a_secret_that_protects_nothing_is_a_warning_that_does_not_show_it";
+        let mut program = std::process::Command::new(std::env::current_exe().unwrap());
+        program.args([test, "--exact", "--nocapture"]).env("LOOSE_SECRET", secret);
+        crate::text(&program.output().unwrap().stderr)
+    };
+    let unreplaced = said(&format!("${{{NAME}}}"));
+    assert!(unreplaced.starts_with("WARN message=LOOSE_SECRET has the name of"), "{unreplaced}");
+    assert!(!unreplaced.contains(NAME), "{unreplaced}");
+    assert!(said("").starts_with("WARN message=LOOSE_SECRET is empty"));
+    assert_eq!(said(NAME), "");
+}
