@@ -1,16 +1,19 @@
 //! The log says who has told a node to do something, whatever else happens.
 
+use std::process::Stdio;
 use std::time::Duration;
 
 use rcgen::ExtendedKeyUsagePurpose;
 use tellwire::admin::{Admin, AdminError};
 use tellwire::event::Reason;
-use tellwire::membership::{MemberStatus, Phase};
+use tellwire::membership::{MemberStatus, Phase, StopCause};
 use tellwire::node::{NodeBuilder, Peers};
 use tellwire::settings::{Preset, WhenDowned};
 use tellwire::testkit::proxy::Cut;
 use tellwire::transport::{Identity, Tls};
 use tellwire::{Node, Settings};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
 
 use crate::causes::{Log, causes, undecided};
 use crate::command_line::{fails, prints};
@@ -109,6 +112,27 @@ async fn an_order_whose_outcome_is_not_known_says_so() {
     let (code, why) = within("the answer", ordered).await.unwrap();
     assert_eq!(code, 5, "{why}");
     assert!(why.contains("the order may have been taken; look at `tellwire members`"), "{why}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_waits_for_a_member_to_leave_hears_what_holds_it_up() {
+    let shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;
+    shop.when_up(3).await;
+    shop.mesh.split(&[2], Cut::Silent);
+    let cluster = shop.nodes[0].cluster();
+    until("the silence to be noticed", || !cluster.state().unreachable().is_empty()).await;
+    let mut order = Command::new(env!("CARGO_BIN_EXE_tellwire"));
+    order.args(["-n", &shop.address(0), "leave", &shop.address(1)]).kill_on_drop(true);
+    let mut order = order.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut said = BufReader::new(order.stderr.take().unwrap()).lines();
+    for words in ["waiting for".to_owned(), format!("- {} is unreachable", shop.address(2))] {
+        let line = within("a line", said.next_line()).await.unwrap().unwrap();
+        assert!(line.contains(&words), "{line}");
+    }
+    order.kill().await.unwrap();
+    cluster.down(&shop.nodes[2].address()).await.unwrap();
+    let ended = within("its end", shop.nodes[1].cluster().when_stopped()).await;
+    assert_eq!(ended, Ok(StopCause::Left), "the order outlasts the command");
 }
 
 #[tokio::test(flavor = "multi_thread")]

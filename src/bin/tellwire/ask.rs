@@ -1,16 +1,19 @@
 //! The questions to the nodes themselves.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::time::Duration;
 
 use tellwire::admin::{
     Admin, AdminError, AsideReport, EntitiesReport, NodeReport, Recent, RecentEntry,
 };
+use tokio::time::sleep;
 
 use crate::arguments::Command;
 use crate::connection::{Connection, find, is_named, persist};
 use crate::explain::explain;
 use crate::join::join;
-use crate::output::{json, line, lines, table, time};
+use crate::output::{json, line, lines, notice, table, time};
 use crate::silence::{closed_outsider, is_outside};
 use crate::trouble::Trouble;
 
@@ -101,8 +104,23 @@ async fn forget(
 async fn leave(connection: &Connection, member: &str, as_json: bool) -> Result<(), Trouble> {
     let report = connection.admin.node().await?;
     may_leave(member, &report)?;
-    let said = connection.to(member, &report.members).await?.leave().await?;
+    let leaver = connection.to(member, &report.members).await?;
+    let said = tokio::select! {
+        said = leaver.leave() => said?,
+        never = say_why_it_stays(&connection.admin, member) => match never {},
+    };
     if as_json { json(&said) } else { line(&format!("{member}: {said}")) }
+}
+
+/// Says what holds up a member that leaves, once that takes long.
+async fn say_why_it_stays(admin: &Admin, member: &str) -> Infallible {
+    sleep(SOON).await;
+    // The answer to the order says it, if the node is silent.
+    if let Ok(problems) = admin.problems().await {
+        notice(&format!("waiting for {member} to leave; ctrl-c does not take the order back"));
+        problems.iter().for_each(|problem| notice(&format!("- {problem}")));
+    }
+    pending().await
 }
 
 async fn down(admin: &Admin, member: &str, as_json: bool) -> Result<(), Trouble> {
@@ -295,3 +313,5 @@ fn said(entry: &RecentEntry) -> String {
 
 /// How long one question waits for something to happen: a node that is gone is missed soon after.
 const FOLLOWING: Duration = Duration::from_secs(3);
+/// The time in which a member leaves that nothing holds up.
+const SOON: Duration = Duration::from_secs(3);

@@ -1,6 +1,5 @@
 //! The way to the node that is asked.
 
-use std::io::{Write, stderr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use tellwire::{Address, AssociationState, Endpoint, Node, RemoteRef, SharedSecre
 use tokio::time::{Instant, sleep};
 
 use crate::arguments::{Command, Place, split};
-use crate::output::clean;
+use crate::output::notice;
 use crate::trouble::Trouble;
 use crate::ways::Ways;
 
@@ -140,9 +139,7 @@ pub(crate) async fn persist<T>(
                 | AdminError::Unknown { .. }),
             ) if begin.elapsed() < PERSISTENCE => {
                 if !was_away {
-                    let why = clean(&error.to_string());
-                    // Whoever reads only the answers has closed the rest.
-                    drop(writeln!(stderr(), "tellwire: trying again for {PERSISTENCE:?}: {why}"));
+                    notice(&format!("trying again for {PERSISTENCE:?}: {error}"));
                     was_away = true;
                 }
                 sleep(Duration::from_secs(1)).await;

@@ -17,6 +17,12 @@ pub(crate) fn lines(text: &str) -> Result<(), Trouble> {
     text.split('\n').try_for_each(line)
 }
 
+/// Says something beside the output, to whoever waits for that.
+pub(crate) fn notice(text: &str) {
+    // The output counts, whether or not somebody reads this.
+    drop(writeln!(io::stderr(), "tellwire: {}", clean(text)));
+}
+
 /// Prints one document on one line.
 pub(crate) fn json(document: &impl Serialize) -> Result<(), Trouble> {
     let text = serde_json::to_string(document).map_err(Trouble::usage)?;
