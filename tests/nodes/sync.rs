@@ -377,7 +377,10 @@ async fn who_may_not_or_has_other_messages_is_told_so() {
     assert_eq!(closed.sync(&peer).await, Err(refused.clone()));
     let theirs = there.node.journal::<String>("closed", &store).unwrap();
     theirs.open_to(Peers::Members);
+    let log = Log::start();
     assert_eq!(closed.sync(&peer).await, Err(refused));
+    let (said, by) = (log.text(), here.node.address().to_string());
+    assert!(["a sync was refused", "closed", &by].iter().all(|it| said.contains(it)), "{said}");
 
     let (mine, theirs) = (Store::in_memory(), Store::in_memory());
     let numbers = here.node.journal::<u64>("numbers", &mine).unwrap();

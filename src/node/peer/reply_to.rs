@@ -172,7 +172,7 @@ impl ReplyTo {
     }
 
     /// Says which node waits for the reply, and what is known of it.
-    #[cfg(feature = "admin")]
+    #[cfg(any(feature = "admin", feature = "store"))]
     pub(crate) fn who(&self) -> String {
         let (peer, view) = (&self.0.peer, self.0.peer.view());
         match &view.peer_names {

@@ -71,7 +71,8 @@ pub enum SyncError {
     },
     /// The journal has messages of another type there.
     #[error(
-        "the journal `{journal}` has messages of one type here and of another one at {peer}: `{}`",
+        "the journal `{journal}` has messages of one type here and of another one at {peer}: one of \
+         the two takes no `{}`",
         OneLine(.message)
     )]
     OtherType {

@@ -11,7 +11,7 @@ use super::delta::{Delta, Packed, is_foreign, pack};
 use super::forks::{differing, splits};
 use super::noted::warn_of_missed;
 use super::pdu::{Lack, Refusal, Request, SyncAnswer, SyncPdu};
-use crate::address::Address;
+use crate::address::{Address, Excerpt};
 use crate::codec::{CodecEntry, encode};
 use crate::event::Reason;
 use crate::node::cluster::Cluster;
@@ -79,6 +79,11 @@ impl Opened {
     fn take(self: &Arc<Self>, pdu: SyncPdu, from: &Address, asker: ReplyTo) {
         let Some(core) = self.core.upgrade() else { return };
         let Some(journal) = self.find(&core, &pdu.journal, from) else {
+            if let Some(held_back) = core.log.admit() {
+                let (journal, by) = (Excerpt::of(&pdu.journal).to_string(), asker.who());
+                let why = "no journal of that name is open to that node (`open_to`)";
+                tracing::warn!(journal, by, held_back, "a sync was refused: {why}");
+            }
             return reply(asker, SyncAnswer::Refused(Refusal::Closed));
         };
         let size = pdu.request.size();
