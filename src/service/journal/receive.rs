@@ -23,11 +23,12 @@ use super::MAX_NAME;
 use super::pdu::{Batch, Handled, Record, Trouble, was_handled};
 use super::position::{Gaps, Position};
 use super::restored::Remembered;
-use super::store::{Step, Store, of_any_term};
+use super::store::{Step, Store, is_of_any_term, of_any_term};
 use super::subscriptions::{Place, Subscriptions, Waiting};
 #[cfg(feature = "admin")]
 use super::{follow::SLOW, outflows::not_past, source::still_has};
 use crate::address::{Address, UniqueAddress};
+use crate::association::AssociationState;
 use crate::codec::CodecEntry;
 use crate::event::Reason;
 use crate::node::clock::now;
@@ -49,6 +50,8 @@ pub(super) struct Followed {
     store: OnceLock<Store>,
     /// What that knew when the node started, which shows whether it was put back from a backup.
     remembered: Mutex<Remembered>,
+    /// How many positions the store has got that may be new to it.
+    new_positions: AtomicUsize,
 }
 
 /// A journal that one actor follows.
@@ -136,6 +139,7 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         subscriptions: Mutex::default(),
         store: OnceLock::new(),
         remembered: Mutex::default(),
+        new_positions: AtomicUsize::new(0),
     });
     core.slots.put(Arc::clone(&followed));
     door::on_end(core, &followed, |followed, registration, _| {
@@ -229,13 +233,23 @@ impl Followed {
         store.write_later(Step::Handled { key, time, number, gaps, is_first: false, behind: 0 })
     }
 
+    /// Has the store look from time to time whether actors have too many positions.
+    fn count_position(&self) {
+        let is_due = (self.new_positions.fetch_add(1, Ordering::Relaxed) + 1) % TRIM_EVERY == 0;
+        let Some(store) = self.store.get().filter(|_| is_due) else { return };
+        store.write_later(Step::Trim);
+        if store.tables().shared().is_none() {
+            let stored = store.tables().handled();
+            self.subscriptions.lock().keep_no_more_than(&stored);
+        }
+    }
+
     /// Returns whether a store keeps how far the actors of this node have come, and knows nothing
     /// of what one of them follows.
     fn has_new_store(&self, key: &str) -> bool {
-        let place = of_any_term(key);
         let own = self.store.get().filter(|store| store.tables().shared().is_none());
         own.is_some_and(|store| {
-            !store.tables().handled().keys().any(|known| of_any_term(known) == place)
+            !store.tables().handled().keys().any(|known| is_of_any_term(known, key))
         })
     }
 
@@ -322,6 +336,7 @@ impl Followed {
         let (subscription, mut subscriptions) = (Arc::new(subscription), self.subscriptions.lock());
         if !subscriptions.knows(&peer.address) {
             subscriptions.forget_peers(|known| core.peers.get(known).is_none());
+            subscriptions.limit_absent(|known| !is_up(core, known));
         }
         Ok(subscriptions
             .add(&peer.address, place, Arc::clone(&subscription))
@@ -589,7 +604,11 @@ impl Subscription {
             && is_due
             && followed.save(&self.key, state.position.clone())
         {
-            (state.saved_at, state.is_made_up) = (Some(now()), false);
+            state.is_made_up = false;
+            if state.saved_at.replace(now()).is_none() {
+                drop(state);
+                followed.count_position();
+            }
         }
     }
 }
@@ -645,6 +664,10 @@ impl Way {
     fn is_open(&self, core: &Core) -> bool {
         !self.grant.is_limited || core.is_present(self.members)
     }
+}
+
+fn is_up(core: &Core, peer: &Address) -> bool {
+    core.peers.view(peer, |peer| peer.view().state == AssociationState::Up) == Some(true)
 }
 
 /// Returns which actor is to follow which journal.
@@ -736,6 +759,8 @@ const STORE_FAILED: Reason = Reason::MailboxFull;
 const TELL_AFTER: Duration = Duration::from_millis(500);
 /// Bytes of one peer's records that may wait for actors before no more are taken.
 const MOST_WAITING: usize = 64 << 20;
+/// New positions between two looks whether there are too many: each reads all of them.
+pub(super) const TRIM_EVERY: usize = 1_024;
 /// The time between two looks at how far an actor has come that are written.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 

@@ -63,6 +63,13 @@ impl Subscriptions {
         self.kept = Some(positions);
     }
 
+    /// Forgets the positions that the store has forgotten, if there are more here than there.
+    pub(super) fn keep_no_more_than(&mut self, stored: &Positions) {
+        if let Some(kept) = self.kept.as_mut().filter(|kept| kept.len() > stored.len()) {
+            kept.retain(|key, _| stored.contains_key(key));
+        }
+    }
+
     /// Returns how far an actor without an entry had come.
     pub(super) fn kept(&self, key: &str) -> Position {
         self.kept.as_ref().and_then(|kept| kept.get(key)).cloned().unwrap_or_default()
@@ -159,6 +166,15 @@ impl Subscriptions {
         for peer in gone {
             let share = self.by_peer.remove(&peer).unwrap_or_default();
             share.places.iter().for_each(|place| self.forget(&peer, place));
+        }
+    }
+
+    /// Forgets what those have brought that have no link, once that is much: a node that has gone
+    /// stays a peer until its place is needed, and may come under any number of addresses.
+    pub(super) fn limit_absent(&mut self, is_absent: impl Fn(&Address) -> bool) {
+        let absent = self.by_peer.iter().filter(|(peer, _)| is_absent(peer));
+        if absent.map(|(_, share)| share.places.len()).sum::<usize>() > MOST_OF_ABSENT {
+            self.forget_peers(is_absent);
         }
     }
 
@@ -273,6 +289,8 @@ impl Drop for Waiting {
 
 /// Entries that one peer may have: up to 1.5 KiB each, most of it names.
 const MOST_OF_PEER: usize = 4_096;
+/// Entries that all peers without a link have together.
+const MOST_OF_ABSENT: usize = 8 * MOST_OF_PEER;
 /// Positions of actors without an entry that are remembered.
 const MOST_KEPT: usize = 65_536;
 
@@ -325,6 +343,20 @@ mod tests {
         assert_eq!(subscriptions.len(), 1);
         subscriptions.forget_peers(|_| true);
         assert!(subscriptions.by_actor.is_empty() && subscriptions.by_peer.is_empty());
+    }
+
+    #[test]
+    fn peers_without_a_link_keep_their_journals_until_these_are_many() {
+        let mut subscriptions = Subscriptions::default();
+        let mut bring = |from: usize| {
+            for journal in 0..MOST_OF_PEER {
+                assert!(add(&mut subscriptions, from, place(1, from * MOST_OF_PEER + journal)));
+            }
+            subscriptions.limit_absent(|it| *it != peer(1));
+            subscriptions.len() / MOST_OF_PEER
+        };
+        assert_eq!(Vec::from_iter((1..=11).map(&mut bring)), [1, 2, 3, 4, 5, 6, 7, 8, 9, 1, 2]);
+        assert!(subscriptions.find(&peer(1), &place(1, MOST_OF_PEER)).is_some(), "it has a link");
     }
 
     #[test]

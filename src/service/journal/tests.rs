@@ -45,6 +45,28 @@ async fn a_success_ends_the_pauses_that_failures_have_made_long() {
     assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn journals_that_come_and_go_leave_a_bounded_number_of_positions() {
+    let positions = Store::in_memory();
+    let builder = Node::builder("Test").listen("tcp://127.0.0.1:0").positions(&positions);
+    let node = builder.start().await.unwrap();
+    node.spawn("/user/open", async |_: u64, _: &mut Context| {}).unwrap();
+    // As after many of them, but for the last look.
+    let (steps, surplus) = super::store::too_many("");
+    positions.write(steps).await.unwrap();
+    let (store, open) = (Store::in_memory(), node.resolve("/user/open").unwrap());
+    for number in 0..super::receive::TRIM_EVERY {
+        let journal = node.journal::<u64>(&format!("made up {number}"), &store).unwrap();
+        journal.append(&1).await.unwrap();
+        let follower = journal.follow(&open).start().unwrap();
+        assert!(follower.when_confirmed(1).await);
+        follower.stop();
+    }
+    let trimmed = until(|| !positions.tables().handled().contains_key(&surplus[0]));
+    tokio::time::timeout(Duration::from_secs(60), trimmed).await.unwrap();
+    assert!(positions.tables().handled().keys().any(|key| key.contains("made up 0\0")));
+}
+
 /// What the log says of records that followers have missed.
 #[derive(Clone, Default)]
 struct Missed(Arc<Mutex<Vec<u64>>>);

@@ -67,8 +67,9 @@ impl Writer {
             Step::Forget { journal, follower } => self.forget_follower(open, journal, follower),
             Step::Handled { key, time, number, gaps, is_first, .. } => {
                 let more = Position { last: (*time, *number), gaps: gaps.clone() };
-                Self::note_handled(open, key, &more, *is_first)
+                self.note_handled(open, key, &more, *is_first)
             }
+            Step::Trim => self.trim_positions(open),
             Step::Keep { journal, .. } => self.tidy_soon(open, journal),
             Step::Split { journal, part, after, new } => {
                 self.split(open, journal, *part, *after, *new)
@@ -108,6 +109,7 @@ impl Writer {
 
     /// Adds to what an actor here has handled of what it follows.
     fn note_handled(
+        &mut self,
         open: &mut Open<'_>,
         key: &str,
         more: &Position,
@@ -115,7 +117,8 @@ impl Writer {
     ) -> Result<(), Failure> {
         let known = open.position(key)?;
         if known.is_none() {
-            Self::forget_position(open, key)?;
+            self.make_room_for_term(open, key)?;
+            self.forgotten.remove(key);
         }
         let mut position = known.clone().unwrap_or_default();
         position.join(more);

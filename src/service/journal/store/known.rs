@@ -136,6 +136,7 @@ impl Tables {
                 | Step::Stay { .. }
                 | Step::Entity { .. }
                 | Step::Keep { .. }
+                | Step::Trim
                 | Step::Split { .. }
                 | Step::SetAside { .. }
                 | Step::Discard { .. }
@@ -149,6 +150,15 @@ impl Tables {
         let mut contents = self.known.contents_mut();
         for (name, first) in journals {
             contents.journals.get_mut(&name).into_iter().for_each(|journal| journal.first = first);
+        }
+    }
+
+    /// Notes which positions were removed.
+    pub(super) fn note_forgotten(&self, keys: impl IntoIterator<Item = String>) {
+        for key in keys {
+            let mut contents = self.known.contents_mut();
+            contents.handled.remove(&*key);
+            contents.exact.remove(&*key);
         }
     }
 

@@ -30,6 +30,7 @@ mod moving;
 mod opening;
 mod parts;
 mod passed;
+mod positions;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod shrink;
@@ -61,6 +62,8 @@ pub(crate) use self::entities::slot_of;
 pub(super) use self::journals::{Feeding, Hold, Journals};
 pub(super) use self::parts::{Progress, begin_of, part_of};
 pub(super) use self::passed::Passed;
+#[cfg(test)]
+pub(super) use self::positions::tests::too_many;
 pub(super) use self::steps::{Outcome, Step, Write, is_snapshot_follower, snapshot_follower};
 pub(super) use self::tables::Stored;
 use self::tables::Tables;

@@ -49,6 +49,8 @@ pub(crate) enum Step {
         #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "a file loses nothing"))]
         behind: u64,
     },
+    /// Forgets the [positions](super::positions) for which their actors have no room.
+    Trim,
     /// Sets which records are kept from now on.
     Keep { journal: Arc<str>, keep: Keep },
     /// Appends records of other stores, which refer to the formats by their place here. Not to be
@@ -116,6 +118,7 @@ impl Write {
             | Step::Done { .. }
             | Step::Handled { .. }
             | Step::Entity { state: None, .. }
+            | Step::Trim
             | Step::Keep { .. } => false,
         })
     }
@@ -140,6 +143,7 @@ impl Write {
             | Step::Confirm { .. }
             | Step::Done { .. }
             | Step::Handled { .. }
+            | Step::Trim
             | Step::Keep { .. } => false,
         })
     }

@@ -75,7 +75,11 @@ impl Writer {
 
     /// Forgets the oldest position of an actor in a journal that has had many terms, before it gets
     /// another one.
-    pub(super) fn forget_position(open: &mut Open<'_>, key: &str) -> Result<(), Failure> {
+    pub(super) fn make_room_for_term(
+        &mut self,
+        open: &mut Open<'_>,
+        key: &str,
+    ) -> Result<(), Failure> {
         let (Some(store), Some(place)) = (key.get(..16), key.get(32..)) else { return Ok(()) };
         let (mut count, mut oldest) = (0, None::<(u64, String)>);
         // All digits are before the letter.
@@ -90,9 +94,7 @@ impl Writer {
             }
         }
         if let Some((_, oldest)) = oldest.filter(|_| count >= MOST_TERMS) {
-            open.handled.remove(&*oldest)?;
-            open.exact()?.remove(&*oldest)?;
-            open.gaps()?.remove(&*oldest)?;
+            self.forget_position(open, &oldest)?;
         }
         Ok(())
     }

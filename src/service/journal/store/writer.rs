@@ -1,6 +1,6 @@
 //! The thread that writes: one commit for all that has gathered since the last one.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -53,6 +53,8 @@ pub(super) struct Writer {
     pub(super) removed: u64,
     /// The first records of journals that have lost some with this commit.
     pub(super) firsts: HashMap<Arc<str>, u64>,
+    /// The keys of the positions that this commit removes.
+    pub(super) forgotten: HashSet<String>,
     /// Commits until there is room where the last ones were.
     unripe: u8,
     /// The room of the smallest commit that had to take what was set aside, or more. As long as
@@ -271,6 +273,7 @@ impl Writer {
         let Ok(outcomes) = &written else {
             self.forget();
             self.firsts.clear();
+            self.forgotten.clear();
             self.later = later;
             if is_full(&written) {
                 lower(&mut self.too_much, wanted);
@@ -309,6 +312,7 @@ impl Writer {
                 tables.note(&write.steps, last);
             }
         }
+        tables.note_forgotten(self.forgotten.drain());
     }
 
     fn answer(

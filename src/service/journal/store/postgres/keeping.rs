@@ -1,5 +1,6 @@
 //! Removing what is no longer kept: a part at a time, each in a transaction of its own.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -11,12 +12,15 @@ use super::Shared;
 use super::batch::text;
 use super::link::{Arg, number};
 use crate::service::journal::store::Journals;
+use crate::service::journal::store::positions::{BESIDE_KEY, ROOM_OF_ACTOR, warn_of_forgotten};
 use crate::service::journal::{Keep, StoreError};
 
 /// Which records journals keep, as this process has said.
 #[derive(Default)]
 pub(super) struct Keeping {
     keeps: Mutex<Vec<(Arc<str>, Keep)>>,
+    /// Whether actors may have more positions than room for them.
+    is_to_trim: AtomicBool,
     changed: Notify,
 }
 
@@ -25,6 +29,11 @@ impl Keeping {
         let mut keeps = self.keeps.lock();
         keeps.retain(|(other, _)| other != journal);
         keeps.push((Arc::clone(journal), keep));
+        self.changed.notify_one();
+    }
+
+    pub(super) fn trim_soon(&self) {
+        self.is_to_trim.store(true, Ordering::Relaxed);
         self.changed.notify_one();
     }
 
@@ -49,6 +58,10 @@ pub(super) async fn run(shared: Arc<Shared>, used: Weak<Journals>) {
                 .await
                 .is_ok_and(|count| count >= AT_A_TIME)
             {}
+        }
+        if shared.keeping.is_to_trim.swap(false, Ordering::Relaxed) {
+            // If it fails, further journals ask for it again.
+            while shared.trim_positions().await.is_ok_and(|count| count >= AT_A_TIME) {}
         }
         drop(shared.rows(FORGET_BATCHES, vec![]).await);
         shared.look_at_rights().await;
@@ -95,6 +108,27 @@ impl Shared {
             // Else the next ones that go take them along.
             drop(self.rows(FORGET_RUNS, args).await);
         }
+        Ok(count)
+    }
+
+    /// Removes some of the positions for which their actors have no room, and returns how many. It
+    /// waits for no row, so no write can be its victim in a deadlock.
+    async fn trim_positions(&self) -> Result<u64, StoreError> {
+        // A key ends with the local path and the node, each behind a zero, which is `$1` here.
+        let trim = format!(
+            "WITH ranked AS (SELECT key, time, sum(octet_length(replace(key, $1, '0')) + {BESIDE_KEY}) OVER \
+             (PARTITION BY split_part(reverse(key), reverse($1), 1), \
+             split_part(reverse(key), reverse($1), 2) \
+             ORDER BY time > tellwire.now_2(), time DESC, key) AS taken \
+             FROM tellwire.handled WHERE exact IS NULL), old AS (SELECT it.key \
+             FROM tellwire.handled it JOIN ranked USING (key, time) WHERE taken > {ROOM_OF_ACTOR} \
+             AND it.exact IS NULL LIMIT {AT_A_TIME} FOR UPDATE OF it SKIP LOCKED), \
+             gone AS (DELETE FROM tellwire.handled it USING old WHERE it.key = old.key \
+             RETURNING 1) SELECT count(*) FROM gone"
+        );
+        let rows = self.rows(&trim, vec![Arg::text(text("\0"))]).await?;
+        let count = rows.first().map_or(0, |row| number(row, 0));
+        warn_of_forgotten(count);
         Ok(count)
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::service::journal::pdu::Bytes;
 use crate::service::journal::store::parts::{RecordId, part_of};
 use crate::service::journal::store::passed::PassedRecord;
+use crate::service::journal::store::positions::tests::too_many;
 use crate::service::journal::store::steps::Outcome;
 use crate::service::journal::store::{Passed, Progress, Step};
 use crate::service::journal::{Store, StoreError};
@@ -71,6 +72,29 @@ async fn nothing_is_noted_of_a_record_that_a_failover_has_lost() {
         };
         assert_eq!(shared(confirmed).await.unwrap(), noted);
     }
+}
+
+#[tokio::test]
+async fn an_actor_with_too_many_positions_loses_the_oldest_and_others_lose_none() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let url = server.database().unwrap();
+    let store = Store::connect(&url).await.unwrap();
+    let (mut steps, surplus) = too_many("\0tcp://Test@node:1");
+    let (gaps, key) = (Vec::new(), surplus[1].replace("node:1", "node:2").into());
+    steps.push(Step::Handled { key, time: 1, number: 1, gaps, is_first: false, behind: 0 });
+    let count = steps.len();
+    store.write(steps).await.unwrap();
+    store.write(vec![Step::Trim]).await.unwrap();
+    let left = || server.run(&url, "SELECT count(*) FROM tellwire.handled").unwrap();
+    while left() == count.to_string() {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(left(), (count - surplus.len()).to_string());
+    let read = move || {
+        let position = |key: &Arc<str>| store.tables().shared().unwrap().position(key).unwrap();
+        assert!(surplus.iter().all(|key| position(key).0 == (0, 0)));
+    };
+    tokio::task::spawn_blocking(read).await.unwrap();
 }
 
 /// Merges records of a part, told by number and time, behind the first one of these.

@@ -112,7 +112,7 @@ impl Writer {
         true
     }
 
-    /// Takes the next write; what only says which records are kept is done with that.
+    /// Takes the next write; what only says what is kept is done with that.
     fn take(&mut self, write: Option<Write>) {
         let Some(mut write) = write else {
             self.is_open = false;
@@ -122,6 +122,10 @@ impl Writer {
         write.steps.retain(|step| match step {
             Step::Keep { journal, keep } => {
                 self.shared.keeping.keep(journal, *keep);
+                false
+            }
+            Step::Trim => {
+                self.shared.keeping.trim_soon();
                 false
             }
             _ => true,
