@@ -377,6 +377,60 @@ fn offer_slow(node: &Node, books: &Arc<Books>, done: &Arc<AtomicU64>) -> Singlet
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_that_finishes_its_work_stops_at_once_too_when_its_process_has_stood_still() {
+    for shuts_down in [false, true] {
+        let patient = |_, node: NodeBuilder| {
+            node.preset(Preset::Lan).setting("cluster.leave_timeout", "600s").unwrap()
+        };
+        let network = Network::builder(3).seed(1).seeds([0]).each(patient).start().await.unwrap();
+        network.members().all_up(3).await;
+        let (node, books, done) = (network.node(0).unwrap(), Arc::default(), Arc::default());
+        runs_on(&[offer_slow(&node, &books, &done)], 0..1).await;
+        (0..500).for_each(|_| node.group("only").tell_any(&1_u64).unwrap());
+        let leaver = node.clone();
+        tokio::spawn(async move {
+            match shuts_down {
+                true => drop(leaver.shutdown(Duration::from_secs(600)).await),
+                false => drop(leaver.cluster().leave().await),
+            }
+        });
+        sleep(Duration::from_secs(4)).await;
+        network.isolate(0).unwrap();
+        for (seconds, runs) in [(2, true), (40, false)] {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            sleep(Duration::from_millis(50)).await;
+            let is_running = books.is_running.load(Ordering::SeqCst);
+            assert_eq!(is_running, runs, "after {seconds} s, in a shutdown: {shuts_down}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_that_is_cut_off_after_it_was_let_go_says_what_it_waits_for() {
+    let patient = |_, node: NodeBuilder| node.preset(Preset::Lan);
+    let network = Network::builder(3).seed(1).seeds([0]).each(patient).start().await.unwrap();
+    network.members().all_up(3).await;
+    let (node, books, done) = (network.node(0).unwrap(), Arc::default(), Arc::default());
+    runs_on(&[offer_slow(&node, &books, &done)], 0..1).await;
+    node.group("only").tell_any(&600_u64).unwrap();
+    let (leaver, cluster) = (node.cluster(), node.cluster());
+    tokio::spawn(async move { leaver.leave().await });
+    let waits = async || {
+        let said = cluster.explain().await.unwrap().problems();
+        said.iter().any(|it| it.contains("it goes once it has handed over its work"))
+    };
+    while cluster.phase() != Phase::Exiting {
+        sleep(Duration::from_millis(10)).await;
+    }
+    assert!(!waits().await, "nothing is wrong with that");
+    network.isolate(0).unwrap();
+    while cluster.state().unreachable().is_empty() {
+        sleep(Duration::from_millis(10)).await;
+    }
+    assert!(waits().await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_at_work_has_ended_before_the_next_one_starts_however_its_node_goes() {
     // Its jobs in seconds, whether its node leaves, when that is cut off, and how many get done.
     let mut cases = vec![(&[10, 1, 1][..], true, None, 3), (&[10, 600, 1], true, None, 1)];

@@ -106,6 +106,8 @@ struct Task {
     starting: Option<(u64, CancellationToken)>,
     /// When the last run here has begun.
     begun: Instant,
+    /// When the task has last looked whether it has stood still.
+    looked: Instant,
     /// Members that have asked for it and are answered when it has stopped.
     askers: HashMap<UniqueAddress, ReplyTo>,
     /// Why it did not start here the last time.
@@ -177,6 +179,7 @@ impl Singletons {
             run: None,
             starting: None,
             begun: now(),
+            looked: now(),
             askers: HashMap::new(),
             failure: None,
             answers: Errands::default(),
@@ -254,7 +257,7 @@ impl Task {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_cluster = true;
         loop {
-            let (mut steps, waits_since) = (Vec::new(), now());
+            let mut steps = Vec::new();
             let stopped = async {
                 match &self.actor {
                     Some(actor) => actor.stopped().await,
@@ -282,7 +285,7 @@ impl Task {
                 changed = view.changed(), if has_cluster => has_cluster = changed.is_ok(),
                 _ = tick.tick() => {}
             }
-            self.end_after_standstill(now().saturating_duration_since(waits_since)).await;
+            self.end_after_standstill().await;
             self.end_with_node().await;
             self.note_stray();
             let facts = self.facts();
@@ -319,14 +322,22 @@ impl Task {
 
     /// Ends what runs here if this process has stood still for so long that it may run elsewhere.
     /// It begins anew only when all members have agreed.
-    async fn end_after_standstill(&mut self, stood: Duration) {
-        let is_long = |limit| stood > limit + LOOK_EVERY;
-        if self.actor.is_some() && self.singletons.cluster.time_to_be_downed().is_some_and(is_long)
-        {
-            let singleton = &self.plan.name;
-            tracing::warn!(singleton, ?stood, "this process has stood still, so it stops here");
-            self.carry_out(Step::Stop { at_once: true, why: "this process has stood still" }).await;
+    async fn end_after_standstill(&mut self) {
+        if self.actor.is_some() && self.has_stood_still(LOOK_EVERY) {
+            self.carry_out(Step::Stop { at_once: true, why: STOOD_STILL }).await;
         }
+    }
+
+    /// Returns whether so much more than the time of a wait has passed since the last look, and
+    /// logs it. Each wait of the task is followed by this while something runs here.
+    fn has_stood_still(&mut self, wait: Duration) -> bool {
+        let stood = now().saturating_duration_since(std::mem::replace(&mut self.looked, now()));
+        let is_long = |limit| stood > limit + wait;
+        let has = self.singletons.cluster.time_to_be_downed().is_some_and(is_long);
+        if has {
+            tracing::warn!(singleton = self.plan.name, ?stood, "{STOOD_STILL}, so it stops here");
+        }
+        has
     }
 
     /// Returns whether the node is about to stop or to leave, and waits for what runs here.
@@ -489,6 +500,8 @@ fn age(member: &Member) -> Option<Age> {
 
 /// The shared state with the number of the last run of each singleton, as the version of its name.
 const RUNS: &str = "\0singleton";
+/// Why a run ends that others may have taken over meanwhile.
+const STOOD_STILL: &str = "this process has stood still";
 /// The path of this service on each node.
 pub(super) const SERVICE_PATH: &str = "/system/singleton";
 /// Claims that may wait for the task of a singleton.

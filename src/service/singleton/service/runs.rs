@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::remarks::finishes_on;
-use super::{LOOK_EVERY, NOTICE, Plan, Task};
+use super::{LOOK_EVERY, NOTICE, Plan, STOOD_STILL, Task};
 use crate::node::clock::now;
 use crate::node::{LocalActor, Node};
 use crate::service::group::service::OF_SERVICES;
@@ -24,7 +24,10 @@ impl Task {
         let run = self.singletons.runs.token();
         let Some(node) = self.plan.node.upgrade().filter(|_| !self.is_node_going()) else { return };
         (self.begun, self.run) = (now(), Some(run));
-        match self.begin(&node, shown) {
+        let begun = self.begin(&node, shown);
+        // A factory may take its time.
+        self.looked = now();
+        match begun {
             Ok(actor) => {
                 self.note_number(number);
                 self.starting = actor.starting().map(|started| (shown, started));
@@ -88,78 +91,91 @@ impl Task {
             self.say(Some(finishes_on(self.core.address())));
         }
         let left = self.groups.leave(&self.plan.name, actor.path());
-        if at_once {
-            actor.interrupt();
-        } else {
+        let mut cut_short = at_once.then_some(why);
+        if !at_once {
             // Who knows that it has left tells it nothing more.
             if let Some(left) = left {
                 drop(left.reached(Members::All, NOTICE).await);
             }
-            self.finish(&actor).await;
+            cut_short = self.finish(&actor).await;
+        }
+        if cut_short.is_some() {
+            actor.interrupt();
         }
         self.core.unregister(actor.path().local());
-        let why = if self.when_stopped(&actor, at_once).await { OUT } else { why };
+        let why = self.when_stopped(&actor, cut_short).await.unwrap_or(why);
         self.groups.end_hand_over(&self.core, &self.plan.name);
         tracing::info!(singleton = self.plan.name, why, "it has stopped here");
     }
 
     /// Waits for the end of an actor that gets no more, and interrupts it once it has no time.
-    /// Returns whether that was since this node has lost its part in the cluster.
-    async fn when_stopped(&mut self, actor: &LocalActor, mut is_interrupted: bool) -> bool {
-        let (begun, mut warn_after, mut is_out) = (now(), WARN_AFTER, false);
+    /// Returns why it was cut short, before or now.
+    async fn when_stopped<'a>(
+        &mut self,
+        actor: &LocalActor,
+        mut cut_short: Option<&'a str>,
+    ) -> Option<&'a str> {
+        let (begun, mut warn_after) = (now(), WARN_AFTER);
         loop {
-            let singleton = &self.plan.name;
-            if !is_interrupted && !self.has_time() {
-                is_out = !self.takes_part();
-                if !is_out {
-                    tracing::warn!(
-                        singleton,
-                        "it has not finished in the time that leaving may take"
-                    );
-                }
-                actor.interrupt();
-                is_interrupted = true;
+            if cut_short.is_none() {
+                cut_short = self.lack_of_time(LOOK_EVERY).inspect(|_| actor.interrupt());
             }
             if timeout(LOOK_EVERY, actor.stopped()).await.is_ok() {
-                return is_out;
+                return cut_short;
             }
             let waited = now().saturating_duration_since(begun);
             if waited > warn_after {
                 warn_after *= 2;
                 let others =
                     if self.takes_part() { "starts nowhere else" } else { "may run twice" };
-                tracing::warn!(singleton, ?waited, "it does not stop, and {others}");
+                tracing::warn!(
+                    singleton = self.plan.name,
+                    ?waited,
+                    "it does not stop, and {others}"
+                );
             }
         }
     }
 
-    /// Returns whether what runs here may go on with its work. Without a part in the cluster,
-    /// others may run it already.
-    fn has_time(&self) -> bool {
-        self.takes_part() && self.singletons.leaves_by.get().is_none_or(|by| now() < *by)
+    /// Returns why what runs here may not go on with its work, if so: others may run it already, or
+    /// have waited long enough. `wait` is the longest that the task has waited since it last asked.
+    fn lack_of_time(&mut self, wait: Duration) -> Option<&'static str> {
+        if !self.takes_part() {
+            return Some(OUT);
+        }
+        if self.has_stood_still(wait) {
+            return Some(STOOD_STILL);
+        }
+        self.singletons.leaves_by.get().filter(|by| now() >= **by)?;
+        tracing::warn!(singleton = self.plan.name, "{TOO_SLOW}");
+        Some(TOO_SLOW)
     }
 
     /// Waits until an actor has handled all that it was told. Some of that may wait in front of its
     /// mailbox, and some is still with its senders, who get more credit as it gets on: each says
     /// when it has no more. Then only those can come who have waited for room themselves.
-    async fn finish(&mut self, actor: &LocalActor) {
+    ///
+    /// Returns why it has no time for that, if so.
+    async fn finish(&mut self, actor: &LocalActor) -> Option<&'static str> {
         let path = actor.path().local();
         let mut senders = self.core.peers.remote();
         senders.push(Arc::clone(self.core.peers.own()));
         let mut rest = Rest::of(&self.core, senders, path);
         let quiet = QUIET + 4 * rest.round_trip().min(LONGEST_ROUND_TRIP);
         let (mut last, mut since) = (None, now());
-        while timeout(LOOK_FOR_END, actor.stopped()).await.is_err() {
+        let mut lack = self.lack_of_time(NOTICE);
+        while lack.is_none() && timeout(LOOK_FOR_END, actor.stopped()).await.is_err() {
             let has_come = rest.has_come();
             let turns = self.core.directory.turns_if_idle(path);
             if !has_come || turns.is_none() || turns != last {
                 (last, since) = (turns, now());
             }
-            let is_done = now().saturating_duration_since(since) >= quiet;
-            if is_done || !self.has_time() {
-                return;
+            if now().saturating_duration_since(since) >= quiet {
+                break;
             }
+            lack = self.lack_of_time(LOOK_FOR_END);
         }
+        lack
     }
 
     /// Returns whether this node is a member of a cluster, and may run something there.
@@ -201,6 +217,8 @@ const AT_ITS_START: Duration = Duration::from_secs(1);
 /// Says that a run was shorter than that. Not each framework tells which of the two it was.
 pub(super) const ENDS_EARLY: &str = "it has ended right after its start: that has failed, or one of its \
                           first messages has ended it";
+/// Why a run is cut short on a node that leaves.
+const TOO_SLOW: &str = "it has not finished in the time that leaving may take";
 /// The time after which it is logged that a run does not end, and then less and less often.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 /// A longer round trip was measured across an outage, and says nothing of the next one.
