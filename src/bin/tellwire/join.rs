@@ -28,22 +28,22 @@ pub(crate) async fn join(
         return json(&true);
     }
     let (state, obstacles) = match unchanged(admin, &before).await {
-        Some(now) if now.cluster.is_some() => {
+        // One whose membership has ended still names that cluster.
+        Some(now) if !now.members.is_empty() => {
             ("it stays in its cluster", apart(connection, seeds, &now).await?)
         }
         now => ("it is not in yet", now.map(|now| now.problems).unwrap_or_default()),
     };
     // It was told to leave meanwhile.
-    if let Some(why) =
-        obstacles.iter().find(|why| before.cluster.is_none() && why.contains(STAYS_OUT))
-    {
+    let latest = admin.node().await.ok();
+    if let Some(why) = latest.iter().flat_map(|it| &it.problems).find(|it| it.contains(STAYS_OUT)) {
         return Err(Trouble::Refused(why.clone()));
     }
     if as_json {
         return json(&true);
     }
     if obstacles.is_empty() {
-        if admin.node().await.is_ok_and(|now| now.cluster != before.cluster && is_founder(&now)) {
+        if latest.is_some_and(|now| now.cluster != before.cluster && is_founder(&now)) {
             return line("it has formed a cluster of its own; `tellwire members` shows who joins");
         }
         return line("it joins; `tellwire members` shows how far it is");
