@@ -86,7 +86,11 @@ async fn carry_out(node: &WeakNode, question: Question, by: &str) -> Result<Stri
             let was_outside = cluster.phase() == Phase::Joining;
             json_or_why(cluster.leave().await.map(|cause| match cause {
                 _ if was_outside => format!("this node was in no cluster; {STAYS_OUT}"),
-                StopCause::Left => cause.to_string(),
+                StopCause::Left if cluster.view().borrow().is_left() => cause.to_string(),
+                StopCause::Left => format!(
+                    "{cause}, but no member that stays is known to have heard of it: if they go on \
+                     to list it, `tellwire down` it there"
+                ),
                 _ => format!("{cause}; {STAYS_OUT}"),
             }))
         }

@@ -31,21 +31,25 @@ pub(super) async fn pass_on(
         let is_logged = log_order(&here, by, to.as_str(), question);
         (here.resolve(path_at(to)).map_err(|error| error.to_string())?, here.address(), is_logged)
     };
-    let is_member = || {
-        let lives = |it: &Member| it.node().address() == to && it.status() != MemberStatus::Down;
-        node.upgrade().is_none_or(|here| {
-            let members = members(&here);
-            members.is_empty() || members.iter().any(lives)
-        })
-    };
-    let answer = ask_admin(&there, (None, question.is_order().then_some(by)), question).await;
-    let answer = answer.map_err(|error| match error {
+    let answer = match ask_admin(&there, (None, question.is_order().then_some(by)), question).await
+    {
         // Whoever asks is not this node, and can do no more than ask through another member.
-        AdminError::NotAllowed { node } if !is_member() => format!("{node} is no member any more"),
-        AdminError::NotAllowed { node } => {
-            format!("{node} {TAKES_NO_QUESTIONS} of the member {by_way_of}")
-        }
-        error => error.to_string(),
-    });
+        Err(AdminError::NotAllowed { node: name }) => Err(match why_no_member(node, to).await {
+            Some(why) => format!("{name} {why}"),
+            None => format!("{name} {TAKES_NO_QUESTIONS} of the member {by_way_of}"),
+        }),
+        answer => answer.map_err(|error| error.to_string()),
+    };
     answer.inspect_err(|why| log_refusal(is_logged, by, why))
+}
+
+/// Says that a node is out of the cluster, if so: then it refuses what it has taken as a member.
+async fn why_no_member(node: &WeakNode, other: &Address) -> Option<&'static str> {
+    let (members, cluster) = node.upgrade().map(|here| (members(&here), here.cluster()))?;
+    let lives = |it: &Member| it.node().address() == other && it.status() != MemberStatus::Down;
+    if !members.is_empty() && !members.iter().any(lives) {
+        return Some("is no member any more");
+    }
+    let has_left = cluster.explain().await.ok()?.has_left(other);
+    has_left.then_some("says that it has left; if it stays among the members, `tellwire down` it")
 }

@@ -174,6 +174,28 @@ async fn an_order_to_join_that_one_to_leave_overtakes_is_refused() {
     assert!(code == 4 && !why.contains("goes on trying"), "{code}: {why}");
 }
 
+#[tokio::test]
+async fn so_is_the_order_to_a_member_that_leaves_before_two_clusters_are_one() {
+    let (log, _guard) = Log::start();
+    let start = async || {
+        let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
+        let node = builder.preset(Preset::Local).start().await.unwrap();
+        node.cluster().join([node.address()]).await.unwrap();
+        node.cluster().when_up().await.unwrap();
+        node
+    };
+    let (node, other) = (start().await, start().await);
+    let leave = async {
+        until("the order", || !orders(&log, "join").is_empty()).await;
+        node.cluster().leave().await.unwrap();
+    };
+    let order = ["-n", &node.address().to_string(), "join", &other.address().to_string()];
+    let (output, ()) = tokio::join!(tellwire(&order), leave);
+    let said = text(&output.stdout) + &text(&output.stderr);
+    // It may have been quick enough to get in.
+    assert!(said.contains("it stays out") || said.starts_with("it joins"), "{said}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn who_waits_for_a_seed_that_is_gone_takes_one_order_after_the_other() {
     let [gone, mistyped] = [(); 2].map(|()| Net::Tcp.nobody());

@@ -13,6 +13,8 @@ use tokio::time::sleep;
 async fn parted(north: &[usize], south: &[usize]) -> Network {
     let (size, first_south) = (north.len() + south.len(), south[0]);
     let each = move |number, node: NodeBuilder| {
+        #[cfg(feature = "admin")]
+        let node = node.admin(tellwire::node::Peers::Members);
         node.preset(Preset::Lan).data_centre(if number < first_south { "north" } else { "south" })
     };
     let network = Network::builder(size).seeds(0..size).each(each).start().await.unwrap();
@@ -56,4 +58,24 @@ async fn a_data_centre_that_has_left_behind_a_cut_is_removed_when_it_says_so() {
     network.recover();
     sleep(Duration::from_secs(30)).await;
     assert_eq!(network.node(0).unwrap().cluster().members().len(), 2);
+}
+
+#[cfg(feature = "admin")]
+#[tokio::test(start_paused = true)]
+async fn both_sides_say_that_one_has_left_behind_a_cut_while_another_is_missed() {
+    let network = parted(&[0, 1], &[2, 3]).await;
+    let [first, leaver] = [0, 2].map(|it| network.node(it).unwrap());
+    let admin = |node: &tellwire::Node| tellwire::admin::Admin::new(node, &node.address()).unwrap();
+    let said = admin(&leaver).leave().await.unwrap();
+    assert!(!said.contains("heard"), "the other one there has: {said}");
+    let last = network.node(3).unwrap();
+    let said = admin(&last).leave().await.unwrap();
+    assert!(said.contains("no member that stays is known to have heard of it"), "{said}");
+    network.crash(2).await.unwrap();
+    network.recover();
+    sleep(Duration::from_secs(30)).await;
+    let said = admin(&first).problems().await.unwrap().join("\n");
+    assert!(said.contains(&format!("{}: it says that it has left", last.address())), "{said}");
+    let refused = admin(&first).of(&last.address()).ping().await.unwrap_err().to_string();
+    assert!(refused.contains("says that it has left"), "{refused}");
 }

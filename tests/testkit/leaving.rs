@@ -260,6 +260,19 @@ async fn members_that_were_declared_dead_and_then_told_to_leave_are_one_line() {
     assert!(matches!(&said[..], [it] if it.contains(both)), "{said:#?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn of_two_members_that_do_not_reach_each_other_all_say_both_ways() {
+    let network = cluster(5, WhenDowned::Rejoin).await;
+    network.cut(1, 2).unwrap();
+    until(|| network.node(0).unwrap().cluster().state().unreachable().len() == 2).await;
+    sleep(Duration::from_secs(3)).await;
+    let other = format!("(nor does it reach {}", network.address(2).unwrap());
+    for node in network.nodes() {
+        let said = node.cluster().explain().await.unwrap().problems();
+        assert!(matches!(&said[..], [it] if it.contains(&other)), "{said:#?}");
+    }
+}
+
 #[cfg(feature = "admin")]
 #[tokio::test(start_paused = true)]
 async fn both_sides_say_why_a_node_that_was_started_again_is_not_let_in_while_another_is_missed() {

@@ -76,6 +76,8 @@ pub struct Explanation {
     pub(super) contrasts: Vec<(Address, String)>,
     /// How far the members are from the minimum, in words.
     pub(super) lack: Option<String>,
+    /// Members that have said that they have left, which their data centre has not told.
+    pub(super) leavers: Vec<Address>,
     /// Who was removed from the cluster, and when.
     pub(super) removed: Arc<Tombstones>,
     /// Nodes that were members with this one before its cluster was formed anew, and are not back.

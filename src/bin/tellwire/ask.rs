@@ -7,11 +7,11 @@ use std::time::Duration;
 use tellwire::admin::{
     Admin, AdminError, AsideReport, EntitiesReport, NodeReport, Recent, RecentEntry,
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::arguments::Command;
 use crate::connection::{Connection, find, is_named, persist};
-use crate::explain::explain;
+use crate::explain::{explain, is_leaving};
 use crate::join::join;
 use crate::output::{json, line, lines, notice, table, time};
 use crate::silence::{closed_outsider, is_outside};
@@ -106,10 +106,24 @@ async fn leave(connection: &Connection, member: &str, as_json: bool) -> Result<(
     may_leave(member, &report)?;
     let leaver = connection.to(member, &report.members).await?;
     let said = tokio::select! {
-        said = leaver.leave() => said?,
+        said = leaver.leave() => said,
         never = say_why_it_stays(&connection.admin, member) => match never {},
     };
+    let said = match said {
+        // It answers when it has left, which may take longer than anybody waits.
+        Err(AdminError::Unknown { .. }) if is_on_its_way(&leaver).await => {
+            let why = "has taken the order, and has not left yet; `tellwire explain` says why";
+            return Err(Trouble::Unknown(format!("{member} {why}")));
+        }
+        said => said?,
+    };
     if as_json { json(&said) } else { line(&format!("{member}: {said}")) }
+}
+
+/// Returns whether a node says that it leaves.
+async fn is_on_its_way(admin: &Admin) -> bool {
+    let Ok(Ok(report)) = timeout(SOON, admin.node()).await else { return false };
+    report.members.iter().any(|it| it.node == report.node && is_leaving(it))
 }
 
 /// Says what holds up a member that leaves, once that takes long.

@@ -200,7 +200,7 @@ fn is_known_member(node: &NodeReport) -> bool {
     node.members.iter().any(|it| it.node == node.node && is_known(it))
 }
 
-fn is_leaving(member: &MemberReport) -> bool {
+pub(crate) fn is_leaving(member: &MemberReport) -> bool {
     matches!(&*member.status, "Leaving" | "Exiting")
 }
 

@@ -33,8 +33,19 @@ impl Explanation {
             }
             healthy.extend(subjects);
         }
-        let others = accused.iter().filter(|(it, _)| !healthy.contains(&it.subject));
-        lines.extend(others.map(|(it, outcome)| it.wrong(met(it.subject.address()), *outcome)));
+        for (it, outcome) in accused.iter().filter(|(it, _)| !healthy.contains(&it.subject)) {
+            let mut met = met(it.subject.address());
+            // These have no line, though downing may choose one of them.
+            let misses = |other: &&(&Accusation, _)| {
+                healthy.contains(&other.0.subject) && other.0.observers.contains(&it.subject)
+            };
+            let missed = Vec::from_iter(accused.iter().filter(misses).map(|it| &it.0.subject));
+            if !missed.is_empty() {
+                let before = met.why.map_or_else(String::new, |why| why + "; ");
+                met.why = Some(format!("{before}nor does it reach {}", list(&missed)));
+            }
+            lines.push(it.wrong(met, *outcome));
+        }
         lines
     }
 

@@ -36,6 +36,10 @@ impl Explanation {
             let lines = self.outside().map_or_else(|| self.remarks.clone(), |line| vec![line]);
             return lines.into_iter().map(Wrong::from).collect();
         }
+        let met = &|node: &Address| match self.has_left(node) {
+            true => Met { why: Some("it says that it has left".to_owned()), ..met(node) },
+            false => met(node),
+        };
         // Newcomers elsewhere wait for what has a line.
         let is_held_up = !self.unreachable_data_centres.is_empty()
             || self.across_centres.iter().any(|(_, outcome)| *outcome != Outcome::Harmless);
@@ -125,6 +129,13 @@ impl Explanation {
     #[must_use]
     pub fn is_turned_away(&self, node: &Address) -> bool {
         self.turned_away.iter().any(|(who, _)| who == node)
+    }
+
+    /// Returns whether a member has said that it has left.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_left(&self, node: &Address) -> bool {
+        self.leavers.contains(node)
     }
 
     /// Returns whether a node is known to be a member of another cluster, which has a line.

@@ -35,6 +35,10 @@ impl Membership {
         let mut remarks = self.probations(now);
         self.remark_on_search(now, joining.as_ref().filter(|_| refused.is_none()), &mut remarks);
         remarks.extend(self.frailty(now, &view));
+        let is_at_work = self.phase == Phase::Exiting && self.ending.duties_done_at.is_none();
+        if is_at_work && !obstacles.unreachable.is_empty() {
+            remarks.push(HANDS_OVER.to_owned());
+        }
         remarks.extend(lack.as_ref().and_then(|lack| self.shrinkage(lack, &waiting)));
         Explanation {
             own: self.own.clone(),
@@ -56,6 +60,7 @@ impl Membership {
             turned_away: self.turned_away(now),
             contrasts: self.contrasts(),
             lack,
+            leavers: self.exiting_confirmed.iter().map(|it| it.address().clone()).collect(),
             removed: self.gossip.shared_tombstones().clone(),
             missing: self.missing(now),
             waiting,
@@ -202,3 +207,7 @@ impl Membership {
         Some(Forecast { due_in, decision, cause, nodes, by })
     }
 }
+
+/// What a node says that has been let go, while it does not reach all members.
+const HANDS_OVER: &str = "this node waits for no decision: it goes once it has handed over its \
+    work, or the time for that is over (`cluster.leave_timeout`, or the deadline of its shutdown)";

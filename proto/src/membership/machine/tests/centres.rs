@@ -313,7 +313,7 @@ fn a_cut_between_two_members_of_different_data_centres_is_one_line_wherever_it_i
     let said: BTreeSet<_> =
         world.nodes.values().map(|it| it.explain(world.now).problems()).collect();
     let is_it = |line: &str| {
-        line.contains("is unreachable according to") && line.ends_with("is downed for that")
+        line.contains("is unreachable according to") && line.contains("for that (nor does it reach")
     };
     assert!(
         matches!(&Vec::from_iter(said.iter().flatten())[..], [line] if is_it(line)),
