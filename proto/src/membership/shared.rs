@@ -154,7 +154,7 @@ const SPELLINGS: &[(&str, &str)] = &[
     ("-role-Some-", " role="),
     ("-by-lease", " with a lease"),
     ("Fixed-", ""),
-    ("Scaled", "scaled"),
+    ("Scaled", "the default `scaled`"),
     ("Wait", "wait"),
 ];
 /// Settings in an InitJoin.
