@@ -380,7 +380,10 @@ async fn who_may_not_or_has_other_messages_is_told_so() {
     let log = Log::start();
     assert_eq!(closed.sync(&peer).await, Err(refused));
     let (said, by) = (log.text(), here.node.address().to_string());
-    assert!(["a sync was refused", "closed", &by].iter().all(|it| said.contains(it)), "{said}");
+    assert!(
+        ["a sync was refused", "journal=\"closed\"", &by].iter().all(|it| said.contains(it)),
+        "{said}"
+    );
 
     let (mine, theirs) = (Store::in_memory(), Store::in_memory());
     let numbers = here.node.journal::<u64>("numbers", &mine).unwrap();
@@ -390,6 +393,7 @@ async fn who_may_not_or_has_other_messages_is_told_so() {
     let (journal, message) = ("numbers".to_owned(), "bincode:tellwire.v1.u64".to_owned());
     let other = SyncError::OtherType { peer: peer.clone(), journal, message };
     assert_eq!(numbers.sync(&peer).await, Err(other));
+    assert!(log.text().contains("messages of different types"), "{}", log.text());
     assert_eq!((numbers.last(), texts.last()), (Ok(1), Ok(0)));
 
     let misspelt = peer.to_string().replace("tcp://Test@", "tcp://Tset@").parse().unwrap();

@@ -11,7 +11,7 @@ use super::delta::{Delta, Packed, is_foreign, pack};
 use super::forks::{differing, splits};
 use super::noted::warn_of_missed;
 use super::pdu::{Lack, Refusal, Request, SyncAnswer, SyncPdu};
-use crate::address::{Address, Excerpt};
+use crate::address::Address;
 use crate::codec::{CodecEntry, encode};
 use crate::event::Reason;
 use crate::node::cluster::Cluster;
@@ -19,6 +19,7 @@ use crate::node::core::Core;
 use crate::node::door;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::{Peers, ReplyTo};
+use crate::service::journal::MAX_NAME;
 use crate::service::journal::store::{Outcome, Progress, Step, Store, StoreError, part_of};
 
 /// The journals of a node that others may sync with.
@@ -79,11 +80,7 @@ impl Opened {
     fn take(self: &Arc<Self>, pdu: SyncPdu, from: &Address, asker: ReplyTo) {
         let Some(core) = self.core.upgrade() else { return };
         let Some(journal) = self.find(&core, &pdu.journal, from) else {
-            if let Some(held_back) = core.log.admit() {
-                let (journal, by) = (Excerpt::of(&pdu.journal).to_string(), asker.who());
-                let why = "no journal of that name is open to that node (`open_to`)";
-                tracing::warn!(journal, by, held_back, "a sync was refused: {why}");
-            }
+            log_refusal(&core, &pdu.journal, &asker, &Refusal::Closed);
             return reply(asker, SyncAnswer::Refused(Refusal::Closed));
         };
         let size = pdu.request.size();
@@ -96,19 +93,27 @@ impl Opened {
             let turn = opened.turns.acquire().await;
             opened.waiting.fetch_sub(size, Ordering::Relaxed);
             let answer = journal.answer(&at, &from, pdu.request).await;
-            if let Err(Refusal::Failed(why)) = &answer {
-                if let Some(held_back) = at.log.admit() {
-                    tracing::warn!(
-                        journal = &*journal.name,
-                        why,
-                        held_back,
-                        "a sync has failed here"
-                    );
-                }
+            if let Err(refusal) = &answer {
+                log_refusal(&at, &journal.name, &asker, refusal);
             }
             drop(turn);
             reply(asker, answer.unwrap_or_else(SyncAnswer::Refused));
         });
+    }
+}
+
+/// Says why a sync does not go on: its caller may be one who tries to read what it may not.
+fn log_refusal(core: &Core, journal: &str, asker: &ReplyTo, refusal: &Refusal) {
+    let (what, why) = match refusal {
+        Refusal::Closed => (REFUSED, "no journal of that name is open to that node (`open_to`)"),
+        Refusal::OtherType(_) => (REFUSED, "the two journals have messages of different types"),
+        Refusal::Failed(why) => ("a sync has failed here", &**why),
+        // The caller has set that bound, and may ask again with another.
+        Refusal::Room(_) => return,
+    };
+    if let Some(held_back) = core.log.admit() {
+        let journal = String::from_iter(journal.chars().take(MAX_NAME));
+        tracing::warn!(journal, by = asker.who(), why, held_back, "{what}");
     }
 }
 
@@ -241,6 +246,7 @@ impl From<StoreError> for Refusal {
     }
 }
 
+const REFUSED: &str = "a sync was refused";
 /// Requests that are answered at a time.
 const AT_A_TIME: usize = 16;
 /// Bytes of requests that may wait before no more are taken.

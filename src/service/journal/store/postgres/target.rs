@@ -120,7 +120,10 @@ fn tidy(url: &str) -> Result<String, &'static str> {
         return Err(NO_URL);
     }
     let Some((who, place)) = rest.rsplit_once('@') else { return Ok(url.to_owned()) };
-    if who.split_once('@').is_some_and(|(_, between)| between.contains(['/', '?'])) {
+    // The rest of a password among the options would be taken for the host.
+    let is_in_option = who.to_ascii_lowercase().contains("password=") && who.contains(['?', '&']);
+    if is_in_option || who.split_once('@').is_some_and(|(_, between)| between.contains(['/', '?']))
+    {
         return Err("write each `@` but the one before the host as `%40`");
     }
     Ok(format!("{scheme}://{}@{place}", who.replace('@', "%40")))
@@ -301,6 +304,8 @@ mod tests {
             ("postgres://shop:secret@db/shop?colour=red", "colour"),
             ("postgres://shop:secret@db:port/shop", "port"),
             ("postgres://shop:a@secret/b@db/shop", "%40"),
+            ("postgres://db:1/shop?user=a&password=a@secret", "%40"),
+            ("postgres://db:1?password=a@secret/b", "%40"),
             ("postgres://db/shop?password=a&secret=1", "%26"),
             ("postgres://shop@db/shop&password=secret", "`?`"),
             ("postgres://shop@db&password=secret", "`?`"),
