@@ -229,6 +229,10 @@ impl Membership {
             // It asks again.
             return;
         }
+        if self.may_be_removed() && self.gossip.members_at(node.address()).next().is_none() {
+            // Its answers would end the doubt, and the two would go on as a cluster that is over.
+            return;
+        }
         match self.gossip.add(Member::joining(node.clone(), profile)) {
             Ok(()) => {
                 self.stamp();

@@ -35,6 +35,9 @@ impl Membership {
         let mut remarks = self.probations(now);
         self.remark_on_search(now, joining.as_ref().filter(|_| refused.is_none()), &mut remarks);
         remarks.extend(self.frailty(now, &view));
+        if self.is_member() && self.may_be_removed() {
+            remarks.push(IN_DOUBT.to_owned());
+        }
         let is_at_work = self.phase == Phase::Exiting && self.ending.duties_done_at.is_none();
         if is_at_work && !obstacles.unreachable.is_empty() {
             remarks.push(HANDS_OVER.to_owned());
@@ -211,3 +214,6 @@ impl Membership {
 /// What a node says that has been let go, while it does not reach all members.
 const HANDS_OVER: &str = "this node waits for no decision: it goes once it has handed over its \
     work, or the time for that is over (`cluster.leave_timeout`, or the deadline of its shutdown)";
+/// What a node says that has stood still, until it knows that it is a member.
+const IN_DOUBT: &str = "this node has stood still, and may have been removed meanwhile: it lets \
+    nobody in until half of the members that it watches have answered";

@@ -287,6 +287,36 @@ fn who_has_slept_goes_on_beside_a_replaced_member_only_if_it_was_answered_since(
 }
 
 #[test]
+fn who_has_slept_takes_no_newcomer_for_a_proof_that_it_is_a_member() {
+    let mut world = World::formed(&[1, 2]);
+    let other = world.nodes[&2].own().clone();
+    world.paused.insert(1);
+    world.crash(2);
+    world.run(40);
+    world.resume(1);
+    world.start(2, &[1]);
+    world.start(3, &[1]);
+    world.with(1, |node, now| node.handle_replaced(now, &other));
+    let said = world.nodes[&1].explain(world.now).problems();
+    assert!(said.iter().any(|it| it.contains("has stood still")), "{said:?}");
+    world.run(3);
+    assert!(world.node(1).poll_decided().is_some_and(|it| it.contains("has stood still")));
+}
+
+#[test]
+fn who_has_slept_lets_newcomers_in_once_it_is_answered() {
+    let mut world = World::formed(&[1, 2]);
+    world.paused.extend([1, 2]);
+    world.run(40);
+    world.resume(1);
+    world.start(3, &[1]);
+    world.run(1);
+    world.resume(2);
+    world.run(6);
+    assert!(world.nodes.values().all(|node| node.state().members().len() == 3));
+}
+
+#[test]
 fn two_that_have_slept_together_are_no_proof_to_each_other() {
     let mut world = World::formed(&[1, 2, 3, 4, 5]);
     let other = world.nodes[&3].own().clone();
