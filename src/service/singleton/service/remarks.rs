@@ -67,9 +67,10 @@ impl Task {
         let lost = self.singletons.cluster.view().borrow().lost.clone();
         match (host, self.candidate.waits_for_the_dead(now()).zip(lost)) {
             (Some(host), _) => out_of_reach(&host),
-            // In brackets, so that members who say it at other times say the same.
+            // In brackets, so that members who say it at other times say the same. One that has got
+            // the order to declare it dead waits longer, and says so only when it is asked.
             (None, Some((left, (_, lost)))) => format!(
-                "it waits for a former member, which may still run it ({} s more for {})",
+                "it waits for a former member, which may still run it (at least {} s more for {})",
                 left.as_secs() + 1,
                 lost.address()
             ),
