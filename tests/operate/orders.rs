@@ -7,13 +7,13 @@ use rcgen::ExtendedKeyUsagePurpose;
 use tellwire::admin::{Admin, AdminError};
 use tellwire::event::Reason;
 use tellwire::membership::{MemberStatus, Phase, StopCause};
-use tellwire::node::{NodeBuilder, Peers};
+use tellwire::node::{Context, NodeBuilder, Peers};
 use tellwire::settings::{Preset, WhenDowned};
 use tellwire::testkit::proxy::Cut;
 use tellwire::transport::{Identity, Tls};
 use tellwire::{Node, Settings};
-use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Command;
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
+use tokio::process::{Child, ChildStderr, Command};
 
 use crate::causes::{Log, causes, undecided};
 use crate::command_line::{fails, prints};
@@ -121,10 +121,7 @@ async fn who_waits_for_a_member_to_leave_hears_what_holds_it_up() {
     shop.mesh.split(&[2], Cut::Silent);
     let cluster = shop.nodes[0].cluster();
     until("the silence to be noticed", || !cluster.state().unreachable().is_empty()).await;
-    let mut order = Command::new(env!("CARGO_BIN_EXE_tellwire"));
-    order.args(["-n", &shop.address(0), "leave", &shop.address(1)]).kill_on_drop(true);
-    let mut order = order.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut said = BufReader::new(order.stderr.take().unwrap()).lines();
+    let (mut order, mut said) = order_to_leave(&shop, 1);
     for words in ["waiting for".to_owned(), format!("- {} is unreachable", shop.address(2))] {
         let line = within("a line", said.next_line()).await.unwrap().unwrap();
         assert!(line.contains(&words), "{line}");
@@ -133,6 +130,30 @@ async fn who_waits_for_a_member_to_leave_hears_what_holds_it_up() {
     cluster.down(&shop.nodes[2].address()).await.unwrap();
     let ended = within("its end", shop.nodes[1].cluster().when_stopped()).await;
     assert_eq!(ended, Ok(StopCause::Left), "the order outlasts the command");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_waits_for_a_member_that_was_let_go_hears_what_that_still_does() {
+    let patient = |_, it: NodeBuilder| it.setting("cluster.leave_timeout", "600s").unwrap();
+    let shop = Shop::start(2, patient).await;
+    shop.when_up(2).await;
+    let stuck = |_| async |_: u64, _: &mut Context| std::future::pending::<()>().await;
+    let _stuck = shop.nodes[1].singleton::<u64, _>("stuck", stuck).start().unwrap();
+    let group = shop.nodes[1].group("stuck");
+    within("its start", group.when_members(1)).await.unwrap();
+    group.tell_any(&1_u64).unwrap();
+    let (_order, mut said) = order_to_leave(&shop, 1);
+    let hears = async { while !said.next_line().await.unwrap().unwrap().contains("hands over") {} };
+    within("what it does", hears).await;
+}
+
+/// Has the first node tell one to leave; returns the command, and what it says while it waits.
+fn order_to_leave(shop: &Shop, node: usize) -> (Child, Lines<BufReader<ChildStderr>>) {
+    let mut order = Command::new(env!("CARGO_BIN_EXE_tellwire"));
+    order.args(["-n", &shop.address(0), "leave", &shop.address(node)]).kill_on_drop(true);
+    let mut order = order.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let said = BufReader::new(order.stderr.take().unwrap()).lines();
+    (order, said)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,19 +1,17 @@
 //! The questions to the nodes themselves.
 
-use std::convert::Infallible;
-use std::future::pending;
 use std::time::Duration;
 
 use tellwire::admin::{
     Admin, AdminError, AsideReport, EntitiesReport, NodeReport, Recent, RecentEntry,
 };
-use tokio::time::{sleep, timeout};
 
 use crate::arguments::Command;
-use crate::connection::{Connection, find, is_named, persist};
-use crate::explain::{explain, is_leaving};
+use crate::connection::{Connection, persist};
+use crate::explain::explain;
 use crate::join::join;
-use crate::output::{json, line, lines, notice, table, time};
+use crate::leave::{down, leave};
+use crate::output::{json, line, lines, table, time};
 use crate::silence::{closed_outsider, is_outside};
 use crate::trouble::Trouble;
 
@@ -99,77 +97,6 @@ async fn forget(
         true => json(&true),
         false => line(&format!("`{journal}` keeps nothing for `{follower}` any more")),
     }
-}
-
-async fn leave(connection: &Connection, member: &str, as_json: bool) -> Result<(), Trouble> {
-    let report = connection.admin.node().await?;
-    may_leave(member, &report)?;
-    let leaver = connection.to(member, &report.members).await?;
-    let said = tokio::select! {
-        said = leaver.leave() => said,
-        never = say_why_it_stays(&connection.admin, member) => match never {},
-    };
-    let said = match said {
-        // It answers when it has left, which may take longer than anybody waits.
-        Err(AdminError::Unknown { .. }) if is_on_its_way(&leaver).await => {
-            let why = "has taken the order, and has not left yet; `tellwire explain` says why";
-            return Err(Trouble::Unknown(format!("{member} {why}")));
-        }
-        said => said?,
-    };
-    if as_json { json(&said) } else { line(&format!("{member}: {said}")) }
-}
-
-/// Returns whether a node says that it leaves.
-async fn is_on_its_way(admin: &Admin) -> bool {
-    let Ok(Ok(report)) = timeout(SOON, admin.node()).await else { return false };
-    report.members.iter().any(|it| it.node == report.node && is_leaving(it))
-}
-
-/// Says what holds up a member that leaves, once that takes long.
-async fn say_why_it_stays(admin: &Admin, member: &str) -> Infallible {
-    sleep(SOON).await;
-    // The answer to the order says it, if the node is silent.
-    if let Ok(problems) = admin.problems().await {
-        notice(&format!("waiting for {member} to leave; ctrl-c does not take the order back"));
-        problems.iter().for_each(|problem| notice(&format!("- {problem}")));
-    }
-    pending().await
-}
-
-async fn down(admin: &Admin, member: &str, as_json: bool) -> Result<(), Trouble> {
-    let report = admin.node().await?;
-    let address = find(member, &report.members).ok_or_else(|| no_member(member, &report))?;
-    let warnings = admin.down_with_warnings(&address).await?;
-    if as_json {
-        return json(&true);
-    }
-    line(&format!("{address} is declared dead"))?;
-    warnings.iter().try_for_each(|warning| line(&format!("- {warning}")))
-}
-
-/// Refuses to tell a node to leave that is out, or about to be, and would not take orders of its
-/// former members.
-fn may_leave(named: &str, report: &NodeReport) -> Result<(), Trouble> {
-    let member = report.members.iter().find(|it| is_named(named, &it.node));
-    match member.map(|it| &*it.status) {
-        Some(status @ ("Exiting" | "Down")) => Err(Trouble::Refused(format!(
-            "{named} is {status} already; see `tellwire members`. A new process there takes the order itself, with `--node`"
-        ))),
-        // The node at hand may still look for its cluster.
-        None if !is_named(named, &report.node) => Err(no_member(named, report)),
-        _ => Ok(()),
-    }
-}
-
-fn no_member(named: &str, report: &NodeReport) -> Trouble {
-    let own = report.address();
-    Trouble::Refused(match report.members.iter().find(|it| it.node == report.node) {
-        Some(it) if it.status != "Down" && report.cluster.is_some() => {
-            format!("{named} is no member, as {own} sees it; see `tellwire members`")
-        }
-        _ => format!("{own} is in no cluster, and cannot tell whether {named} is: ask a member"),
-    })
 }
 
 /// Returns the way to another member, or to the node at hand.
@@ -327,5 +254,3 @@ fn said(entry: &RecentEntry) -> String {
 
 /// How long one question waits for something to happen: a node that is gone is missed soon after.
 const FOLLOWING: Duration = Duration::from_secs(3);
-/// The time in which a member leaves that nothing holds up.
-const SOON: Duration = Duration::from_secs(3);

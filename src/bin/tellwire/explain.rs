@@ -198,6 +198,7 @@ async fn blame(
 fn is_known_member(node: &NodeReport) -> bool {
     let is_known = |it: &MemberReport| matches!(&*it.status, "WeaklyUp" | "Up" | "Leaving");
     node.members.iter().any(|it| it.node == node.node && is_known(it))
+        && !node.problems.iter().any(|it| it.contains("may have been removed meanwhile"))
 }
 
 pub(crate) fn is_leaving(member: &MemberReport) -> bool {

@@ -9,6 +9,7 @@ mod comparison;
 mod connection;
 mod explain;
 mod join;
+mod leave;
 mod output;
 mod record;
 mod recorded;

@@ -1,0 +1,103 @@
+//! The orders that end a membership, `leave` and `down`, and what becomes of them.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::time::Duration;
+
+use tellwire::admin::{Admin, AdminError, NodeReport};
+use tokio::time::{sleep, timeout};
+
+use crate::connection::{Connection, find, is_named};
+use crate::explain::is_leaving;
+use crate::output::{json, line, notice};
+use crate::trouble::Trouble;
+
+/// Tells a member to leave, and waits until it has.
+pub(crate) async fn leave(
+    connection: &Connection,
+    member: &str,
+    as_json: bool,
+) -> Result<(), Trouble> {
+    let report = connection.admin.node().await?;
+    may_leave(member, &report)?;
+    let leaver = connection.to(member, &report.members).await?;
+    let said = tokio::select! {
+        said = leaver.leave() => said,
+        never = say_why_it_stays(&connection.admin, member) => match never {},
+    };
+    let said = match said {
+        // It answers when it has left, which may take longer than anybody waits.
+        Err(AdminError::Unknown { .. }) if is_on_its_way(&leaver).await => {
+            let why = "has taken the order, and has not left yet; `tellwire explain` says why";
+            return Err(Trouble::Unknown(format!("{member} {why}")));
+        }
+        Err(error @ AdminError::Unknown { .. }) => {
+            let or = "if it was not, the node stays a member, or comes back as one: give it again";
+            return Err(Trouble::Unknown(format!("{error}; {or}")));
+        }
+        said => said?,
+    };
+    if as_json { json(&said) } else { line(&format!("{member}: {said}")) }
+}
+
+/// Returns whether a node says that it leaves.
+async fn is_on_its_way(admin: &Admin) -> bool {
+    let Ok(Ok(report)) = timeout(SOON, admin.node()).await else { return false };
+    report.members.iter().any(|it| it.node == report.node && is_leaving(it))
+}
+
+/// Says what holds up a member that leaves, once that takes long.
+async fn say_why_it_stays(admin: &Admin, member: &str) -> Infallible {
+    sleep(SOON).await;
+    // The answer to the order says it, if the node is silent.
+    if let Ok(report) = admin.node().await {
+        notice(&format!("waiting for {member} to leave; ctrl-c does not take the order back"));
+        report.problems.iter().for_each(|problem| notice(&format!("- {problem}")));
+        if report.members.iter().any(|it| is_named(member, &it.node) && it.status == "Exiting") {
+            notice(HANDS_OVER);
+        }
+    }
+    pending().await
+}
+
+/// Declares a member dead, and says what comes of that.
+pub(crate) async fn down(admin: &Admin, member: &str, as_json: bool) -> Result<(), Trouble> {
+    let report = admin.node().await?;
+    let address = find(member, &report.members).ok_or_else(|| no_member(member, &report))?;
+    let warnings = admin.down_with_warnings(&address).await?;
+    if as_json {
+        return json(&true);
+    }
+    line(&format!("{address} is declared dead"))?;
+    warnings.iter().try_for_each(|warning| line(&format!("- {warning}")))
+}
+
+/// Refuses to tell a node to leave that is out, or about to be, and would not take orders of its
+/// former members.
+fn may_leave(named: &str, report: &NodeReport) -> Result<(), Trouble> {
+    let member = report.members.iter().find(|it| is_named(named, &it.node));
+    match member.map(|it| &*it.status) {
+        Some(status @ ("Exiting" | "Down")) => Err(Trouble::Refused(format!(
+            "{named} is {status} already; see `tellwire members`. A new process there takes the order itself, with `--node`"
+        ))),
+        // The node at hand may still look for its cluster.
+        None if !is_named(named, &report.node) => Err(no_member(named, report)),
+        _ => Ok(()),
+    }
+}
+
+fn no_member(named: &str, report: &NodeReport) -> Trouble {
+    let own = report.address();
+    Trouble::Refused(match report.members.iter().find(|it| it.node == report.node) {
+        Some(it) if it.status != "Down" && report.cluster.is_some() => {
+            format!("{named} is no member, as {own} sees it; see `tellwire members`")
+        }
+        _ => format!("{own} is in no cluster, and cannot tell whether {named} is: ask a member"),
+    })
+}
+
+/// What a member is busy with that the others have let go.
+const HANDS_OVER: &str = "- it hands over states and entities, lets its singletons finish, and waits \
+    until singletons elsewhere take what it has told them: for `cluster.leave_timeout` at most";
+/// The time in which a member leaves that nothing holds up.
+const SOON: Duration = Duration::from_secs(3);
