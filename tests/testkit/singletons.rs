@@ -390,8 +390,8 @@ async fn one_that_finishes_its_work_stops_at_once_too_when_its_process_has_stood
         let leaver = node.clone();
         tokio::spawn(async move {
             match shuts_down {
-                true => drop(leaver.shutdown(Duration::from_secs(600)).await),
-                false => drop(leaver.cluster().leave().await),
+                true => leaver.shutdown(Duration::from_secs(600)).await.has_left,
+                false => leaver.cluster().leave().await.is_ok(),
             }
         });
         sleep(Duration::from_secs(4)).await;
