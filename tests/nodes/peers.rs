@@ -5,6 +5,7 @@ use crate::common::{
 };
 use tellwire::event::{NodeEvent, Reason};
 use tellwire::node::{AskError, Context, NodeBuilder, Peers, StartError};
+use tellwire::service::watch::Cause;
 use tellwire::{ActorPath, AssociationState, Node, SharedSecret};
 
 const SECRET: &str = "6f1ed002ab5595859014ebf0951522d9";
@@ -195,6 +196,26 @@ async fn who_has_left_the_cluster_is_no_member_while_its_link_stands() {
         let link = association(ada, &bob.address());
         assert_eq!((link.state, link.activations), (AssociationState::Up, 1));
     }
+}
+
+#[tokio::test]
+async fn who_has_left_the_cluster_watches_no_actor_for_members_any_more() {
+    let node = || Net::Tcp.node_with(|settings| settings.cluster.quarantine_left_after = LONG);
+    let (ada, bob) = (node().await, node().await);
+    let actor = ada.actor::<Double, _>("/user/double", double).accept::<Double>();
+    actor.only_from(Peers::Members).spawn().unwrap();
+    bob.cluster().join([ada.address()]).await.unwrap();
+    within("bob to be up", bob.cluster().when_up()).await.unwrap();
+    let watch = bob.resolve(ada.path("/user/double").unwrap()).unwrap().watch();
+    let end = tokio::spawn(watch.into_future());
+    // The second one follows the watch, and the answer to that.
+    for _ in 0..2 {
+        assert_eq!(ask(&bob, &ada).await, Ok(Doubled(8)));
+    }
+    assert!(!end.is_finished(), "a member may watch it");
+    within("bob to be out", bob.cluster().leave()).await.unwrap();
+    let ended = within("the end of the watch", end).await.unwrap().unwrap();
+    assert_eq!(ended.cause, Cause::Unknown);
 }
 
 #[tokio::test]

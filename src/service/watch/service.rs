@@ -351,13 +351,20 @@ impl Watches {
     }
 
     /// Does what the present state of a node asks for.
-    fn settle(&self, core: &Arc<Core>, node: &Address) {
+    fn settle(self: &Arc<Self>, core: &Arc<Core>, node: &Address) {
         let mut steps = Vec::new();
-        {
+        // If it is this node that goes, its watchers learn that from their cluster.
+        let stays = self.cluster.phase() == Phase::Member;
+        let refused = {
             let mut tables = self.tables.lock();
             let peer = self.view(core, node);
             tables.watched.forget_earlier(node, peer.link);
             tables.watching.settle(now(), &peer, &mut steps);
+            tables.watched.remove_if(node, |it| stays && !may_know(core, &it.registered, node))
+        };
+        // A watch that lasted would tell who has lost its right when the actor ends.
+        for (number, RemoteWatcher { path, .. }) in refused {
+            self.answer(core, path, WatchPdu::Ended { number, cause: Cause::Unknown });
         }
         self.carry_out(core, steps);
     }

@@ -78,12 +78,18 @@ impl Watched {
     /// Forgets the watches of a node that came over earlier links than the present one, if there is
     /// one.
     pub(super) fn forget_earlier(&mut self, node: &Address, present: Option<u64>) {
-        let Some(of_node) = self.by_node.get(node) else { return };
-        let is_earlier = |watcher: &RemoteWatcher| Some(watcher.activation) != present;
-        let earlier = of_node.iter().filter(|(_, watcher)| is_earlier(watcher));
-        for number in earlier.map(|(number, _)| *number).collect::<Vec<_>>() {
-            self.remove(node, number);
-        }
+        self.remove_if(node, |watcher| Some(watcher.activation) != present);
+    }
+
+    /// Removes and returns some watches of a node, with their numbers.
+    pub(super) fn remove_if(
+        &mut self,
+        node: &Address,
+        goes: impl Fn(&RemoteWatcher) -> bool,
+    ) -> Vec<(u64, RemoteWatcher)> {
+        let going = self.by_node.get(node).into_iter().flatten().filter(|(_, it)| goes(it));
+        let numbers: Vec<_> = going.map(|(number, _)| *number).collect();
+        numbers.into_iter().filter_map(|it| Some((it, self.remove(node, it)?))).collect()
     }
 
     /// Notes that an answer waits for room. Returns false if as many do as may: the node asks, and
