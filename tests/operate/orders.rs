@@ -122,7 +122,7 @@ async fn who_waits_for_a_member_to_leave_hears_what_holds_it_up() {
     let cluster = shop.nodes[0].cluster();
     until("the silence to be noticed", || !cluster.state().unreachable().is_empty()).await;
     let (mut order, mut said) = order_to_leave(&shop, 1);
-    for words in ["waiting for".to_owned(), format!("- {} is unreachable", shop.address(2))] {
+    for words in ["waiting for".to_owned(), format!("declared dead: {}", shop.address(2))] {
         let line = within("a line", said.next_line()).await.unwrap().unwrap();
         assert!(line.contains(&words), "{line}");
     }

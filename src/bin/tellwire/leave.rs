@@ -1,10 +1,10 @@
 //! The orders that end a membership, `leave` and `down`, and what becomes of them.
 
 use std::convert::Infallible;
-use std::future::pending;
 use std::time::Duration;
 
-use tellwire::admin::{Admin, AdminError, NodeReport};
+use tellwire::admin::{Admin, AdminError, MemberReport, NodeReport};
+use tellwire::membership::explain::list;
 use tokio::time::{sleep, timeout};
 
 use crate::connection::{Connection, find, is_named};
@@ -46,18 +46,36 @@ async fn is_on_its_way(admin: &Admin) -> bool {
     report.members.iter().any(|it| it.node == report.node && is_leaving(it))
 }
 
-/// Says what holds up a member that leaves, once that takes long.
+/// Says what holds up a member that leaves, once that takes long, and what does so later.
 async fn say_why_it_stays(admin: &Admin, member: &str) -> Infallible {
     sleep(SOON).await;
-    // The answer to the order says it, if the node is silent.
-    if let Ok(report) = admin.node().await {
-        notice(&format!("waiting for {member} to leave; ctrl-c does not take the order back"));
-        report.problems.iter().for_each(|problem| notice(&format!("- {problem}")));
-        if report.members.iter().any(|it| is_named(member, &it.node) && it.status == "Exiting") {
-            notice(HANDS_OVER);
+    notice(&format!("waiting for {member} to leave; ctrl-c does not take the order back"));
+    let mut said = None;
+    loop {
+        // The answer to the order says it, if the node is silent.
+        let why = admin.node().await.ok().and_then(|report| obstacle(member, &report));
+        if let Some(why) = why.filter(|why| said.as_ref() != Some(why)) {
+            notice(&format!("- {why}"));
+            said = Some(why);
         }
+        sleep(LOOK_EVERY).await;
     }
-    pending().await
+}
+
+/// Returns what a member that was told to leave waits for, as far as a node sees that.
+fn obstacle(named: &str, report: &NodeReport) -> Option<String> {
+    let leaver = report.members.iter().find(|it| is_named(named, &it.node))?;
+    if leaver.status == "Exiting" {
+        return Some(HANDS_OVER.to_owned());
+    }
+    let blocks = |it: &&MemberReport| {
+        let is_going = matches!(&*it.status, "Exiting" | "Down");
+        !it.is_reachable && !is_going && it.data_centre == leaver.data_centre
+    };
+    let missed = Vec::from_iter(report.members.iter().filter(blocks).map(MemberReport::address));
+    (!missed.is_empty()).then(|| {
+        format!("nobody leaves until these are reached again, or declared dead: {}", list(&missed))
+    })
 }
 
 /// Declares a member dead, and says what comes of that.
@@ -78,7 +96,7 @@ fn may_leave(named: &str, report: &NodeReport) -> Result<(), Trouble> {
     let member = report.members.iter().find(|it| is_named(named, &it.node));
     match member.map(|it| &*it.status) {
         Some(status @ ("Exiting" | "Down")) => Err(Trouble::Refused(format!(
-            "{named} is {status} already; see `tellwire members`. A new process there takes the order itself, with `--node`"
+            "{named} is {status} already; see `tellwire members`. One that was declared dead may come back: it takes the order itself, with `--node`, as does a new process there"
         ))),
         // The node at hand may still look for its cluster.
         None if !is_named(named, &report.node) => Err(no_member(named, report)),
@@ -97,7 +115,9 @@ fn no_member(named: &str, report: &NodeReport) -> Trouble {
 }
 
 /// What a member is busy with that the others have let go.
-const HANDS_OVER: &str = "- it hands over states and entities, lets its singletons finish, and waits \
+const HANDS_OVER: &str = "it hands over states and entities, lets its singletons finish, and waits \
     until singletons elsewhere take what it has told them: for `cluster.leave_timeout` at most";
 /// The time in which a member leaves that nothing holds up.
 const SOON: Duration = Duration::from_secs(3);
+/// The time between two looks at what holds it up.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
