@@ -34,7 +34,7 @@ pub struct ShutdownReport {
     /// have handed over what this node alone had.
     pub in_time: bool,
     /// Whether no cluster counts on this node any more, as far as it knows: it was in none, or
-    /// those who stay have heard that it is gone. If not, they may have to find that out.
+    /// a member that stays has heard that it is gone. If not, they may have to find that out.
     pub has_left: bool,
 }
 

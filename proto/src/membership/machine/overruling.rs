@@ -61,9 +61,7 @@ impl Membership {
             Some(MemberStatus::Leaving | MemberStatus::Exiting) => {
                 "this node is leaving, and once it has gone no singleton waits for that".to_owned()
             }
-            _ => format!(
-                "singletons wait up to {wait} and no longer, as long as this node is a member"
-            ),
+            _ => format!("singletons wait up to about {wait}, as long as this node is a member"),
         };
         let runs_on = format!(
             "if {node} still runs and is cut off, it goes on {end}: {singletons}, and its \

@@ -114,8 +114,9 @@ impl Membership {
         let is_up = self.gossip.member(&self.own).is_some_and(|it| it.status() == MemberStatus::Up);
         (is_up && self.is_member() && !is_said).then(|| {
             format!(
-                "the cluster has shrunk below the setting `minimum`: a member that is started \
-                 again does not come Up until there are enough ({lack})"
+                "the cluster is below the setting `minimum` of this node: if the leader has the \
+                 same, a member that is started again does not come Up until there are enough \
+                 ({lack})"
             )
         })
     }
