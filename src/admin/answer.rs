@@ -153,7 +153,8 @@ fn shown(addresses: &str) -> String {
 /// Says in the log who has told the node to do something, whatever else is logged.
 fn log(node: &Node, by: &str, order: &str) -> bool {
     let Some(held_back) = Records::of(node).orders.admit() else { return false };
-    let order: String = order.chars().take(LONGEST_ORDER).collect();
+    let cut = order.char_indices().nth(LONGEST_ORDER).map(|(end, _)| format!("{}…", &order[..end]));
+    let order = cut.as_deref().unwrap_or(order);
     tracing::info!(by, order, held_back, "an operator's order has come; it may be refused");
     true
 }

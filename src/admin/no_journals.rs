@@ -18,9 +18,11 @@ pub(super) async fn set_aside(_: &Node) -> Result<Vec<AsideReport>, String> {
 }
 
 pub(super) async fn try_again(_: &Node, _: &str, _: Option<u64>) -> Result<u64, String> {
-    Ok(0)
+    Err(NO_JOURNALS.to_owned())
 }
 
 pub(super) async fn forget(_: &Node, _: &str, _: &str) -> Result<(), String> {
-    Err("it has no journals: it is built without the feature `store`".to_owned())
+    Err(NO_JOURNALS.to_owned())
 }
+
+const NO_JOURNALS: &str = "it has no journals: it is built without the feature `store`";
