@@ -79,6 +79,11 @@ impl Association {
             self.fence(now, "the peer chose another link");
             self.activate(now, link, terms, generation);
         }
+        // Both sides have agreed to the link.
+        self.dial_at = None;
+        if let State::Up(up) = &mut self.state {
+            up.away_before = None;
+        }
         self.actions.push_back(Action::Settle { received });
         if self.is_stopping {
             self.drain(now);
@@ -162,10 +167,9 @@ impl Association {
         peer.generation = generation;
         let peer = UniqueAddress::new(self.remote.clone(), peer.uid);
         self.close_all_but(link);
-        let up = Up { link, since: now, liveness: Liveness::new(now), incoming: None };
-        self.state = State::Up(up);
-        (self.dial_at, self.is_refused) = (None, false);
-        (self.away_since, self.is_last_try) = (None, false);
+        let (away_before, liveness) = (self.away_since.take(), Liveness::new(now));
+        self.state = State::Up(Up { link, since: now, away_before, liveness, incoming: None });
+        (self.is_refused, self.is_last_try) = (false, false);
         self.actions.push_back(Action::Activate { link, peer, terms, generation });
     }
 

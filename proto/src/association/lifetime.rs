@@ -61,8 +61,8 @@ impl Association {
     pub(super) fn fence(&mut self, now: Instant, why: &'static str) {
         let State::Up(up) = &mut self.state else { return };
         let (link, incoming) = (up.link, up.incoming.take());
+        self.away_since.get_or_insert(up.away_before.unwrap_or(now));
         self.state = State::Pending(Pending { outgoing: None, incoming });
-        self.away_since.get_or_insert(now);
         self.actions.push_back(Action::Deactivate { why: why.to_owned() });
         self.close(link, why);
     }
@@ -73,8 +73,8 @@ impl Association {
             self.backoff.reset();
         }
         let incoming = up.incoming.take();
+        self.away_since.get_or_insert(up.away_before.unwrap_or(now));
         self.state = State::Pending(Pending { outgoing: None, incoming });
-        self.away_since.get_or_insert(now);
         self.actions.push_back(Action::Deactivate { why });
         self.retry_without_links(now);
     }

@@ -72,6 +72,9 @@ pub(super) struct Draining {
 pub(super) struct Up {
     pub(super) link: LinkId,
     pub(super) since: Instant,
+    /// Since when the peer was away before, until it has agreed to this link. One that has fenced
+    /// this node dials it to see who is there, and hangs up: that is no return.
+    pub(super) away_before: Option<Instant>,
     pub(super) liveness: Liveness,
     pub(super) incoming: Option<IncomingLink>,
 }

@@ -129,3 +129,22 @@ fn links_of_the_peer_that_come_to_nothing_neither_put_the_own_dial_off_nor_hide_
     }
     assert!(!pair.has_given_up(BOB, Reason::Unreachable));
 }
+
+#[test]
+fn a_chooser_gives_up_though_the_peer_that_has_fenced_it_dials_it_again_and_again() {
+    for own_road in [Road::Open, Road::Blackhole] {
+        let mut pair = Pair::up(ADA);
+        pair.roads = [Road::Blackhole; 2];
+        pair.cut([true, true]);
+        pair.tell(ADA);
+        pair.run_for(20 * SECOND);
+        pair.quarantine(BOB, pair.shells[ADA].uid());
+        (pair.roads[ADA], pair.roads[BOB]) = (own_road, Road::Open);
+        for _ in 0..200 {
+            pair.tell(BOB);
+            pair.run_for(SECOND / 5);
+        }
+        let reasons = [Reason::HandshakeRefused, Reason::Unreachable];
+        assert!(reasons.iter().any(|it| pair.has_given_up(ADA, *it)), "{own_road:?}");
+    }
+}
