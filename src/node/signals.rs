@@ -48,7 +48,7 @@ impl Node {
     /// tokio's runtime would wait for ever: those of `spawn_blocking`, say. They are cut off, and
     /// the exit code is 0 if the node has left nothing undone, else 1, whatever `main` has
     /// returned. Only what `main` itself still awaits after this call may take longer. A second
-    /// signal ends the wait at once, and the process too.
+    /// signal ends the wait at once, and the process too: then the report has counted nothing.
     pub async fn run_until_signal(&self, deadline: Duration) -> ShutdownReport {
         let mut signals = Signals::new();
         let guard = Guard::new(self.core(), deadline);
@@ -59,11 +59,11 @@ impl Node {
         }
         let for_the_rest = (deadline / 10).min(Duration::from_secs(1));
         // Biased: an end in order beats a second signal.
-        let report = tokio::select! { biased;
-            report = self.shutdown(deadline - for_the_rest) => report,
-            () = signals.next() => ShutdownReport::default(),
+        let (said, report) = tokio::select! { biased;
+            report = self.shutdown(deadline - for_the_rest) => (report.to_string(), report),
+            () = signals.next() => (AT_ONCE.to_owned(), ShutdownReport::default()),
         };
-        say(&report.to_string(), report.is_whole());
+        say(&said, report.is_whole());
         guard.returns(&report);
         report
     }
@@ -247,3 +247,6 @@ impl Sources {
 const LEAST: Duration = Duration::from_secs(1);
 /// What a program gets to end by itself after a second signal, and a log for the last line.
 const MOMENT: Duration = Duration::from_millis(100);
+/// What is said in place of a report after a second signal.
+const AT_ONCE: &str = "a second signal ends the node at once: what its actors and links still have \
+    is lost and not counted, and its cluster may find it unreachable";

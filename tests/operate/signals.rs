@@ -60,6 +60,11 @@ fn the_program_that_blocks() {
         tokio::join!(biased; node.run_until_signal(Duration::from_secs(deadline)), async {
             match where_it_blocks.as_str() {
                 "worker" => drop(tokio::spawn(async move { block() })),
+                "actor" => {
+                    let stuck = async |_: u32, _: &mut Context| std::future::pending::<()>().await;
+                    node.spawn("/user/stuck", stuck).unwrap();
+                    node.resolve("/user/stuck").unwrap().tell(&1_u32).unwrap();
+                }
                 _ => drop(tokio::task::spawn_blocking(block)),
             }
             eprintln!("{READY}");
@@ -86,7 +91,7 @@ async fn a_program_ends_by_its_deadline_whatever_blocks_its_threads() {
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_signal_ends_a_program_at_once() {
-    for where_it_blocks in ["pool", "worker"] {
+    for where_it_blocks in ["pool", "worker", "actor"] {
         let (mut program, mut said) = blocked(where_it_blocks, 3_000).await;
         let ending = async {
             loop {
@@ -99,7 +104,11 @@ async fn a_second_signal_ends_a_program_at_once() {
             }
         };
         let ended = within("the program to end", ending).await;
-        assert_eq!(ended.code(), Some(1), "{}", rest(&mut said).await);
+        let said = rest(&mut said).await;
+        // The program of a test does not return the report, so its code may be that of the test.
+        let is_stuck = where_it_blocks == "actor";
+        assert!(is_stuck || ended.code() == Some(1), "{said}");
+        assert!(!is_stuck || said.contains("a second signal"), "{said}");
     }
 }
 
