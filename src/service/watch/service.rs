@@ -360,7 +360,7 @@ impl Watches {
             let peer = self.view(core, node);
             tables.watched.forget_earlier(node, peer.link);
             tables.watching.settle(now(), &peer, &mut steps);
-            tables.watched.remove_if(node, |it| stays && !may_know(core, &it.registered, node))
+            tables.watched.remove_if(node, &|it| stays && !may_know(core, &it.registered, node))
         };
         // A watch that lasted would tell who has lost its right when the actor ends.
         for (number, RemoteWatcher { path, .. }) in refused {

@@ -78,18 +78,28 @@ impl Watched {
     /// Forgets the watches of a node that came over earlier links than the present one, if there is
     /// one.
     pub(super) fn forget_earlier(&mut self, node: &Address, present: Option<u64>) {
-        self.remove_if(node, |watcher| Some(watcher.activation) != present);
+        self.remove_if(node, &|watcher| Some(watcher.activation) != present);
     }
 
     /// Removes and returns some watches of a node, with their numbers.
     pub(super) fn remove_if(
         &mut self,
         node: &Address,
-        goes: impl Fn(&RemoteWatcher) -> bool,
+        goes: &dyn Fn(&RemoteWatcher) -> bool,
     ) -> Vec<(u64, RemoteWatcher)> {
-        let going = self.by_node.get(node).into_iter().flatten().filter(|(_, it)| goes(it));
-        let numbers: Vec<_> = going.map(|(number, _)| *number).collect();
-        numbers.into_iter().filter_map(|it| Some((it, self.remove(node, it)?))).collect()
+        let (mut numbers, mut removed) = (Vec::new(), Vec::new());
+        let Some(of_node) = self.by_node.get(node) else { return removed };
+        for (number, watcher) in of_node {
+            if goes(watcher) {
+                numbers.push(*number);
+            }
+        }
+        for number in numbers {
+            if let Some(watcher) = self.remove(node, number) {
+                removed.push((number, watcher));
+            }
+        }
+        removed
     }
 
     /// Notes that an answer waits for room. Returns false if as many do as may: the node asks, and
