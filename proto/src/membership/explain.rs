@@ -6,6 +6,7 @@ mod complaints;
 mod line;
 mod wrong;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +78,7 @@ pub struct Explanation {
     /// How far the members are from the minimum, in words.
     pub(super) lack: Option<String>,
     /// Members that have said that they have left, which their data centre has not told.
-    pub(super) leavers: Vec<Address>,
+    pub(super) leavers: BTreeSet<UniqueAddress>,
     /// Who was removed from the cluster, and when.
     pub(super) removed: Arc<Tombstones>,
     /// Nodes that were members with this one before its cluster was formed anew, and are not back.

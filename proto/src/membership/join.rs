@@ -547,15 +547,17 @@ impl Joiner {
     /// Returns who has not said that it is in no cluster, of those that count for forming one. A
     /// seed that had left before counts only if all seeds have to answer.
     pub(super) fn wanted(&self, now: Instant) -> Vec<Address> {
-        let Some(returning) = &self.returning else { return Vec::new() };
-        let mut wanted = set_of(returning.former());
-        if self.needs_all_seeds() {
-            wanted.extend(self.other_seeds());
+        let mut wanted = Vec::new();
+        let Some(returning) = &self.returning else { return wanted };
+        let free = set_of(returning.answers.free(now));
+        for node in self.asked() {
+            let counts =
+                returning.is_former(&node) || self.needs_all_seeds() && self.has_seed(&node);
+            if counts && !free.contains(&node) && !self.names.contains(&node) {
+                wanted.push(node);
+            }
         }
-        for free in returning.answers.free(now) {
-            wanted.remove(free);
-        }
-        wanted.into_iter().filter(|it| !self.names.contains(it)).cloned().collect()
+        wanted
     }
 
     fn needs_all_seeds(&self) -> bool {
@@ -578,6 +580,26 @@ impl Joiner {
                 list(&silent)
             )
         })
+    }
+
+    /// Says which seeds wait for their former cluster and do not count this first seed, which in
+    /// turn waits for them.
+    pub(super) fn unlike_seeds(&self, now: Instant) -> Option<String> {
+        let Stage::Asking { free, .. } = &self.stage else { return None };
+        for seed in self.other_seeds() {
+            let waits = self.has_heard(now, seed) && !free.contains(seed);
+            if self.is_first() && waits && self.unlike.contains(seed) {
+                let has = match &self.contrast {
+                    Some((node, has)) if node == seed => format!(" (it has {has})"),
+                    _ => String::new(),
+                };
+                return Some(format!(
+                    "{seed} waits for the cluster that it was in, and has other settings{has}: no \
+                     cluster is formed until the two have the same"
+                ));
+            }
+        }
+        None
     }
 
     /// Returns the seeds other than this node.

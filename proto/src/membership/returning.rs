@@ -72,6 +72,11 @@ impl Returning {
         self.former.iter().filter(|address| **address != self.own)
     }
 
+    /// Returns whether a node was in that cluster.
+    pub(super) fn is_former(&self, node: &Address) -> bool {
+        self.former.contains(node)
+    }
+
     /// Returns who is in no cluster, if there is none.
     pub(super) fn company(&self, now: Instant, seeds: &[Address]) -> Option<Company> {
         if self.answers.knows_cluster(now) {

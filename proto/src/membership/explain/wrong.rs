@@ -134,8 +134,9 @@ impl Explanation {
     /// Returns whether a member has said that it has left.
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub fn has_left(&self, node: &Address) -> bool {
-        self.leavers.contains(node)
+        self.leavers.iter().any(|it| it.address() == node)
     }
 
     /// Returns whether a node is known to be a member of another cluster, which has a line.

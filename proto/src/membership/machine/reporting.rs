@@ -63,7 +63,7 @@ impl Membership {
             turned_away: self.turned_away(now),
             contrasts: self.contrasts(),
             lack,
-            leavers: self.exiting_confirmed.iter().map(|it| it.address().clone()).collect(),
+            leavers: self.exiting_confirmed.clone(),
             removed: self.gossip.shared_tombstones().clone(),
             missing: self.missing(now),
             waiting,
@@ -91,7 +91,7 @@ impl Membership {
                 .push(format!("enough are there: it forms a cluster in {time}, if no other does"));
         }
         let Some(progress) = progress else { return };
-        remarks.extend(self.joiner.awaited_seeds(now));
+        remarks.extend(self.joiner.awaited_seeds(now).or_else(|| self.joiner.unlike_seeds(now)));
         let reaches_none = matches!(progress, JoinProgress::Returning { out_of_reach, .. } if out_of_reach.is_empty());
         if reaches_none && !self.former_centres.is_empty() {
             remarks.push("enough of each data centre are needed, as each goes on alone".to_owned());

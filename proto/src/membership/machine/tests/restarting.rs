@@ -196,6 +196,20 @@ fn who_remembers_later_members_has_time_to_hear_of_their_cluster() {
 }
 
 #[test]
+fn a_first_seed_names_the_settings_of_a_former_member_that_keeps_it_waiting() {
+    let (mut world, all) = (World::new(), &[1, 2][..]);
+    start_by_file(&mut world, 2, (all, all), true);
+    world.start(1, all);
+    world.run(30);
+    let said = world.nodes[&1].explain(world.now).problems().concat();
+    assert!(said.contains("other settings (it has heartbeat.interval 2s, not 1s)"), "{said}");
+    world.crash(2);
+    start_by_file(&mut world, 2, (all, all), false);
+    world.run(30);
+    world.assert_agreed(all);
+}
+
+#[test]
 fn a_node_without_a_file_and_with_other_settings_is_no_company_either() {
     let (mut world, all) = (World::new(), &[1, 2, 3][..]);
     start_by_file(&mut world, 1, (all, all), true);
