@@ -241,7 +241,7 @@ impl Admin {
     /// Returns how many they get.
     ///
     /// # Errors
-    /// [`AdminError`]: [`AdminError::Refused`] if the node has no such journal.
+    /// [`AdminError`].
     pub async fn try_again(&self, journal: &str, number: Option<u64>) -> Result<u64, AdminError> {
         self.ask(&Question::TryAgain { journal: journal.to_owned(), number }).await
     }

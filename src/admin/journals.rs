@@ -107,7 +107,6 @@ pub(super) async fn try_again(
     journal: &str,
     number: Option<u64>,
 ) -> Result<u64, String> {
-    Outflows::of(node.core()).check(journal)?;
     let mut count = 0;
     for shelf in Shelf::all(node.core()) {
         if *shelf.journal == *journal {

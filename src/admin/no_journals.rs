@@ -18,11 +18,9 @@ pub(super) async fn set_aside(_: &Node) -> Result<Vec<AsideReport>, String> {
 }
 
 pub(super) async fn try_again(_: &Node, _: &str, _: Option<u64>) -> Result<u64, String> {
-    Err(NO_JOURNALS.to_owned())
+    Ok(0)
 }
 
 pub(super) async fn forget(_: &Node, _: &str, _: &str) -> Result<(), String> {
-    Err(NO_JOURNALS.to_owned())
+    Err("it has no journals: it is built without the feature `store`".to_owned())
 }
-
-const NO_JOURNALS: &str = "it has no journals: it is built without the feature `store`";

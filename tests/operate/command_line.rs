@@ -206,10 +206,17 @@ async fn records_that_were_set_aside_are_shown_and_tried_again() {
     }
     assert!(prints(&["-n", &at, "try-again", "bills", "2"]).await.ends_with(": 1\n"));
     assert_eq!(within("it", inbox.recv()).await.as_deref(), Some("milk"));
-    let printed = prints(&["-n", &at, "try-again", "bills", "7"]).await;
-    assert!(printed.starts_with("record 7 of `bills` is not set aside"), "{printed}");
-    let (code, why) = fails(&["-n", &at, "try-again", "bils"]).await;
-    assert!(code == 4 && why.contains("it has no journal `bils`, but `bills`"), "{code}: {why}");
+    assert_eq!(prints(&["-n", &at, "try-again", "nothing", "--json"]).await, "0\n");
+    for (asked, said) in [
+        (
+            &["try-again", "nothing"][..],
+            "nothing is set aside in `nothing` on this node; `tellwire set-aside`",
+        ),
+        (&["try-again", "bills", "7"], "record 7 of `bills` is not set aside"),
+    ] {
+        let printed = prints(&[&["-n", &at], asked].concat()).await;
+        assert!(printed.starts_with(said), "{printed}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

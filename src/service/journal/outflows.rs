@@ -114,7 +114,7 @@ impl Outflows {
 
     /// Refuses the name of a journal that no store of the node has, with those that it uses.
     #[cfg(feature = "admin")]
-    pub(crate) fn check(&self, journal: &str) -> Result<(), String> {
+    fn check(&self, journal: &str) -> Result<(), String> {
         let stores = self.open_stores();
         let opened: BTreeSet<_> = stores.iter().flat_map(|it| it.journals().opened()).collect();
         if opened.contains(journal) || stores.iter().any(|it| it.tables().last(journal) > 0) {
