@@ -28,7 +28,6 @@ use super::subscriptions::{Place, Subscriptions, Waiting};
 #[cfg(feature = "admin")]
 use super::{follow::SLOW, outflows::not_past, source::still_has};
 use crate::address::{Address, UniqueAddress};
-use crate::association::AssociationState;
 use crate::codec::CodecEntry;
 use crate::event::Reason;
 use crate::node::clock::now;
@@ -336,7 +335,7 @@ impl Followed {
         let (subscription, mut subscriptions) = (Arc::new(subscription), self.subscriptions.lock());
         if !subscriptions.knows(&peer.address) {
             subscriptions.forget_peers(|known| core.peers.get(known).is_none());
-            subscriptions.limit_absent(|known| !is_up(core, known));
+            subscriptions.limit_absent(|known| core.live_incarnation(known).is_none());
         }
         Ok(subscriptions
             .add(&peer.address, place, Arc::clone(&subscription))
@@ -664,10 +663,6 @@ impl Way {
     fn is_open(&self, core: &Core) -> bool {
         !self.grant.is_limited || core.is_present(self.members)
     }
-}
-
-fn is_up(core: &Core, peer: &Address) -> bool {
-    core.peers.view(peer, |peer| peer.view().state == AssociationState::Up) == Some(true)
 }
 
 /// Returns which actor is to follow which journal.

@@ -196,6 +196,22 @@ fn who_remembers_later_members_has_time_to_hear_of_their_cluster() {
 }
 
 #[test]
+fn who_waits_for_former_members_says_how_many_are_missing() {
+    let (mut world, all) = (World::new(), &[1, 2, 3, 4, 5, 6, 7][..]);
+    let mut said = |n: u16| {
+        start_by_file(&mut world, n, (all, all), false);
+        world.run(5);
+        world.nodes[&1].explain(world.now).to_string()
+    };
+    said(1);
+    let one = said(3);
+    assert!(one.contains("node:3 is in no cluster either"), "{one}");
+    assert!(one.contains("missing: 5 (mem://Test@node:2, ") && one.contains("`join`"), "{one}");
+    let two = said(5);
+    assert!(two.contains("node:5 are in no") && two.contains("missing: 4 ("), "{two}");
+}
+
+#[test]
 fn a_first_seed_names_the_settings_of_a_former_member_that_keeps_it_waiting() {
     let (mut world, all) = (World::new(), &[1, 2][..]);
     start_by_file(&mut world, 2, (all, all), true);

@@ -121,7 +121,7 @@ fn tidy(url: &str) -> Result<String, &'static str> {
     }
     let Some((who, place)) = rest.rsplit_once('@') else { return Ok(url.to_owned()) };
     // The rest of a password among the options would be taken for the host.
-    let is_in_option = who.to_ascii_lowercase().contains("password=") && who.contains(['?', '&']);
+    let is_in_option = who.to_ascii_lowercase().replace('?', "&").contains("&password=");
     if is_in_option || who.split_once('@').is_some_and(|(_, between)| between.contains(['/', '?']))
     {
         return Err("write each `@` but the one before the host as `%40`");
@@ -293,6 +293,7 @@ mod tests {
         assert_eq!(target.name, "postgres://shop@db-1:5433,db-2/shop");
         assert_eq!(target.servers.iter().map(hosts_of).collect::<Vec<_>>(), ["db-1:5433", "db-2"]);
         assert!(target.servers.iter().all(|it| it.get_password() == Some(b"a@secret")));
+        assert!(Target::read("postgres://shop:password=a&b@db/shop").is_ok());
     }
 
     #[test]

@@ -86,9 +86,12 @@ async fn an_actor_with_too_many_positions_loses_the_oldest_and_others_lose_none(
     store.write(steps).await.unwrap();
     store.write(vec![Step::Trim]).await.unwrap();
     let left = || server.run(&url, "SELECT count(*) FROM tellwire.handled").unwrap();
-    while left() == count.to_string() {
-        tokio::task::yield_now().await;
-    }
+    let trimmed = async {
+        while left() == count.to_string() {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(60), trimmed).await.unwrap();
     assert_eq!(left(), (count - surplus.len()).to_string());
     let read = move || {
         let position = |key: &Arc<str>| store.tables().shared().unwrap().position(key).unwrap();
