@@ -4,7 +4,8 @@
 
 use std::sync::Arc;
 
-use super::{AtHand, Followed, STORE_FAILED, Subscription};
+use super::at_hand::STORE_FAILED;
+use super::{AtHand, Followed, Subscription};
 use crate::node::peer::reply_to::Unhandled;
 use crate::service::journal::store::{Store, StoreError, of_any_term};
 
