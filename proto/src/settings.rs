@@ -124,8 +124,8 @@ pub struct InboundSettings {
     /// Number of incoming links that may be in their handshake at the same time. Default 1 024,
     /// from 1. Takes up to 16 KiB for each.
     pub max_handshakes: usize,
-    /// Number of peers that this node knows at the same time; more are refused. Default 16 384,
-    /// from 1.
+    /// Number of peers that this node knows at the same time; more are refused. Nodes that are no
+    /// clients can have half as many places, whatever clients hold. Default 16 384, from 1.
     pub max_peers: usize,
     /// Number of messages that may wait in the mailbox of an actor started with `spawn`. Default
     /// 4 096, from 1.

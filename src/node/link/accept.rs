@@ -205,7 +205,8 @@ fn is_of_other_client(core: &Core, address: &Address, shown: &PeerNames) -> bool
 }
 
 async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
-    let peer = match core.peer(accepted.hello.from.address()) {
+    let is_of_client = accepted.new.peer_names.as_ref().is_some_and(PeerNames::are_of_client);
+    let peer = match core.peer_as(accepted.hello.from.address(), is_of_client) {
         Ok(peer) => peer,
         Err(error) => {
             let refusal = match error {

@@ -17,11 +17,20 @@ use crate::path::ActorPath;
 impl Core {
     /// Returns the peer at an address; makes it, and starts its driver, at first use.
     pub(crate) fn peer(self: &Arc<Self>, address: &Address) -> Result<Arc<Peer>, ResolveError> {
+        self.peer_as(address, false)
+    }
+
+    /// Does the same for one that dials, and may have shown the certificate of a client.
+    pub(super) fn peer_as(
+        self: &Arc<Self>,
+        address: &Address,
+        is_of_client: bool,
+    ) -> Result<Arc<Peer>, ResolveError> {
         if let Some(peer) = self.peers.get(address) {
             return Ok(peer);
         }
         self.peers.make_room(self.settings.inbound.max_peers);
-        self.check_peer(address)?;
+        self.check_peer(address, is_of_client || address.is_nowhere())?;
         let (inputs, receiver) = mpsc::channel(INPUTS);
         let bits = self.entropy.draw();
         let made = Arc::new(Peer::new(address.clone(), &self.settings, Some(inputs), bits));
@@ -55,7 +64,7 @@ impl Core {
         Ok((whole, peer))
     }
 
-    fn check_peer(&self, address: &Address) -> Result<(), ResolveError> {
+    fn check_peer(&self, address: &Address, is_client: bool) -> Result<(), ResolveError> {
         let limit = self.settings.inbound.max_peers;
         if self.tasks.closing.is_cancelled() {
             return Err(ResolveError::Stopped);
@@ -69,9 +78,56 @@ impl Core {
         if !self.transports.contains_key(address.scheme()) {
             return Err(ResolveError::UnknownScheme { scheme: address.scheme().to_owned() });
         }
-        if self.peers.len() > limit {
+        // Clients that take all places must not keep the members of a cluster apart.
+        if self.peers.len() > limit && (is_client || self.peers.has_nodes(limit / 2)) {
             return Err(ResolveError::TooManyPeers { limit });
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::time::Duration;
+
+    use super::*;
+    use crate::node::Context;
+    use crate::transport::InProcessNetwork;
+    use crate::transport::certified::{self, Certified};
+    use crate::{Node, Settings};
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_that_take_all_places_leave_half_as_many_to_nodes() {
+        let (net, is_of_client) = (InProcessNetwork::new(), Arc::new(AtomicBool::new(false)));
+        let switch = Arc::clone(&is_of_client);
+        let shown = move || switch.load(Ordering::Relaxed).then(certified::of_client);
+        let mut settings = Settings::local();
+        settings.inbound.max_peers = 4;
+        let full = Node::builder("Test").listen("mem://full:1").settings(settings);
+        let full = full.transport(Certified::new(&net, shown)).start().await.unwrap();
+        let echo = async |number: u64, context: &mut Context| drop(context.reply(&number));
+        full.spawn("/user/echo", echo).unwrap();
+
+        let (mut callers, mut let_in) = (Vec::new(), String::new());
+        // A client without an address, one with an address and its certificate, and a node.
+        for (port, kind) in (1..).zip("ccllclnlnnc".chars()) {
+            is_of_client.store(kind == 'l', Ordering::Relaxed);
+            let caller = Node::builder("Test").transport(net.clone());
+            let caller = match kind {
+                'c' => caller.client(),
+                _ => caller.listen(format!("mem://caller:{port}")),
+            };
+            let caller = caller.start().await.unwrap();
+            let echo = caller.resolve("mem://Test@full:1/user/echo").unwrap();
+            if echo.ask::<u64, u64>(&1, Duration::from_secs(5)).await.is_ok() {
+                let_in.push(kind);
+                callers.push(caller);
+            } else {
+                let_in.push('-');
+                caller.shutdown(Duration::ZERO).await;
+            }
+        }
+        assert_eq!(let_in, "ccll--n-n--");
     }
 }

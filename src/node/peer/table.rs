@@ -73,6 +73,16 @@ impl PeerTable {
         self.by_address.len()
     }
 
+    /// Returns whether at least so many other nodes are among the peers that are no clients.
+    pub(crate) fn has_nodes(&self, count: usize) -> bool {
+        let mut nodes = 0;
+        for peer in &self.by_address {
+            let is_client = peer.address.is_nowhere() || peer.view().is_outsider();
+            nodes += usize::from(peer.inputs.is_some() && !is_client);
+        }
+        nodes >= count
+    }
+
     /// Returns every peer but this node itself, sorted by address.
     pub(crate) fn remote(&self) -> Vec<Arc<Peer>> {
         let peers = self.by_address.iter().map(|entry| Arc::clone(entry.value()));
