@@ -161,6 +161,19 @@ async fn who_passes_an_order_on_says_that_it_was_refused() {
     admin.of(&deaf.address()).leave().await.unwrap_err();
     let lines = ["order has come", "order was refused"].map(|words| count(&log, words));
     assert_eq!(lines, [1, 1], "{:#?}", log.lines());
+    assert_eq!(count(&log, "leaves its cluster"), 2, "both name it: {:#?}", log.lines());
+}
+
+#[tokio::test]
+async fn a_long_order_and_its_refusal_are_cut_off_in_the_log_with_a_mark() {
+    let (log, _guard) = Log::start();
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
+    let node = node.start().await.unwrap();
+    let admin = Admin::new(&node, &node.address()).unwrap();
+    admin.forget(&"é".repeat(5_000), "group tills").await.unwrap_err();
+    let lines = Vec::from_iter(log.lines().into_iter().filter(|it| it.contains("'s order")));
+    let is_cut = |line: &String| line.contains("é…") && line.chars().count() < 1_000;
+    assert!(lines.len() == 2 && lines.iter().all(is_cut), "{lines:#?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -433,5 +433,36 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn positions_that_the_store_has_forgotten_go_from_memory_too() {
+        let builder = Node::builder("Test").listen("tcp://127.0.0.1:0");
+        let node = builder.positions(&Store::in_memory()).start().await.unwrap();
+        let followed: Arc<Followed> = node.core().slots.get().unwrap();
+        followed.subscriptions.lock().note_kept(&"gone".into(), (1, 1));
+        let kept = || followed.subscriptions.lock().kept("gone").last;
+        (1..TRIM_EVERY).for_each(|_| followed.count_position());
+        assert_eq!(kept(), (1, 1));
+        followed.count_position();
+        assert_eq!(kept(), (0, 0));
+    }
+
+    #[tokio::test]
+    async fn what_peers_without_a_link_have_brought_is_forgotten_once_it_is_much() {
+        let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
+        node.spawn("/user/open", async |_: u64, _: &mut Context| {}).unwrap();
+        let (core, mut counts) = (node.core(), Vec::new());
+        let followed: Arc<Followed> = core.slots.get().unwrap();
+        for port in 1..=10 {
+            let peer = core.peer(&format!("tcp://Test@gone:{port}").parse().unwrap()).unwrap();
+            for number in 0..4_000 {
+                let name = format!("{port}.{number}");
+                let batch = batch(&name, "/user/open", "bincode:tellwire.v1.u64");
+                assert!(followed.subscription(core, &batch, &peer).unwrap().is_some());
+            }
+            counts.push(followed.subscriptions.lock().len());
+        }
+        assert_eq!(counts[8..], [36_000, 4_000]);
+    }
+
     const TIME: Duration = Duration::from_secs(60);
 }
