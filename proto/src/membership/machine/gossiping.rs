@@ -58,6 +58,7 @@ impl Membership {
             receiver.mark = OwnMark::Withhold;
         }
         match receiver.receive(envelope) {
+            Ok(received) if self.doubts_state(&received.gossip) => {}
             Ok(received) => {
                 self.ended.extend(is_farewell.then(|| from.clone()));
                 if received.gossip != self.gossip {

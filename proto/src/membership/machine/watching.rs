@@ -10,6 +10,7 @@ use super::downing::has_vote;
 use crate::address::UniqueAddress;
 use crate::membership::centres;
 use crate::membership::event::ClusterEvent;
+use crate::membership::gossip::Gossip;
 use crate::membership::heartbeat::{Elsewhere, Finding};
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::reachability::ReachabilityStatus;
@@ -49,13 +50,18 @@ impl Membership {
     /// data centre have answered, and does what has waited for them.
     fn weigh_answers(&mut self) {
         let Some(round) = self.woke_in else { return };
-        let mut lead = 0;
+        // Newcomers have had no say in its removal, so they count only where there is nobody else.
+        let (mut of_all, mut of_full) = (0, None);
         for member in self.view().neighbours() {
             if let Some(has_answered) = self.heartbeats.has_answered(member.node(), round) {
-                lead += if has_answered { 1 } else { -1 };
+                let weight = if has_answered { 1 } else { -1 };
+                of_all += weight;
+                if member.up_number().is_some() {
+                    *of_full.get_or_insert(0) += weight;
+                }
             }
         }
-        if lead >= 0 {
+        if of_full.unwrap_or(of_all) >= 0 {
             self.woke_in = None;
         }
         for node in &std::mem::take(&mut self.replaced) {
@@ -89,6 +95,29 @@ impl Membership {
                 node.address()
             ));
         }
+    }
+
+    /// Returns whether a node in doubt puts a state aside, in which another one has found members
+    /// replaced. That one may have slept too, and without these members nobody would be left whose
+    /// silence counts. So it goes on as if it had found them itself.
+    pub(super) fn doubts_state(&mut self, state: &Gossip) -> bool {
+        let is_down = |node| state.member(node).is_some_and(|it| it.status() == MemberStatus::Down);
+        if !self.may_be_removed() || !self.may_decide() || is_down(&self.own) {
+            return false;
+        }
+        let mut replaced = Vec::new();
+        for member in self.view().neighbours() {
+            let node = member.node();
+            let is_ended = state.reachability().aggregate(node) == ReachabilityStatus::Terminated;
+            // The leader of another data centre removes them without this node.
+            if has_vote(member) && (is_down(node) && is_ended || state.has_tombstone(node)) {
+                replaced.push(node.clone());
+            }
+        }
+        for node in &replaced {
+            self.down_replaced(node);
+        }
+        !replaced.is_empty()
     }
 
     /// Declares an incarnation dead that will never answer again.

@@ -359,6 +359,78 @@ fn two_that_have_slept_together_are_no_proof_to_each_other() {
     assert!(world.node(1).poll_decided().is_some_and(|it| it.contains("has stood still")));
 }
 
+/// Has these sleep while all others remove them and end; returns who those were.
+fn outlive(world: &mut World, sleepers: &[u16], others: &[u16]) -> Vec<UniqueAddress> {
+    let former = others.iter().map(|n| world.nodes[n].own().clone()).collect();
+    world.paused.extend(sleepers);
+    world.run(40);
+    others.iter().for_each(|n| world.crash(*n));
+    world.waiting.clear();
+    former
+}
+
+#[test]
+fn who_has_slept_does_not_go_on_because_another_sleeper_has_found_the_rest_replaced() {
+    // That one is in the same data centre, or alone in its own, and so never in doubt.
+    for (first, gap) in [1, 6].into_iter().flat_map(|n| (0..=8).map(move |gap| (n, gap))) {
+        let mut world = World::formed(&[1, 2, 3, 4, 5]);
+        if first == 6 {
+            let moon = Profile::default().with_data_centre("moon".parse().unwrap());
+            world.start_with(6, &[1], settings(), moon);
+            world.run(20);
+        }
+        let former = outlive(&mut world, &[1, 2, first], &[3, 4, 5]);
+        world.resume(first);
+        former.iter().for_each(|it| world.with(first, |node, now| node.handle_replaced(now, it)));
+        world.run(gap);
+        [2, 1].into_iter().for_each(|n| world.resume(n));
+        for _ in 0..600 {
+            world.run_for(SECOND / 10);
+            let has_removed =
+                |n| former.iter().all(|it| world.nodes[&n].gossip().has_tombstone(it));
+            let is_alone = |n| world.phase(n) == Phase::Member && has_removed(n);
+            assert!(!is_alone(1) && !is_alone(2), "{first} woke {gap} s before");
+        }
+        assert!([1, 2].iter().all(|n| world.phase(*n) != Phase::Member), "{first}, {gap} s");
+        // Nor are the two enough to form the cluster anew.
+        world.nodes.remove(&6);
+        for n in [1, 2] {
+            let own = UniqueAddress::new(address(n), Uid::new(900 + u64::from(n)));
+            world.with(n, |node, now| node.handle_renewal(now, own));
+        }
+        world.run(60);
+        assert_eq!([1, 2].map(|n| world.phase(n)), [Phase::Joining; 2], "{first}, {gap} s");
+    }
+}
+
+#[test]
+fn most_members_go_on_after_their_sleep_though_one_hears_of_a_restart_before_it_is_answered() {
+    let mut world = World::formed(&[1, 2, 3, 4, 5]);
+    let other = world.nodes[&5].own().clone();
+    world.paused.extend(1..=4);
+    world.crash(5);
+    world.run(40);
+    world.waiting.clear();
+    (1..=3).for_each(|n| world.resume(n));
+    world.with(1, |node, now| node.handle_replaced(now, &other));
+    world.run(2);
+    world.resume(4);
+    world.run(10);
+    world.assert_agreed(&[1, 2, 3, 4]);
+}
+
+#[test]
+fn newcomers_that_have_slept_with_a_member_are_no_proof_to_it() {
+    let mut world = World::formed(&[1, 2, 3]);
+    (4..=5).for_each(|n| world.start(n, &[1]));
+    assert_eq!(world.status(5, 1), Some(MemberStatus::Joining));
+    let former = outlive(&mut world, &[1, 4, 5], &[2, 3]);
+    [4, 5, 1].into_iter().for_each(|n| world.resume(n));
+    former.iter().for_each(|it| world.with(1, |node, now| node.handle_replaced(now, it)));
+    world.run(3);
+    assert!(world.node(1).poll_decided().is_some_and(|it| it.contains("has stood still")));
+}
+
 #[test]
 fn no_cluster_gives_itself_up_for_what_a_sleeper_remembers() {
     let mut world = World::formed(&[1, 2, 3]);
