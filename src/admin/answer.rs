@@ -31,15 +31,16 @@ pub(super) async fn answer(
     question: Question,
     by: &str,
 ) -> Result<String, String> {
-    let order = node.upgrade().and_then(|it| log_order(&it, by, "this node", &question));
+    let is_order = node.upgrade().is_some_and(|it| log_order(&it, by, "this node", &question));
     let answer = carry_out(node, question, by).await;
-    answer.inspect_err(|why| log_refusal(order.as_deref(), by, why))
+    answer.inspect_err(|why| log_refusal(is_order, by, why))
 }
 
 /// Says in the log that nothing may have come of an order, if that is logged itself.
-pub(super) fn log_refusal(order: Option<&str>, by: &str, why: &str) {
-    if let Some(order) = order {
-        tracing::info!(by, order, why = cut(why), "an operator's order was refused, or has failed");
+pub(super) fn log_refusal(is_logged: bool, by: &str, why: &str) {
+    if is_logged {
+        let why: String = why.chars().take(LONGEST_ORDER).collect();
+        tracing::info!(by, why, "an operator's order was refused, or has failed");
     }
 }
 
@@ -123,8 +124,8 @@ fn record(node: &Node, with: &str, payloads: bool, by: &str) -> Result<Arc<Recor
     Ok(recorder)
 }
 
-/// Logs who has given an order to a node, if the question is one. Returns it if it was logged.
-pub(super) fn log_order(node: &Node, by: &str, at: &str, question: &Question) -> Option<String> {
+/// Logs who has given an order to a node, if the question is one. Returns whether it was logged.
+pub(super) fn log_order(node: &Node, by: &str, at: &str, question: &Question) -> bool {
     match question {
         Question::Join { seeds } => {
             log(node, by, &format!("{at} joins {}", shown(&seeds.join(", "))))
@@ -139,7 +140,7 @@ pub(super) fn log_order(node: &Node, by: &str, at: &str, question: &Question) ->
         Question::Forget { journal, follower } => {
             log(node, by, &format!("{at} keeps nothing of {journal} for {follower}"))
         }
-        _ => None,
+        _ => false,
     }
 }
 
@@ -150,18 +151,12 @@ fn shown(addresses: &str) -> String {
 }
 
 /// Says in the log who has told the node to do something, whatever else is logged.
-fn log(node: &Node, by: &str, order: &str) -> Option<String> {
-    let (held_back, order) = (Records::of(node).orders.admit()?, cut(order));
+fn log(node: &Node, by: &str, order: &str) -> bool {
+    let Some(held_back) = Records::of(node).orders.admit() else { return false };
+    let cut = order.char_indices().nth(LONGEST_ORDER).map(|(end, _)| format!("{}…", &order[..end]));
+    let order = cut.as_deref().unwrap_or(order);
     tracing::info!(by, order, held_back, "an operator's order has come; it may be refused");
-    Some(order)
-}
-
-/// Returns as much of an order, or of a refusal that may repeat it, as is logged.
-fn cut(text: &str) -> String {
-    match text.char_indices().nth(LONGEST_ORDER) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
-    }
+    true
 }
 
 fn json(answer: &impl Serialize) -> Result<String, String> {

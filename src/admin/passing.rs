@@ -21,15 +21,15 @@ pub(super) async fn pass_on(
     by: &str,
 ) -> Result<String, String> {
     // Not held while it waits: a node ends with its last handle.
-    let (there, by_way_of, order) = {
+    let (there, by_way_of, is_logged) = {
         let here = node.upgrade().ok_or("the node has stopped")?;
         if !members(&here).iter().any(|member| member.node().address() == to) {
             return Err(format!(
                 "{to} is no member of its cluster, and it passes questions on to members alone"
             ));
         }
-        let order = log_order(&here, by, to.as_str(), question);
-        (here.resolve(path_at(to)).map_err(|error| error.to_string())?, here.address(), order)
+        let is_logged = log_order(&here, by, to.as_str(), question);
+        (here.resolve(path_at(to)).map_err(|error| error.to_string())?, here.address(), is_logged)
     };
     let answer = match ask_admin(&there, (None, question.is_order().then_some(by)), question).await
     {
@@ -40,7 +40,7 @@ pub(super) async fn pass_on(
         }),
         answer => answer.map_err(|error| error.to_string()),
     };
-    answer.inspect_err(|why| log_refusal(order.as_deref(), by, why))
+    answer.inspect_err(|why| log_refusal(is_logged, by, why))
 }
 
 /// Says that a node is out of the cluster, if so: then it refuses what it has taken as a member.

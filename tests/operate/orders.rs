@@ -217,6 +217,24 @@ async fn so_is_the_order_to_a_member_that_leaves_before_two_clusters_are_one() {
     assert!(said.contains("it stays out") || said.starts_with("it joins"), "{said}");
 }
 
+#[tokio::test]
+async fn nobody_is_said_to_join_who_has_ended_since_the_order() {
+    let ((log, _guard), gone) = (Log::start(), Net::Tcp.nobody());
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
+    let node = node.start().await.unwrap();
+    let end = async {
+        until("the order", || !orders(&log, "join").is_empty()).await;
+        until("the search", || node.cluster().phase() == Phase::Joining).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        node.shutdown(Duration::ZERO).await;
+    };
+    let order = ["-n", &node.address().to_string(), "join", &gone.address.endpoint().to_string()];
+    let ((code, why), ()) = tokio::join!(fails(&order), end);
+    // It may be seen to give up before it ends.
+    let is_unseen = code == 5 && why.contains("the order");
+    assert!(is_unseen || code == 4 && why.contains("stays out"), "{code}: {why}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn who_waits_for_a_seed_that_is_gone_takes_one_order_after_the_other() {
     let [gone, mistyped] = [(); 2].map(|()| Net::Tcp.nobody());

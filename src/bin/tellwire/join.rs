@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tellwire::admin::{Admin, MemberReport, NodeReport};
+use tellwire::admin::{Admin, AdminError, MemberReport, NodeReport};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::{Connection, is_meant};
@@ -27,7 +27,7 @@ pub(crate) async fn join(
     if as_json && before.cluster.is_none() {
         return json(&true);
     }
-    let (state, obstacles) = match unchanged(admin, &before).await {
+    let (state, obstacles) = match unchanged(admin, &before).await? {
         // One whose membership has ended still names that cluster.
         Some(now) if !now.members.is_empty() => {
             ("it stays in its cluster", apart(connection, seeds, &now).await?)
@@ -66,20 +66,29 @@ fn is_founder(node: &NodeReport) -> bool {
 
 /// Waits until a node is in another cluster than before, or has other members there; returns how it
 /// is if that takes long.
-async fn unchanged(admin: &Admin, before: &NodeReport) -> Option<NodeReport> {
+async fn unchanged(admin: &Admin, before: &NodeReport) -> Result<Option<NodeReport>, Trouble> {
     let until = Instant::now() + JOINING;
     let is_new = |it: &MemberReport| before.members.iter().all(|known| known.node != it.node);
     loop {
-        // It has taken the order, whatever becomes of the link.
-        let now = admin.node().await.ok()?;
-        if now.cluster != before.cluster || now.members.iter().any(is_new) {
-            return None;
+        match admin.node().await {
+            Ok(now) if now.cluster != before.cluster || now.members.iter().any(is_new) => {
+                return Ok(None);
+            }
+            Ok(now) if Instant::now() >= until => return Ok(Some(now)),
+            Err(error) if Instant::now() >= until + JOINING => return Err(unseen(before, &error)),
+            // One that begins anew, to join another cluster, ends its links.
+            _ => sleep(LOOK_EVERY).await,
         }
-        if Instant::now() >= until {
-            return Some(now);
-        }
-        sleep(LOOK_EVERY).await;
     }
+}
+
+/// Says that what has come of the order is not known.
+fn unseen(node: &NodeReport, error: &AdminError) -> Trouble {
+    Trouble::Unknown(format!(
+        "{} has taken the order, and has not answered since ({error}); if it was started again, \
+         give the order again",
+        node.address()
+    ))
 }
 
 /// Says for each seed why it is in no cluster with a member. Refuses if all of them are: by another

@@ -32,8 +32,8 @@ pub(crate) async fn leave(
             return Err(Trouble::Unknown(format!("{member} {why}")));
         }
         Err(error @ AdminError::Unknown { .. }) => {
-            let or = "if it was not, the node stays a member, or comes back as one: give it again";
-            return Err(Trouble::Unknown(format!("{error}; {or}")));
+            let or = "stays a member, or comes back as one: give it again";
+            return Err(Trouble::Unknown(format!("{error}; if it was not, {member} {or}")));
         }
         said => said?,
     };
