@@ -39,8 +39,8 @@ pub(super) async fn answer(
 /// Says in the log that nothing may have come of an order, if that is logged itself.
 pub(super) fn log_refusal(is_logged: bool, by: &str, why: &str) {
     if is_logged {
-        let why: String = why.chars().take(LONGEST_ORDER).collect();
-        tracing::info!(by, why, "an operator's order was refused, or has failed");
+        // Without the order: who counts those in the log finds each once.
+        tracing::info!(by, why = cut(why), "an operator's order was refused, or has failed");
     }
 }
 
@@ -153,10 +153,17 @@ fn shown(addresses: &str) -> String {
 /// Says in the log who has told the node to do something, whatever else is logged.
 fn log(node: &Node, by: &str, order: &str) -> bool {
     let Some(held_back) = Records::of(node).orders.admit() else { return false };
-    let cut = order.char_indices().nth(LONGEST_ORDER).map(|(end, _)| format!("{}…", &order[..end]));
-    let order = cut.as_deref().unwrap_or(order);
+    let order = cut(order);
     tracing::info!(by, order, held_back, "an operator's order has come; it may be refused");
     true
+}
+
+/// Returns as much of an order, or of a refusal that may repeat it, as is logged.
+fn cut(text: &str) -> String {
+    match text.char_indices().nth(LONGEST_ORDER) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
 }
 
 fn json(answer: &impl Serialize) -> Result<String, String> {

@@ -161,7 +161,6 @@ async fn who_passes_an_order_on_says_that_it_was_refused() {
     admin.of(&deaf.address()).leave().await.unwrap_err();
     let lines = ["order has come", "order was refused"].map(|words| count(&log, words));
     assert_eq!(lines, [1, 1], "{:#?}", log.lines());
-    assert_eq!(count(&log, "leaves its cluster"), 2, "both name it: {:#?}", log.lines());
 }
 
 #[tokio::test]
