@@ -227,8 +227,8 @@ pub(super) fn met_with(node: &Node, other: &Address, explanation: Option<&Explan
 /// Says which messages have different fields on this node and its peers.
 fn different_fields(node: &Node) -> Vec<String> {
     let mut differing: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for peer in node.core().peers.remote() {
-        if peer.view().state == AssociationState::Up && !peer.address.is_nowhere() {
+    for peer in node.core().peers.linked() {
+        if !peer.address.is_nowhere() {
             for name in peer.negotiation.mismatches() {
                 differing.entry(name).or_default().push(peer.address.to_string());
             }
@@ -248,10 +248,8 @@ fn different_fields(node: &Node) -> Vec<String> {
 /// Says which peers are let in only because the secret is optional.
 fn different_secrets(node: &Node) -> Option<String> {
     let mut peers = Vec::new();
-    for peer in node.core().peers.remote() {
-        let view = peer.view();
-        let is_node = view.state == AssociationState::Up && !peer.address.is_nowhere();
-        if is_node && view.has_other_secret {
+    for peer in node.core().peers.linked() {
+        if !peer.address.is_nowhere() && peer.view().has_other_secret {
             peers.push(peer.address.to_string());
         }
     }

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::address::Address;
-use crate::association::AssociationState;
 use crate::membership::Phase;
 use crate::node::Node;
 use crate::node::clock::now;
@@ -82,9 +81,8 @@ impl Awaited {
 /// Returns the actors that do not answer, as far as a node knows.
 pub(super) fn silent_actors(node: &Node, awaited: &Awaited) -> Vec<SilentActor> {
     let core = node.core();
-    let mut peers = core.peers.remote();
     // Of a node that is away no actor answers.
-    peers.retain(|peer| peer.view().state == AssociationState::Up);
+    let mut peers = core.peers.linked();
     peers.push(Arc::clone(core.peers.own()));
     let of_peer = peers.iter().flat_map(|peer| {
         let silent = peer.asks.silent().into_iter();

@@ -59,26 +59,26 @@ impl Driver {
     /// Runs the association until it has stopped: takes inputs, carries actions out and keeps the
     /// timer.
     pub(crate) async fn run(mut self) {
-        let (core, peer) = (Arc::clone(&self.core), Arc::clone(&self.peer));
+        // No copy of the peer is made here: by their number it counts as used, also before this runs.
         while !self.has_stopped {
             let timer = self.timer();
             // Biased: the end of the node comes first. Reports of the links come before demand and
             // timer, as they may make those pointless.
             tokio::select! { biased;
-                () = core.tasks.cancel.cancelled() => break,
+                () = self.core.tasks.cancel.cancelled() => break,
                 input = self.inputs.recv() => match input {
                     Some(input) => self.input(input),
                     None => break,
                 },
-                () = peer.outbox.demand() => {
+                () = self.peer.outbox.demand() => {
                     // What caused the demand may be discarded by now; then there is no need to
                     // dial.
-                    if !peer.outbox.is_empty() {
+                    if !self.peer.outbox.is_empty() {
                         self.machine.handle_demand(now());
                     }
                 }
                 () = sleep_until(timer) => {
-                    self.machine.handle_heard(peer.heard_at());
+                    self.machine.handle_heard(self.peer.heard_at());
                     self.machine.handle_timeout(now());
                 }
             }
@@ -139,7 +139,7 @@ impl Driver {
 
     fn input(&mut self, input: Input) {
         match input {
-            Input::Accepted(accepted) => self.accepted(accepted),
+            Input::Accepted(accepted, _in_use) => self.accepted(accepted),
             Input::Dialled { link, result } => self.dialled(link, result),
             Input::Control { link, pdu, done } => {
                 self.control(link, pdu);

@@ -29,12 +29,12 @@ impl Core {
         if let Some(peer) = self.peers.get(address) {
             return Ok(peer);
         }
-        self.peers.make_room(self.settings.inbound.max_peers);
         self.check_peer(address, is_of_client || address.is_nowhere())?;
         let (inputs, receiver) = mpsc::channel(INPUTS);
         let bits = self.entropy.draw();
         let made = Arc::new(Peer::new(address.clone(), &self.settings, Some(inputs), bits));
-        let (peer, is_new) = self.peers.add(made);
+        // `made` stands in for the driver, or another thread would take the peer for unused.
+        let (peer, is_new) = self.peers.add(Arc::clone(&made));
         if is_new {
             let machine = Association::new(
                 self.settings.association.clone(),
@@ -42,7 +42,7 @@ impl Core {
                 address.clone(),
                 self.entropy.draw(),
             );
-            let driver = Driver::new(Arc::clone(self), Arc::clone(&peer), machine, receiver);
+            let driver = Driver::new(Arc::clone(self), made, machine, receiver);
             let span = tracing::info_span!("association", peer = %address);
             self.tasks.spawn_driver(driver.run().instrument(span));
             if self.tasks.closing.is_cancelled() {
@@ -79,7 +79,7 @@ impl Core {
             return Err(ResolveError::UnknownScheme { scheme: address.scheme().to_owned() });
         }
         // Clients that take all places must not keep the members of a cluster apart.
-        if self.peers.len() > limit && (is_client || self.peers.has_nodes(limit / 2)) {
+        if !self.peers.make_room(limit) && (is_client || self.peers.has_nodes(limit / 2)) {
             return Err(ResolveError::TooManyPeers { limit });
         }
         Ok(())
@@ -129,5 +129,39 @@ mod tests {
             }
         }
         assert_eq!(let_in, "ccll--n-n--");
+    }
+
+    async fn with_places(max_peers: usize) -> Node {
+        let mut settings = Settings::local();
+        settings.inbound.max_peers = max_peers;
+        let node = Node::builder("Test").listen("mem://full:1").settings(settings);
+        node.transport(InProcessNetwork::new()).start().await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_peer_is_in_use_before_its_driver_has_run() {
+        let node = with_places(1).await;
+        let _first = node.resolve("mem://Test@first:1/user/a").unwrap();
+        let second = node.resolve("mem://Test@second:1/user/a");
+        assert!(matches!(second, Err(ResolveError::TooManyPeers { .. })), "{second:?}");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+    async fn many_that_come_at_once_get_the_places_of_those_that_are_gone() {
+        let node = with_places(64).await;
+        let mut callers = tokio::task::JoinSet::new();
+        for caller in 0..4 {
+            let core = Arc::clone(node.core());
+            callers.spawn(async move {
+                for port in 1..=2_000 {
+                    let address = format!("mem://Test@caller-{caller}:{port}").parse().unwrap();
+                    let peer = core.peer(&address).unwrap();
+                    tokio::task::yield_now().await;
+                    assert!(core.peers.get(&address).is_some_and(|it| Arc::ptr_eq(&it, &peer)));
+                }
+            });
+        }
+        callers.join_all().await;
+        assert!(node.core().peers.len() <= 1 + 64 + 4);
     }
 }

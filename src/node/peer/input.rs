@@ -1,5 +1,6 @@
 //! The inputs of an association's driver: from links, the cluster, and the node when it stops.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -18,8 +19,8 @@ use crate::wire::FrameDecoder;
 /// An input of an association's driver.
 #[derive(Debug)]
 pub(crate) enum Input {
-    /// The peer dialled this node and said Hello.
-    Accepted(AcceptedLink),
+    /// The peer dialled this node and said Hello. It counts as in use until its link does that.
+    Accepted(AcceptedLink, Arc<Peer>),
     /// A dial has ended.
     Dialled { link: LinkId, result: Result<Link, DialError> },
     /// A link brought a control PDU; `done` is dropped once it has been handled.

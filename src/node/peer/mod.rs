@@ -528,5 +528,5 @@ fn append(pdu: &ControlPdu, out: &mut Vec<u8>) {
     }
 }
 
-/// The references to a peer that nobody uses: one of the table of peers, two of its driver.
-const REFS_WHEN_UNUSED: usize = 3;
+/// The references to a peer that nobody uses: one of the table of peers, one of its driver.
+const REFS_WHEN_UNUSED: usize = 2;

@@ -85,8 +85,21 @@ impl PeerTable {
 
     /// Returns every peer but this node itself, sorted by address.
     pub(crate) fn remote(&self) -> Vec<Arc<Peer>> {
-        let peers = self.by_address.iter().map(|entry| Arc::clone(entry.value()));
-        let mut peers: Vec<_> = peers.filter(|peer| peer.inputs.is_some()).collect();
+        self.sorted(|_| true)
+    }
+
+    /// Returns those of them that have a link: thousands that are gone may be remembered.
+    pub(crate) fn linked(&self) -> Vec<Arc<Peer>> {
+        self.sorted(|peer| peer.view().up_since.is_some())
+    }
+
+    fn sorted(&self, counts: fn(&Peer) -> bool) -> Vec<Arc<Peer>> {
+        let mut peers = Vec::new();
+        for peer in &self.by_address {
+            if peer.inputs.is_some() && counts(&peer) {
+                peers.push(Arc::clone(&peer));
+            }
+        }
         peers.sort_unstable_by(|one, other| one.address.cmp(&other.address));
         peers
     }
@@ -106,22 +119,23 @@ impl PeerTable {
         }
     }
 
-    /// Forgets one unused peer if there are more than `limit`. Otherwise addresses that called
-    /// once, or that a caller made up, would keep new peers out for ever.
-    pub(crate) fn make_room(&self, limit: usize) {
-        if self.len() <= limit {
-            return;
-        }
+    /// Forgets unused peers until there is room for one more, and returns whether there is.
+    /// Otherwise addresses that called once, or that a caller made up, would keep new peers out for
+    /// ever.
+    pub(crate) fn make_room(&self, limit: usize) -> bool {
         let unused = |entry: &RefMulti<'_, Address, Arc<Peer>>| entry.value().is_unused();
         let is_quarantined = |peer: &Peer| peer.view().state == AssociationState::Quarantined;
-        // Quarantined peers are forgotten last.
         let peers = || self.by_address.iter();
-        let first = peers().find(|entry| unused(entry) && !is_quarantined(entry.value()));
-        let first = first.map(|entry| entry.key().clone());
-        let last = || peers().find(unused).map(|entry| entry.key().clone());
-        if let Some(address) = first.or_else(last) {
+        // Other threads may take the place, or begin to use the peer that was chosen.
+        while self.len() > limit {
+            // Quarantined peers are forgotten last.
+            let first = peers().find(|entry| unused(entry) && !is_quarantined(entry.value()));
+            let first = first.map(|entry| entry.key().clone());
+            let last = || peers().find(unused).map(|entry| entry.key().clone());
+            let Some(address) = first.or_else(last) else { return false };
             self.forget(&address);
         }
+        true
     }
 
     /// Forgets a peer if nobody uses it.

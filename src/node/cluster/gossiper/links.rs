@@ -88,10 +88,10 @@ impl Gossiper {
     /// kept out, and strangers with which no message has passed; and notes those that were removed.
     pub(super) fn note_traffic(&mut self) {
         let before = std::mem::take(&mut self.heard);
-        for peer in self.core.peers.remote() {
+        for peer in self.core.peers.linked() {
             let node = {
                 let view = peer.view();
-                view.peer.clone().filter(|_| view.up_since.is_some() && !view.is_outsider())
+                view.peer.clone().filter(|_| !view.is_outsider())
             };
             let (Some(node), heard) = (node, peer.heard_at()) else { continue };
             if self.machine.phase() == Phase::Member && self.machine.gossip().has_tombstone(&node) {
