@@ -45,6 +45,7 @@
 //! | a member that accuses all others | `hostile::a_member_that_accuses_all_others_goes_alone` |
 //! | PDUs cut short, garbled or oversized | `hostile::pdus_cut_short_or_too_long_are_ignored` |
 //! | paused processes: one, all, until it was removed | `crashes::short_pauses_…`, `a_pause_of_all_…`, `clocks::a_member_paused_…` |
+//! | paused processes that wake when all who have removed them are gone | `sleepers` |
 //! | wall clocks that differ; monotonic ones jump by pauses only | `clocks::wall_clocks_that_are_years_apart_do_no_harm` |
 
 #[path = "cluster_simulation/centres.rs"]
@@ -73,6 +74,8 @@ mod orders;
 mod partitions;
 #[path = "cluster_simulation/reunion.rs"]
 mod reunion;
+#[path = "cluster_simulation/sleepers.rs"]
+mod sleepers;
 #[path = "cluster_simulation/strangers.rs"]
 mod strangers;
 #[path = "../common/words.rs"]

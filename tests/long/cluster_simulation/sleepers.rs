@@ -1,0 +1,84 @@
+//! Fewer than half of the members stand still until they are removed, and all who knew that are
+//! started anew or give way to others. However the sleepers wake, they are no cluster.
+
+use tellwire::membership::machine::Phase;
+use tellwire::membership::member::MemberStatus;
+use tellwire::testkit::cluster::{SimCluster, Start};
+
+use crate::reunion::{check, reunited};
+use crate::{Run, draw, formed, millis, secs, status, wait};
+
+#[test]
+fn those_that_were_removed_in_their_sleep_never_go_on_by_themselves() {
+    check("those_that_were_removed_in_their_sleep_never_go_on_by_themselves", |cluster| {
+        let nodes = draw(cluster, 3..=9);
+        formed(cluster, nodes)?;
+        let mut awake: Vec<u16> = (1..=nodes).collect();
+        cluster.rng().shuffle(&mut awake);
+        let count = draw(cluster, 1..=(nodes - 1) / 2);
+        let mut sleepers = awake.split_off(usize::from(nodes - count));
+        for sleeper in &sleepers {
+            wait(cluster, 0..=4_000)?;
+            cluster.pause(*sleeper);
+        }
+        // Links end before the word of a removal could wait in them.
+        let pairs = sleepers.iter().flat_map(|sleeper| awake.iter().map(|it| (*sleeper, *it)));
+        let pairs = Vec::from_iter(pairs);
+        pairs.iter().for_each(|(sleeper, other)| cluster.cut(*sleeper, *other));
+        cluster.run_for(secs(50))?;
+        replace(cluster, &mut awake)?;
+        pairs.iter().for_each(|(sleeper, other)| cluster.mend(*sleeper, *other));
+
+        cluster.rng().shuffle(&mut sleepers);
+        for sleeper in &sleepers {
+            // From nobody, from all that are awake, or from everybody.
+            let cut_from = [&[][..], &awake, &[&awake[..], &sleepers].concat()]
+                [usize::from(draw(cluster, 0..=2))]
+            .to_vec();
+            cluster.resume(*sleeper);
+            let [before, after] = [300, 4_000].map(|most| u64::from(draw(cluster, 0..=most)));
+            stay_out(cluster, &sleepers, before)?;
+            cut_from.iter().filter(|it| *it != sleeper).for_each(|it| cluster.cut(*sleeper, *it));
+            stay_out(cluster, &sleepers, after)?;
+        }
+        stay_out(cluster, &sleepers, 60_000)?;
+        reunited(cluster)
+    });
+}
+
+/// Has each node crash or leave, one after the other, and another one take its place. All but the
+/// first may have other addresses, which no sleeper knows.
+fn replace(cluster: &mut SimCluster, awake: &mut [u16]) -> Run {
+    for place in 0..awake.len() {
+        let node = awake[place];
+        let seeds = Vec::from_iter(awake.iter().copied().filter(|it| *it != node));
+        let how = draw(cluster, 0..=if place == 0 { 1 } else { 2 });
+        if how > 0 {
+            cluster.leave(node, node);
+            cluster.run_for(secs(15))?;
+            cluster.crash(node);
+        }
+        awake[place] = if how == 2 { node + 20 } else { node };
+        cluster.restart(awake[place], Start::default(), &seeds);
+        let is_up = |it: &SimCluster| status(it, seeds[0], awake[place]) == Some(MemberStatus::Up);
+        cluster.run_until("the next one is up", secs(60), is_up)?;
+        cluster.run_for(secs(5))?;
+    }
+    Ok(())
+}
+
+/// Lets time pass, in which no sleeper may be in a cluster of sleepers alone.
+fn stay_out(cluster: &mut SimCluster, sleepers: &[u16], time: u64) -> Run {
+    for _ in 0..time.div_ceil(100) {
+        cluster.run_for(millis(100))?;
+        let goes_on = |node: &u16| {
+            let Some(membership) = cluster.membership(*node) else { return false };
+            let mut members = membership.gossip().members();
+            membership.phase() == Phase::Member
+                && members.all(|it| sleepers.contains(&it.node().address().port()))
+        };
+        let is_out = !sleepers.iter().any(goes_on);
+        cluster.require("no sleeper goes on without those that have removed it", is_out)?;
+    }
+    Ok(())
+}
