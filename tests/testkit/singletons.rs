@@ -358,6 +358,30 @@ async fn it_stops_at_once_when_its_process_has_stood_still_and_hears_nobody() {
     runs_on(&only, 0..1).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn it_does_not_start_by_what_members_have_said_before_its_process_stood_still() {
+    for later in (0..16).map(|halves| Duration::from_millis(500 * halves)) {
+        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+        let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
+        network.members().all_up(3).await;
+        let books = Arc::<Books>::default();
+        let singletons = Vec::from_iter(network.nodes().iter().map(|node| offer(node, &books)));
+        let first = runs_on(&singletons, 0..3).await;
+        let rest = Vec::from_iter((0..3).filter(|node| *node != first));
+        network.isolate(first).unwrap();
+        while network.node(rest[0]).unwrap().cluster().members().len() > 2 {
+            sleep(Duration::from_millis(100)).await;
+        }
+        // The next one waits for the dead, and has the word of the third by some moment of that.
+        sleep(later).await;
+        network.cut(rest[0], rest[1]).unwrap();
+        tokio::time::advance(Duration::from_secs(40)).await;
+        let last = books.last.load(Ordering::SeqCst);
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(books.last.load(Ordering::SeqCst), last, "{later:?} after the removal");
+    }
+}
+
 /// Takes so many seconds for a message, and counts it.
 struct Slow(Only, Arc<AtomicU64>);
 

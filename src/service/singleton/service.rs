@@ -285,7 +285,7 @@ impl Task {
                 changed = view.changed(), if has_cluster => has_cluster = changed.is_ok(),
                 _ = tick.tick() => {}
             }
-            self.end_after_standstill().await;
+            self.end_after_standstill(&mut steps).await;
             self.end_with_node().await;
             self.note_stray();
             let facts = self.facts();
@@ -320,21 +320,22 @@ impl Task {
         }
     }
 
-    /// Ends what runs here if this process has stood still for so long that it may run elsewhere.
-    /// It begins anew only when all members have agreed.
-    async fn end_after_standstill(&mut self) {
-        if self.actor.is_some() && self.has_stood_still(LOOK_EVERY) {
+    /// Ends what runs here, or is about to, if this process has stood still for so long that it may
+    /// run elsewhere. It begins only when all members have agreed anew.
+    async fn end_after_standstill(&mut self, steps: &mut Vec<Step>) {
+        if self.has_stood_still(LOOK_EVERY) {
+            steps.retain(|step| !matches!(step, Step::Start { .. }));
             self.carry_out(Step::Stop { at_once: true, why: STOOD_STILL }).await;
         }
     }
 
     /// Returns whether so much more than the time of a wait has passed since the last look, and
-    /// logs it. Each wait of the task is followed by this while something runs here.
+    /// logs it if that ends a run. Each wait of the task is followed by this.
     fn has_stood_still(&mut self, wait: Duration) -> bool {
         let stood = now().saturating_duration_since(std::mem::replace(&mut self.looked, now()));
         let is_long = |limit| stood > limit + wait;
         let has = self.singletons.cluster.time_to_be_downed().is_some_and(is_long);
-        if has {
+        if has && self.run.is_some() {
             tracing::warn!(singleton = self.plan.name, ?stood, "{STOOD_STILL}, so it stops here");
         }
         has
@@ -408,12 +409,16 @@ impl Task {
     /// Begins or ends with the lease.
     async fn heard_of_lease(&mut self, news: News) {
         match (news, self.begins.take()) {
-            (News::Taken { number: of_lease }, Some(number)) => self.start_run(number, of_lease),
+            (News::Taken { number: of_lease }, Some(number))
+                if !self.has_stood_still(LOOK_EVERY) =>
+            {
+                self.start_run(number, of_lease);
+            }
             (News::Refused { why }, _) => {
                 self.failure = Some(why);
                 self.stopped();
             }
-            (News::Taken { .. }, None) => self.stopped(),
+            (News::Taken { .. }, _) => self.stopped(),
             (News::Away { why }, _) => self.failure = Some(why),
             (News::Back, _) => self.failure = None,
             (News::Lost, _) => {
