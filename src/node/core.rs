@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use litemap::LiteMap;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -66,6 +67,8 @@ pub(crate) struct Core {
     /// The rate limit of log lines that peers can cause.
     pub(crate) log: LogLimit,
     pub(crate) peers: PeerTable,
+    /// Where links cannot be accepted at present, and why.
+    pub(crate) accept_faults: Mutex<LiteMap<Endpoint, String>>,
     pub(crate) tasks: Tasks,
 }
 
@@ -125,6 +128,7 @@ impl Core {
             sink: parts.sink,
             gossip: parts.gossip,
             peers: PeerTable::new(own),
+            accept_faults: Mutex::default(),
             tasks: Tasks::new(runtime),
         })
     }

@@ -29,7 +29,7 @@ pub enum ResolveError {
         theirs: String,
     },
     /// This node knows as many peers as it may (`inbound.max_peers`).
-    #[error("this node knows {limit} peers, as many as it may (`inbound.max_peers`)")]
+    #[error("this node knows {limit} peers or more, and takes no other (`inbound.max_peers`)")]
     TooManyPeers {
         /// The bound.
         limit: usize,

@@ -18,6 +18,7 @@ mod link;
 pub(crate) mod losses;
 pub(crate) mod mailbox;
 pub(crate) mod observers;
+pub(crate) mod open_files;
 mod opening;
 mod outbox;
 pub(crate) mod peer;

@@ -4,7 +4,6 @@
 //! silence costs its sender nothing, and would keep everybody else out. If one host has most of
 //! them, it is one of these, or a host that dials fast enough would leave nobody the time to speak.
 
-use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -54,19 +53,6 @@ pub(crate) struct Seat {
     #[cfg(feature = "page")]
     host: u64,
     lost: CancellationToken,
-}
-
-/// Lowers a number of seats, with what it is called, to a quarter of the files that this process
-/// may open, where the system tells: they would run out before anybody gives way.
-pub(crate) fn within_open_files(limit: (usize, &'static str)) -> (usize, &'static str) {
-    let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
-    let files = limits
-        .split_once("Max open files")
-        .and_then(|(_, rest)| rest.trim_start().split_once(' ')?.0.parse::<usize>().ok());
-    match files.map(|files| files.div_ceil(4)) {
-        Some(most) if most < limit.0 => (most, "a quarter of the open files (`ulimit -n`)"),
-        _ => limit,
-    }
 }
 
 impl Seats {

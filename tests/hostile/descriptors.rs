@@ -49,6 +49,29 @@ async fn silent_links_leave_a_node_its_descriptors() {
     child.end();
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn clients_leave_a_node_descriptors_for_other_nodes() {
+    let mut child = Starved::start(64);
+    let (path, mut clients) = (format!("{}/user/echo", child.address), Vec::new());
+    let note = crate::Note { text: "are you there?".to_owned() };
+    let system = child.address.parse::<tellwire::Address>().expect("an address");
+    let refusal = loop {
+        let client = Node::builder(system.system()).client().codecs(crate::HOSTILE);
+        let client = client.start().await.expect("a client");
+        let echo = client.resolve(&path).expect("a path");
+        match echo.ask_if_up::<_, crate::Note>(&note, PATIENCE).await {
+            Ok(_) => clients.push(client),
+            Err(error) => break error.to_string(),
+        }
+    };
+    assert!(refusal.contains("`ulimit -n`") && clients.len() > 32, "{}: {refusal}", clients.len());
+    let healthy = Healthy::start().await;
+    let echo = healthy.0.resolve(&path).expect("a path");
+    assert_eq!(echo.ask_if_up(&note, PATIENCE).await, Ok(note));
+    child.end();
+}
+
 #[cfg(all(target_os = "linux", feature = "page"))]
 #[tokio::test]
 async fn open_pages_leave_room_to_an_orchestrator_however_few_descriptors_there_are() {

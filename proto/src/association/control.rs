@@ -254,7 +254,7 @@ pub enum Refusal {
     #[error("the node is shutting down")]
     Stopping,
     /// The refusing node knows as many peers as it may.
-    #[error("the node knows as many peers as it may (`inbound.max_peers`)")]
+    #[error("the node knows as many peers as it may (`inbound.max_peers`, or `ulimit -n`)")]
     TooManyPeers,
     /// A live node at another address has the same uid.
     #[error("a live node at another address has the same uid")]
@@ -287,8 +287,8 @@ impl Refusal {
         match self {
             // A node refuses so, too, whoever has an address that it could not dial.
             Self::TooManyPeers if peer.scheme() != own.scheme() => format!(
-                "the node has no transport for `{}`, the scheme of the one that dials, or no room for \
-                 another peer (`inbound.max_peers`)",
+                "the node either has no transport for `{}`, the scheme of the one that dials, or no \
+                 room for another peer (`inbound.max_peers`, `ulimit -n`): its log says which",
                 own.scheme()
             ),
             Self::OwnAddress => format!(

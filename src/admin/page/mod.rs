@@ -36,7 +36,8 @@ use super::answer::{is_ready, why_not_ready};
 use super::figures::{figures, prometheus};
 use crate::membership::Phase;
 use crate::node::observers::LogLimit;
-use crate::node::seats::{Seat, Seats, within_open_files};
+use crate::node::open_files::within_open_files;
+use crate::node::seats::{Seat, Seats};
 use crate::node::{Node, NodeBuilder, StartError, WeakNode};
 
 impl NodeBuilder {

@@ -19,16 +19,18 @@ use super::refuse::{
 };
 use crate::address::Address;
 use crate::association::control::{Hello, Refusal, VERSION};
+use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::error::ResolveError;
 use crate::node::link::doubt::Doubt;
 use crate::node::link::{HANDSHAKE_LIMIT, proof};
-use crate::node::observers::{Counters, LogLimit};
+use crate::node::observers::{Counters, LogLimit, log_over};
+use crate::node::open_files::{are_kept_from_client, within_open_files};
 use crate::node::peer::Peer;
 use crate::node::peer::input::{
     AcceptedLink, Input, LinkReader, LinkWriter, NewLink, Shown, check_names, listed,
 };
-use crate::node::seats::{Seat, Seats, within_open_files};
+use crate::node::seats::{Seat, Seats};
 use crate::transport::{Link, Listener, PeerNames, SPEAKS_TLS, TransportError, with_causes};
 use crate::wire::FrameDecoder;
 
@@ -44,10 +46,18 @@ pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: B
     let closing = core.tasks.closing.clone();
     let mut pause = SHORTEST_PAUSE;
     let log = LogLimit::each_minute(core.settings.observe.log_lines_per_second);
+    // When accepting has last failed, until that is over.
+    let mut failed_at = None;
     loop {
         // Biased: a closing node accepts no more links.
         let accepted = tokio::select! { biased;
             () = closing.cancelled() => return,
+            () = sleep_until(failed_at.map(|at| at + FAILS_FOR)) => {
+                failed_at = None;
+                core.accept_faults.lock().remove(listener.endpoint());
+                log_over(&format!("links are accepted at {} again", listener.endpoint()));
+                continue;
+            }
             accepted = listener.accept() => accepted,
         };
         match accepted {
@@ -59,10 +69,12 @@ pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: B
             }
             Err(TransportError::Closed) => return,
             Err(error) => {
+                let (at, why) = (listener.endpoint(), with_causes(&error));
                 if let Some(held_back) = log.admit() {
-                    let (at, why) = (listener.endpoint(), with_causes(&error));
                     tracing::error!(%at, why, held_back, "accepting failed; trying again");
                 }
+                core.accept_faults.lock().insert(at.clone(), why);
+                failed_at = Some(now());
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(LONGEST_PAUSE);
             }
@@ -205,16 +217,11 @@ fn is_of_other_client(core: &Core, address: &Address, shown: &PeerNames) -> bool
 }
 
 async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
-    let is_of_client = accepted.new.peer_names.as_ref().is_some_and(PeerNames::are_of_client);
-    let peer = match core.peer_as(accepted.hello.from.address(), is_of_client) {
+    let peer = match place_for(&core, &accepted) {
         Ok(peer) => peer,
-        Err(error) => {
-            let refusal = match error {
-                ResolveError::Stopped => Refusal::Stopping,
-                _ => Refusal::TooManyPeers,
-            };
+        Err((refusal, why)) => {
             let AcceptedLink { hello, mut new, .. } = accepted;
-            let why = with_caller(&core, &hello, new.caller.as_deref().unwrap_or_default(), &error);
+            let why = with_caller(&core, &hello, new.caller.as_deref().unwrap_or_default(), &why);
             report(&core, Some(&hello), &refusal, why);
             return tell_refusal(&core, &mut new.writer, refusal).await;
         }
@@ -223,6 +230,23 @@ async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
     if inputs.send(Input::Accepted(accepted, Arc::clone(&peer))).await.is_err() {
         tracing::debug!(peer = %peer.address, "a link for an association that has ended");
     }
+}
+
+/// Returns the peer that a link is for, or why there is no place for it.
+fn place_for(core: &Arc<Core>, accepted: &AcceptedLink) -> Result<Arc<Peer>, (Refusal, String)> {
+    let AcceptedLink { hello, new, .. } = accepted;
+    let is_of_client = new.peer_names.as_ref().is_some_and(PeerNames::are_of_client);
+    let takes_file = !matches!(hello.to.scheme(), "quic" | "mem");
+    if (is_of_client || hello.from.address().is_nowhere())
+        && takes_file
+        && are_kept_from_client(core.peers.len(), new.is_local)
+    {
+        return Err((Refusal::TooManyPeers, FEW_FILES.to_owned()));
+    }
+    core.peer_as(hello.from.address(), is_of_client).map_err(|error| match error {
+        ResolveError::Stopped => (Refusal::Stopping, error.to_string()),
+        _ => (Refusal::TooManyPeers, error.to_string()),
+    })
 }
 
 /// Notes that this node has dialled itself under another name. The uid tells that from another node
@@ -237,3 +261,53 @@ fn note_own_dial(core: &Core, hello: &Hello) {
 const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
 /// The longest wait after an accept error.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// The time without a further error after which accepting works again: while files are short, it
+/// succeeds whenever one is closed.
+const FAILS_FOR: Duration = Duration::from_secs(5);
+/// Why a client is refused that the table of peers has room for.
+const FEW_FILES: &str = "this node keeps the last files that it may open for nodes (`ulimit -n`)";
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+    use crate::Node;
+    use crate::address::Endpoint;
+    use crate::transport::InProcessNetwork;
+
+    #[derive(Debug)]
+    struct Failing(Endpoint, Arc<AtomicBool>);
+
+    #[async_trait::async_trait]
+    impl Listener for Failing {
+        fn endpoint(&self) -> &Endpoint {
+            &self.0
+        }
+
+        async fn accept(&mut self) -> Result<Link, TransportError> {
+            if !self.1.load(Ordering::Relaxed) {
+                std::future::pending::<()>().await;
+            }
+            let source = std::io::Error::other("too many open files");
+            Err(TransportError::Unreachable { endpoint: self.0.clone(), source })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_accepts_no_links_says_why_for_as_long_as_that_lasts() {
+        let node = Node::builder("Test").listen("mem://ada:1").seeds(["mem://ada:1"]);
+        let node = node.transport(InProcessNetwork::new()).start().await.unwrap();
+        node.cluster().when_up().await.unwrap();
+        let (core, fails) = (node.core(), Arc::new(AtomicBool::new(true)));
+        let listener = Box::new(Failing("mem://ada:2".parse().unwrap(), Arc::clone(&fails)));
+        tokio::spawn(run(Arc::clone(core), handshakes(core), listener));
+        for is_failing in [true, false] {
+            fails.store(is_failing, Ordering::Relaxed);
+            tokio::time::sleep(2 * FAILS_FOR).await;
+            let said = node.cluster().explain().await.unwrap().problems();
+            let is_said = matches!(&said[..], [it] if it.contains("too many open files"));
+            assert!(if is_failing { is_said } else { said.is_empty() }, "{said:?}");
+        }
+    }
+}

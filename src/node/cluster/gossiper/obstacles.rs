@@ -28,6 +28,9 @@ impl Gossiper {
             forms_in.take_if(|_| obstacle.is_some());
         }
         explanation.remarks.extend(obstacle);
+        for (_, why) in &*self.core.accept_faults.lock() {
+            explanation.remarks.push(format!("{} accepts no links: {why}", self.core.address()));
+        }
         explanation.remarks.extend(self.one_way.remark(&self.core));
         explanation.remarks.extend(advice(&self.core, explanation.joining.as_ref()));
         explanation.remarks.extend(concerns(&self.core, &explanation));
