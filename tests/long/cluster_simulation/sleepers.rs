@@ -31,15 +31,14 @@ fn those_that_were_removed_in_their_sleep_never_go_on_by_themselves() {
 
         cluster.rng().shuffle(&mut sleepers);
         for sleeper in &sleepers {
-            // From nobody, from all that are awake, or from everybody.
-            let cut_from = [&[][..], &awake, &[&awake[..], &sleepers].concat()]
-                [usize::from(draw(cluster, 0..=2))]
-            .to_vec();
+            // It wakes cut off from nobody, from all that are awake, or from everybody.
+            let sides = usize::from(draw(cluster, 0..=2));
+            for other in [&awake, &sleepers].into_iter().take(sides).flatten() {
+                cluster.cut(*sleeper, *other);
+            }
             cluster.resume(*sleeper);
-            let [before, after] = [300, 4_000].map(|most| u64::from(draw(cluster, 0..=most)));
-            stay_out(cluster, &sleepers, before)?;
-            cut_from.iter().filter(|it| *it != sleeper).for_each(|it| cluster.cut(*sleeper, *it));
-            stay_out(cluster, &sleepers, after)?;
+            let until_next = draw(cluster, 0..=6_000);
+            stay_out(cluster, &sleepers, until_next.into())?;
         }
         stay_out(cluster, &sleepers, 60_000)?;
         reunited(cluster)
