@@ -375,8 +375,8 @@ async fn it_does_not_start_by_what_members_have_said_before_its_process_stood_st
         // The next one waits for the dead, and has the word of the third by some moment of that.
         sleep(later).await;
         network.cut(rest[0], rest[1]).unwrap();
-        tokio::time::advance(Duration::from_secs(40)).await;
         let last = books.last.load(Ordering::SeqCst);
+        tokio::time::advance(Duration::from_secs(40)).await;
         sleep(Duration::from_secs(3)).await;
         assert_eq!(books.last.load(Ordering::SeqCst), last, "{later:?} after the removal");
     }
