@@ -97,7 +97,11 @@ impl Losses {
         self.observers.refused_by_peer(reason, count, || {
             let mut letter = DeadLetter::new(reason);
             letter.target = target.parse().and_then(|path: ActorPath| path.at(&peer.address)).ok();
-            letter.manifest = Some(manifest);
+            if target.is_empty() && manifest.is_empty() {
+                letter.detail = Some("for other paths or types: the peer has each".into());
+            } else {
+                letter.manifest = Some(manifest);
+            }
             letter.peer = Some(peer.address.clone());
             letter.count = count;
             letter.refused_by = Some(peer.address.clone());

@@ -123,9 +123,10 @@ pub enum ControlPdu {
         reason: Reason,
         /// How many tells.
         count: u64,
-        /// The local path that the first of them was for.
+        /// The local path that they were for; empty in a sum for many, where earlier versions name
+        /// the first.
         target: String,
-        /// The `codec:manifest` name of the first of them.
+        /// Their `codec:manifest` name, or empty likewise.
         manifest: String,
     },
     /// What the sender's registry accepts, in parts behind an Activate. It comes before any user's

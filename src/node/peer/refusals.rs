@@ -21,13 +21,19 @@ pub(crate) struct Refusals {
 }
 
 /// Refusals since the peer was last told, which have the reason and the names in common. If there
-/// are too many sums, one has others for its reason as well.
+/// are too many sums, the rest of each reason is one without names.
 #[derive(Debug)]
 struct Sum {
     reason: Reason,
     count: u64,
     target: String,
     manifest: String,
+}
+
+impl Sum {
+    fn names(&self) -> (&str, &str) {
+        (&self.target, &self.manifest)
+    }
 }
 
 impl Refusals {
@@ -44,15 +50,20 @@ impl Refusals {
     }
 
     fn add_all(&mut self, count: u64, reason: Reason, target: &str, manifest: &str) {
-        let is_same = |sum: &Sum| (&*sum.target, &*sum.manifest) == (target, manifest);
-        let is_full = self.sums.len() >= MOST_SUMS;
-        let mut of_reason = self.sums.iter_mut().filter(|sum| sum.reason == reason);
-        let first = if is_full { of_reason.next() } else { None };
-        if let Some(sum) = of_reason.find(|sum| is_same(sum)).or(first) {
+        let (mut names, mut has_reason, mut is_known) = ((target, manifest), false, false);
+        for sum in self.sums.iter().filter(|sum| sum.reason == reason) {
+            (has_reason, is_known) = (true, is_known || sum.names() == names);
+        }
+        if self.sums.len() + 1 >= MOST_SUMS && has_reason && !is_known {
+            names = ("", "");
+        }
+        if let Some(sum) =
+            self.sums.iter_mut().find(|it| (it.reason, it.names()) == (reason, names))
+        {
             sum.count += count;
             return;
         }
-        let (target, manifest) = (target.to_owned(), manifest.to_owned());
+        let (target, manifest) = (names.0.to_owned(), names.1.to_owned());
         self.sums.push(Sum { reason, count, target, manifest });
     }
 
@@ -90,13 +101,13 @@ impl Refusals {
 
 /// The shortest time between two reports to a peer.
 const TELL_EVERY: Duration = Duration::from_millis(100);
-/// Sums in one report; each reason has one, however many there are.
+/// Sums in one report; each reason can have two, however many there are.
 const MOST_SUMS: usize = 16;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::NodeBuilder;
+    use crate::node::{NodeBuilder, Observed};
     use crate::transport::InProcessNetwork;
     use crate::{Node, Settings};
 
@@ -139,6 +150,28 @@ mod tests {
         };
         let counts: Vec<u64> = refusals.due(Instant::now()).map(count).collect();
         assert_eq!((counts.len(), counts.iter().sum()), (MOST_SUMS + 1, 1_001));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_dead_letter_of_a_sender_names_a_path_for_tells_to_others() {
+        let net = InProcessNetwork::new();
+        let ada = builder(&net, "ada").start().await.unwrap();
+        let bob = builder(&net, "bob").start().await.unwrap();
+        let (mut letters, mut counts) = (bob.dead_letters(), (0, 0));
+        for number in 0..50 {
+            bob.resolve(ada.path(&format!("/user/{number}"))).unwrap().tell(&1_u64).unwrap();
+        }
+        while counts.0 + counts.1 < 50 {
+            let Some(Observed::Item(letter)) = letters.next().await else { panic!("a letter") };
+            if letter.target.is_some() {
+                assert_eq!(letter.count, 1, "{letter}");
+                counts.0 += 1;
+            } else {
+                assert!(letter.manifest.is_none() && letter.to_string().contains("other paths"));
+                counts.1 += letter.count;
+            }
+        }
+        assert!(counts.0 >= 15 && counts.1 > 0, "{counts:?}");
     }
 
     fn builder(net: &InProcessNetwork, name: &str) -> NodeBuilder {
