@@ -568,6 +568,14 @@ impl fmt::Display for Forecast {
         write!(f, "downing decides in {}: ", seconds(self.due_in))?;
         match &self.by {
             Some(leader) => write!(f, "{leader} will ")?,
+            None if self.decision == Decision::DownSelf => {
+                return write!(
+                    f,
+                    "this node will down itself, because by then {}; so will each other one, \
+                     unless enough of them could be reached all the time",
+                    self.cause
+                );
+            }
             None => write!(f, "every node will ")?,
         }
         write!(f, "{} ({}), because by then {}", self.decision, list(&self.nodes), self.cause)

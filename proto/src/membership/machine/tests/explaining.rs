@@ -4,8 +4,8 @@ use super::{
     Address, DetectorSettings, KeepMajority, Phase, Profile, SECOND, Uid, UniqueAddress, World,
     address, seeds, settings, unique,
 };
-use crate::membership::downing::StaticQuorum;
-use crate::membership::explain::{Island, IslandOutlook, SilentSeed, out_of_reach};
+use crate::membership::downing::{Cause, Decision, StaticQuorum};
+use crate::membership::explain::{Forecast, Island, IslandOutlook, SilentSeed, out_of_reach};
 use crate::membership::settings::Islands;
 
 /// Returns for each node about whom each of its lines is, after a while in which nothing is decided
@@ -461,4 +461,11 @@ fn a_member_that_leaves_goes_on_missing_one_whose_other_accusers_are_declared_de
     assert_eq!(world.phase(3), Phase::Exiting);
     let state = world.nodes[&3].state();
     assert!(state.unreachable().iter().any(|it| *it.address() == address(2)), "{state:?}");
+}
+
+#[test]
+fn a_node_that_is_to_end_an_unrest_by_going_says_that_all_may() {
+    let (decision, cause, due_in) = (Decision::DownSelf, Cause::Unstable, super::SECOND);
+    let forecast = Forecast { due_in, decision, cause, nodes: Vec::new(), by: None }.to_string();
+    assert!(forecast.contains("will down itself") && forecast.contains("each other"), "{forecast}");
 }
