@@ -49,6 +49,7 @@ const ROOMS: &[(&str, u8)] = &[
     ("error", 0),
     ("observers", 1),
     ("schedule", 1),
+    ("open_files", 1),
     ("seats", 2),
     ("outbox", 2),
     ("ask", 3),

@@ -59,7 +59,7 @@ impl Driver {
     /// Runs the association until it has stopped: takes inputs, carries actions out and keeps the
     /// timer.
     pub(crate) async fn run(mut self) {
-        // No copy of the peer is made here: by their number it counts as used, also before this runs.
+        // The peer is not cloned here: by its references it counts as used, also before this runs.
         while !self.has_stopped {
             let timer = self.timer();
             // Biased: the end of the node comes first. Reports of the links come before demand and

@@ -159,7 +159,7 @@ mod tests {
         let bob = builder(&net, "bob").start().await.unwrap();
         let (mut letters, mut counts) = (bob.dead_letters(), (0, 0));
         for number in 0..50 {
-            bob.resolve(ada.path(&format!("/user/{number}"))).unwrap().tell(&1_u64).unwrap();
+            bob.resolve(ada.path(format!("/user/{number}"))).unwrap().tell(&1_u64).unwrap();
         }
         while counts.0 + counts.1 < 50 {
             let Some(Observed::Item(letter)) = letters.next().await else { panic!("a letter") };
