@@ -458,8 +458,16 @@ impl Membership {
                 uncounted.push(node);
             }
         }
-        (!uncounted.is_empty() && !self.would_stay(&company))
-            .then(|| not_counted(&uncounted, "no member when its cluster ended"))
+        let lacks_own = company.len() > 1 && !counted.contains(self.own.address());
+        if uncounted.is_empty() && !lacks_own || self.would_stay(&company) {
+            return None;
+        }
+        let others = not_counted(&uncounted, "no member when its cluster ended");
+        Some(match (lacks_own, uncounted.is_empty()) {
+            (false, _) => others,
+            (true, true) => WITHOUT_ITSELF.to_owned(),
+            (true, false) => format!("{WITHOUT_ITSELF}; {others}"),
+        })
     }
 
     fn would_stay_in(&self, former: &View, company: &BTreeSet<Address>) -> bool {
@@ -528,6 +536,9 @@ fn has_counted(member: &Member, is_founding: bool) -> bool {
     (is_founding || member.up_number().is_some()) && member.status() != MemberStatus::Exiting
 }
 
+/// Why more than half may be there, and wait all the same.
+const WITHOUT_ITSELF: &str =
+    "it does not count itself: it was declared dead, or not up yet, while others could go on";
 /// Nodes that are asked in one round, at least.
 const ASKED_IN_A_ROUND: usize = 64;
 /// Rounds of questions for which an answer holds.

@@ -443,6 +443,29 @@ fn nodes_that_wait_say_whom_they_do_not_count_since_it_was_declared_dead_before(
 }
 
 #[test]
+fn a_node_that_waits_says_so_too_if_it_does_not_count_itself() {
+    let mut world = World::formed(&[1, 2, 3, 4, 5]);
+    world.cut_off(&[1, 2], &[3, 4, 5]);
+    world.run(7);
+    for nodes in [&[4, 2][..], &[5]] {
+        for n in nodes {
+            world.with(*n, |node, now| node.handle_down(now, &address(*n)).unwrap());
+        }
+        world.run(1);
+    }
+    [1, 3].into_iter().for_each(|n| world.crash(n));
+    world.heal();
+    for _ in 0..40 {
+        world.run(1);
+        super::restarting::renew(&mut world, 0);
+    }
+    for n in [2, 4, 5] {
+        let said = world.nodes[&n].explain(world.now).problems().concat();
+        assert!(world.phase(n) == Phase::Joining && said.contains("does not count"), "{n}: {said}");
+    }
+}
+
+#[test]
 fn a_member_that_leaves_goes_on_missing_one_whose_other_accusers_are_declared_dead() {
     let mut world = World::formed(&[1, 2, 3, 4, 5]);
     world.with(3, |node, now| node.handle_leave(now, &address(3)).unwrap());
