@@ -35,5 +35,5 @@ pub(super) fn home(node: &Node, kind: &str, key: &str) -> Result<Option<String>,
 /// # Errors
 /// [`AnyError::Key`].
 pub fn entity_at(kind: RemoteRef, key: &str) -> Result<RemoteRef, AnyError> {
-    figures::check(key).map(|()| kind.with_key(key.into()))
+    figures::check_key(key).map(|()| kind.with_key(key.into()))
 }

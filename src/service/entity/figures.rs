@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::kind::{Kind, PREFIX};
+pub(crate) use super::reference::check_key;
 use super::service::Kinds;
 use crate::address::Address;
 use crate::node::Node;
 use crate::node::core::Core;
 use crate::service::group::AnyError;
 use crate::service::state::service::States;
-use crate::wire::TEXT_LIMIT;
 
 /// A kind of entities in numbers, as one node has to do with it.
 pub(crate) struct Figures {
@@ -49,7 +49,7 @@ pub(crate) fn awaited(core: &Core) -> Vec<(String, Arc<str>, Instant)> {
 /// Returns the node that has a key, or would begin it with its first message; none while its shard
 /// has no home.
 pub(crate) fn home(node: &Node, kind: &str, key: &str) -> Result<Option<Address>, AnyError> {
-    check(key)?;
+    check_key(key)?;
     let core = node.core();
     // A kind that is looked up stays in the table of this node, so somebody has to have run it.
     let states: Option<Arc<States>> = core.slots.get();
@@ -63,14 +63,6 @@ pub(crate) fn home(node: &Node, kind: &str, key: &str) -> Result<Option<Address>
     match homes.has_hosts() {
         true => Ok(homes.home(key).map(|home| home.node.address().clone())),
         false => Err(no_host()),
-    }
-}
-
-/// Refuses what can be no key.
-pub(crate) fn check(key: &str) -> Result<(), AnyError> {
-    match key.len() {
-        1..=TEXT_LIMIT => Ok(()),
-        length => Err(AnyError::Key { length }),
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::kind::Kind;
-use super::reference::EntityRef;
+use super::reference::{EntityRef, check_key};
 use super::run::{Conversion, Room, Running};
 use super::service::Kinds;
 use super::shard_of;
@@ -33,6 +33,11 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Mailbox<M> for Inb
             refuse(envelope, Reason::NotAccepted, NAMELESS);
             return Ok(());
         };
+        // It would begin here, and not be reached once it has moved.
+        if let Err(why) = check_key(&key) {
+            refuse(envelope, Reason::NotAccepted, &why.to_string());
+            return Ok(());
+        }
         let shard = shard_of(&key, self.running.of());
         let is_of_client = envelope.source.as_ref().is_some_and(|source| source.is_of_client());
         if is_of_client && self.would_overtake(shard, &key) {
@@ -144,3 +149,32 @@ const NAMELESS: &str =
 const PAUSE: Duration = Duration::from_millis(50);
 /// What a task takes that waits with a message, roughly.
 const TASK_BYTES: usize = 1_024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Node;
+    use crate::node::Context;
+    use crate::service::group::AskAnyError;
+    use crate::transport::InProcessNetwork;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wrong_key_of_a_client_is_refused_to_it_and_by_the_host_if_it_comes_all_the_same() {
+        let net = InProcessNetwork::new();
+        let host = Node::builder("Test").listen("mem://host:1").seeds(["mem://host:1"]);
+        let host = host.transport(net.clone()).start().await.unwrap();
+        let echo = async |_: &mut u64, number: u64, cx: &mut Context| drop(cx.reply(&number));
+        let _kind = host.entities_with("k", 0_u64, echo).start().unwrap();
+        let client = Node::builder("Test").client().transport(net).start().await.unwrap();
+        let (via, wait) = (|key: &str| client.entity("k", key).via(&host.address()), 1_000 * PAUSE);
+        assert_eq!(via(&"k".repeat(512)).ask::<u64, u64>(&1, wait).await, Ok(1));
+        for length in [0, 513] {
+            let key = "k".repeat(length);
+            assert_eq!(via(&key).tell(&1_u64), Err(AnyError::Key { length }));
+            assert_eq!(via(&key).ask::<u64, u64>(&1, wait).await, Err(AskAnyError::Key { length }));
+            let unchecked = client.resolve(host.path("/entity/k")).unwrap().with_key(key.into());
+            let why = unchecked.ask::<u64, u64>(&1, wait).await.unwrap_err().to_string();
+            assert!(why.contains("may have 1 to 512"), "{why}");
+        }
+    }
+}

@@ -138,6 +138,7 @@ impl EntityRef {
     pub(super) fn tell_it<M: Message>(&self, message: &M) -> Result<(), AnyError> {
         let tell = |way: &RemoteRef| message.tell(way, self.sender.as_deref(), false);
         if let Some(via) = &self.via {
+            check_key(&self.key)?;
             return Ok(tell(via)?);
         }
         let kind = self.known_kind()?;
@@ -274,6 +275,7 @@ impl EntityRef {
         until: Instant,
     ) -> Result<Option<Arc<RemoteRef>>, AskAnyError> {
         if let Some(via) = &self.via {
+            check_key(&self.key)?;
             return Ok(Some(Arc::clone(via)).filter(|_| now() < until));
         }
         let kind = self.known_kind()?;
@@ -352,9 +354,7 @@ impl EntityRef {
     }
 
     fn known_kind(&self) -> Result<&Arc<Kind>, AnyError> {
-        if self.key.is_empty() || self.key.len() > LONGEST_KEY {
-            return Err(AnyError::Key { length: self.key.len() });
-        }
+        check_key(&self.key)?;
         self.kind.as_ref().ok_or_else(|| self.no_host())
     }
 
@@ -377,6 +377,14 @@ impl EntityRef {
                 AnyError::NoHost { kind: self.name.to_string() }
             }
         }
+    }
+}
+
+/// Refuses what can be no key.
+pub(crate) fn check_key(key: &str) -> Result<(), AnyError> {
+    match key.len() {
+        1..=LONGEST_KEY => Ok(()),
+        length => Err(AnyError::Key { length }),
     }
 }
 
