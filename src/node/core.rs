@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use litemap::LiteMap;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -67,8 +66,8 @@ pub(crate) struct Core {
     /// The rate limit of log lines that peers can cause.
     pub(crate) log: LogLimit,
     pub(crate) peers: PeerTable,
-    /// Where links cannot be accepted at present, and why.
-    pub(crate) accept_faults: Mutex<LiteMap<Endpoint, String>>,
+    /// Why links cannot be accepted at present; each listener that fails says it again and again.
+    pub(crate) accept_fault: Mutex<Option<String>>,
     pub(crate) tasks: Tasks,
 }
 
@@ -128,7 +127,7 @@ impl Core {
             sink: parts.sink,
             gossip: parts.gossip,
             peers: PeerTable::new(own),
-            accept_faults: Mutex::default(),
+            accept_fault: Mutex::default(),
             tasks: Tasks::new(runtime),
         })
     }

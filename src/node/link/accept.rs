@@ -54,7 +54,7 @@ pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: B
             () = closing.cancelled() => return,
             () = sleep_until(failed_at.map(|at| at + FAILS_FOR)) => {
                 failed_at = None;
-                core.accept_faults.lock().remove(listener.endpoint());
+                *core.accept_fault.lock() = None;
                 log_over(&format!("links are accepted at {} again", listener.endpoint()));
                 continue;
             }
@@ -73,7 +73,7 @@ pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: B
                 if let Some(held_back) = log.admit() {
                     tracing::error!(%at, why, held_back, "accepting failed; trying again");
                 }
-                core.accept_faults.lock().insert(at.clone(), why);
+                *core.accept_fault.lock() = Some(why);
                 failed_at = Some(now());
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(LONGEST_PAUSE);

@@ -28,7 +28,7 @@ impl Gossiper {
             forms_in.take_if(|_| obstacle.is_some());
         }
         explanation.remarks.extend(obstacle);
-        for (_, why) in &*self.core.accept_faults.lock() {
+        if let Some(why) = &*self.core.accept_fault.lock() {
             explanation.remarks.push(format!("{} accepts no links: {why}", self.core.address()));
         }
         explanation.remarks.extend(self.one_way.remark(&self.core));
