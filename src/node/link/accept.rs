@@ -235,15 +235,13 @@ async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
 /// Returns the peer that a link is for, or why there is no place for it.
 fn place_for(core: &Arc<Core>, accepted: &AcceptedLink) -> Result<Arc<Peer>, (Refusal, String)> {
     let AcceptedLink { hello, new, .. } = accepted;
-    let is_of_client = new.peer_names.as_ref().is_some_and(PeerNames::are_of_client);
+    let is_client = hello.from.address().is_nowhere()
+        || new.peer_names.as_ref().is_some_and(PeerNames::are_of_client);
     let takes_file = !matches!(hello.to.scheme(), "quic" | "mem");
-    if (is_of_client || hello.from.address().is_nowhere())
-        && takes_file
-        && are_kept_from_client(core.peers.len(), new.is_local)
-    {
+    if is_client && takes_file && are_kept_from_client(core.peers.len(), new.is_local) {
         return Err((Refusal::TooManyPeers, FEW_FILES.to_owned()));
     }
-    core.peer_as(hello.from.address(), is_of_client).map_err(|error| match error {
+    core.peer_as(hello.from.address(), is_client).map_err(|error| match error {
         ResolveError::Stopped => (Refusal::Stopping, error.to_string()),
         _ => (Refusal::TooManyPeers, error.to_string()),
     })

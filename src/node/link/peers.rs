@@ -17,19 +17,19 @@ use crate::path::ActorPath;
 impl Core {
     /// Returns the peer at an address; makes it, and starts its driver, at first use.
     pub(crate) fn peer(self: &Arc<Self>, address: &Address) -> Result<Arc<Peer>, ResolveError> {
-        self.peer_as(address, false)
+        self.peer_as(address, address.is_nowhere())
     }
 
     /// Does the same for one that dials, and may have shown the certificate of a client.
     pub(super) fn peer_as(
         self: &Arc<Self>,
         address: &Address,
-        is_of_client: bool,
+        is_client: bool,
     ) -> Result<Arc<Peer>, ResolveError> {
         if let Some(peer) = self.peers.get(address) {
             return Ok(peer);
         }
-        self.check_peer(address, is_of_client || address.is_nowhere())?;
+        self.check_peer(address, is_client)?;
         let (inputs, receiver) = mpsc::channel(INPUTS);
         let bits = self.entropy.draw();
         let made = Arc::new(Peer::new(address.clone(), &self.settings, Some(inputs), bits));

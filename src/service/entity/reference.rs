@@ -21,6 +21,7 @@ use crate::service::group::balance::{LostAsk, is_of_the_gone, may_have_begun};
 use crate::service::group::message::{Message, Question};
 use crate::service::group::waiting::Held;
 use crate::service::group::{AnyError, AskAnyError};
+use crate::wire::TEXT_LIMIT;
 
 /// Reaches an entity by its kind and key.
 ///
@@ -380,10 +381,10 @@ impl EntityRef {
     }
 }
 
-/// Refuses what can be no key.
+/// Refuses what can be no key: the wire carries no longer text beside a message.
 pub(crate) fn check_key(key: &str) -> Result<(), AnyError> {
     match key.len() {
-        1..=LONGEST_KEY => Ok(()),
+        1..=TEXT_LIMIT => Ok(()),
         length => Err(AnyError::Key { length }),
     }
 }
@@ -416,8 +417,6 @@ impl Clone for EntityRef {
 
 debug_by!(EntityRef, |it| kind: it.name, key: it.key);
 
-/// Most bytes of a key.
-const LONGEST_KEY: usize = 512;
 /// The time before it is looked again whether there is room, or the link to the home.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// The longest time between two tries of a client's ask.
