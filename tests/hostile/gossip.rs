@@ -10,7 +10,7 @@ use tellwire::wire::FrameKind;
 use tellwire::{Address, Node, Settings, Uid, UniqueAddress};
 
 use crate::log::Log;
-use crate::raw::{self, Raw, follower, frame, soon};
+use crate::raw::{self, Control, Raw, follower, frame, soon};
 use crate::words::Words;
 
 #[tokio::test]
@@ -27,6 +27,10 @@ async fn gossip_that_is_none_stops_no_cluster() {
     }
     // More than a PDU may have, and a frame may carry.
     stranger.send(&frame(FrameKind::GOSSIP, &vec![4; 10 << 20])).await;
+    // Bob's gossip is counted too. Over QUIC, what is still on its way would cost the third the
+    // datagrams of its handshake.
+    stranger.send(&Control::Ping { nonce: 7, received: 0 }.frame()).await;
+    while !matches!(stranger.control().await.expect("its link stands"), Control::Pong { .. }) {}
     received(&ada, before + 61).await;
     a_third_joins(&[&ada, &bob]).await;
     stranger.send(&frame(FrameKind::GOSSIP, &[])).await;
