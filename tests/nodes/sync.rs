@@ -378,8 +378,11 @@ async fn who_may_not_or_has_other_messages_is_told_so() {
     let theirs = there.node.journal::<String>("closed", &store).unwrap();
     theirs.open_to(Peers::Members);
     let log = Log::start();
-    assert_eq!(closed.sync(&peer).await, Err(refused));
+    for _ in 0..3 {
+        assert_eq!(closed.sync(&peer).await, Err(refused.clone()));
+    }
     let (said, by) = (log.text(), here.node.address().to_string());
+    assert_eq!(said.matches("a sync was refused").count(), 1, "{said}");
     assert!(
         ["a sync was refused", "journal=\"closed\"", &by].iter().all(|it| said.contains(it)),
         "{said}"

@@ -345,6 +345,19 @@ async fn a_node_that_has_left_says_so_whatever_else_is_wrong() {
 }
 
 #[tokio::test]
+async fn the_log_says_according_to_whom_a_member_cannot_be_reached() {
+    let (log, _guard) = Log::start();
+    let shop = Shop::start(2, |_, builder| builder.cluster_settings(undecided())).await;
+    shop.when_up(2).await;
+    shop.mesh.split(&[1], Cut::Silent);
+    let [first, second] = [0, 1].map(|node| shop.nodes[node].unique_address());
+    let said = format!("{second} cannot be reached");
+    let line = || log.lines().into_iter().find(|line| line.contains(&said));
+    until("the line", || line().is_some()).await;
+    assert!(line().unwrap().contains(&format!("according_to=\"{first}\"")), "{:?}", line());
+}
+
+#[tokio::test]
 async fn a_member_that_was_told_to_end_is_no_warning() {
     let (log, _guard) = Log::start();
     let mut shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;

@@ -190,7 +190,7 @@ impl Core {
 
     /// Reports that a uid stays with its holder.
     pub(super) fn log_uid_taken(&self, holder: &UniqueAddress, refused: &UniqueAddress) {
-        if let Some(held_back) = self.log.admit() {
+        if let Some(held_back) = self.log.admit_once(&format!("uid {holder} {refused}")) {
             tracing::error!(%refused, %holder, held_back, "two live nodes have the same uid");
         }
     }

@@ -200,10 +200,11 @@ impl<'a> Reader<'a> {
 /// Logs how the peer has broken the rules of the wire, and returns it. The driver reports what has
 /// broken them before the link was of any use.
 fn violation(context: &LinkContext, fault: FrameFault) -> String {
+    let peer = &context.peer.address;
     if context.peer.gate().active != Some(context.link) {
-        tracing::debug!(peer = %context.peer.address, %fault, "no handshake");
-    } else if let Some(held_back) = context.core.log.admit() {
-        tracing::warn!(peer = %context.peer.address, %fault, held_back, "protocol violation");
+        tracing::debug!(%peer, %fault, "no handshake");
+    } else if let Some(held_back) = context.core.log.admit_once(&format!("{peer} {fault}")) {
+        tracing::warn!(%peer, %fault, held_back, "protocol violation");
     }
     format!("protocol violation: {fault}")
 }

@@ -226,7 +226,7 @@ impl Gossiper {
                     }
                 }
                 Err(error) => {
-                    if let Some(held_back) = self.core.log.admit() {
+                    if let Some(held_back) = self.core.log.admit_once(&format!("gossip {from}")) {
                         tracing::warn!(peer = %from, %error, held_back, "gossip that cannot be read");
                     }
                 }

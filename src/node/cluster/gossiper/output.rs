@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering;
 use super::{Gossiper, warn};
 use crate::event::NodeEvent;
 use crate::membership::event::{ClusterEvent, StopCause};
+use crate::membership::explain::list;
+use crate::membership::gossip::Gossip;
 use crate::membership::machine::{Phase, Transmit};
 use crate::membership::member::MemberStatus;
 use crate::membership::pdu::{self, MembershipPdu};
@@ -116,7 +118,7 @@ impl Gossiper {
                 (ClusterEvent::Stopped(StopCause::Left), None) => {
                     log_over("this node looks for no cluster any more");
                 }
-                _ => log(event),
+                _ => log(event, self.machine.gossip()),
             }
             // A send fails only when nobody listens.
             drop(self.ends.events.send((number, event.clone())));
@@ -148,7 +150,7 @@ impl Gossiper {
 
 /// Writes a line for each event, whatever else is logged: there are no more of them than changes of
 /// the cluster.
-fn log(event: &ClusterEvent) {
+fn log(event: &ClusterEvent, gossip: &Gossip) {
     match event {
         // Who leaves in order ends before all others have heard of it.
         ClusterEvent::Unreachable(member)
@@ -160,10 +162,14 @@ fn log(event: &ClusterEvent) {
         ClusterEvent::Unreachable(member) if member.status() == MemberStatus::Down => {
             tracing::debug!("{event}");
         }
+        ClusterEvent::Unreachable(member) => {
+            let observers = Vec::from_iter(gossip.reachability().observers_of(member.node()));
+            let according_to = (!observers.is_empty()).then(|| list(&observers));
+            tracing::warn!(according_to, "{event}");
+        }
         ClusterEvent::Downed(_)
         | ClusterEvent::Island { .. }
         | ClusterEvent::JoinRefused { .. }
-        | ClusterEvent::Unreachable(_)
         | ClusterEvent::DataCentreUnreachable(_)
         | ClusterEvent::Starved { .. }
         | ClusterEvent::Stopped(StopCause::Downed | StopCause::Removed | StopCause::Merged) => {

@@ -69,19 +69,22 @@ impl Opened {
         by_name.insert(Arc::clone(name), journal);
     }
 
-    /// Returns a journal that is open to a node.
-    fn find(&self, core: &Core, name: &str, from: &Address) -> Option<Journal> {
-        let by_name = self.by_name.lock();
-        let journal = by_name.get(name).cloned();
-        drop(by_name);
-        journal.filter(|journal| core.is_among(&journal.peers, from))
+    /// Returns a journal that is open to a node, or why not: for the log alone, as the caller is
+    /// not to learn which journals there are.
+    fn find(&self, core: &Core, name: &str, from: &Address) -> Result<Journal, &'static str> {
+        let journal = self.by_name.lock().get(name).cloned();
+        let journal = journal.ok_or("no journal of that name is open to any node (`open_to`)")?;
+        core.is_among(&journal.peers, from).then_some(journal).ok_or(NOT_OPEN)
     }
 
     fn take(self: &Arc<Self>, pdu: SyncPdu, from: &Address, asker: ReplyTo) {
         let Some(core) = self.core.upgrade() else { return };
-        let Some(journal) = self.find(&core, &pdu.journal, from) else {
-            log_refusal(&core, &pdu.journal, &asker, &Refusal::Closed);
-            return reply(asker, SyncAnswer::Refused(Refusal::Closed));
+        let journal = match self.find(&core, &pdu.journal, from) {
+            Ok(journal) => journal,
+            Err(why) => {
+                log_refusal(&core, &pdu.journal, &asker, (REFUSED, why));
+                return reply(asker, SyncAnswer::Refused(Refusal::Closed));
+            }
         };
         let size = pdu.request.size();
         if self.waiting.fetch_add(size, Ordering::Relaxed) >= MOST_WAITING {
@@ -93,8 +96,8 @@ impl Opened {
             let turn = opened.turns.acquire().await;
             opened.waiting.fetch_sub(size, Ordering::Relaxed);
             let answer = journal.answer(&at, &from, pdu.request).await;
-            if let Err(refusal) = &answer {
-                log_refusal(&at, &journal.name, &asker, refusal);
+            if let Some(words) = answer.as_ref().err().and_then(words) {
+                log_refusal(&at, &journal.name, &asker, words);
             }
             drop(turn);
             reply(asker, answer.unwrap_or_else(SyncAnswer::Refused));
@@ -102,18 +105,24 @@ impl Opened {
     }
 }
 
-/// Says why a sync does not go on: its caller may be one who tries to read what it may not.
-fn log_refusal(core: &Core, journal: &str, asker: &ReplyTo, refusal: &Refusal) {
-    let (what, why) = match refusal {
-        Refusal::Closed => (REFUSED, "no journal of that name is open to that node (`open_to`)"),
-        Refusal::OtherType(_) => (REFUSED, "the two journals have messages of different types"),
-        Refusal::Failed(why) => ("a sync has failed here", &**why),
+/// Returns what has happened and why, if the log is to have it.
+fn words(refusal: &Refusal) -> Option<(&str, &str)> {
+    match refusal {
+        Refusal::Closed => Some((REFUSED, NOT_OPEN)),
+        Refusal::OtherType(_) => {
+            Some((REFUSED, "the two journals have messages of different types"))
+        }
+        Refusal::Failed(why) => Some(("a sync has failed here", why)),
         // The caller has set that bound, and may ask again with another.
-        Refusal::Room(_) => return,
-    };
-    if let Some(held_back) = core.log.admit() {
-        let journal = String::from_iter(journal.chars().take(MAX_NAME));
-        tracing::warn!(journal, by = asker.who(), why, held_back, "{what}");
+        Refusal::Room(_) => None,
+    }
+}
+
+/// Says why a sync does not go on: its caller may be one who tries to read what it may not.
+fn log_refusal(core: &Core, journal: &str, asker: &ReplyTo, (what, why): (&str, &str)) {
+    let (journal, by) = (String::from_iter(journal.chars().take(MAX_NAME)), asker.who());
+    if let Some(held_back) = core.log.admit_once(&format!("sync {journal} {by} {why}")) {
+        tracing::warn!(journal, by, why, held_back, "{what}");
     }
 }
 
@@ -247,6 +256,7 @@ impl From<StoreError> for Refusal {
 }
 
 const REFUSED: &str = "a sync was refused";
+const NOT_OPEN: &str = "no journal of that name is open to that node (`open_to`)";
 /// Requests that are answered at a time.
 const AT_A_TIME: usize = 16;
 /// Bytes of requests that may wait before no more are taken.
