@@ -92,6 +92,18 @@ pub(crate) fn renew(folder: &Path, authority: &Authority, days: i64) {
     std::fs::write(folder.join("key.pem"), issued.key).unwrap();
 }
 
+#[tokio::test]
+async fn who_speaks_another_version_is_named_with_it() {
+    let node = node().await;
+    let hello = [&[0, 0, 0, 7, FrameKind::HELLO.0][..], b"TWR1\x02\x09"].concat();
+    let mut link = TcpStream::connect(("127.0.0.1", node.address().port())).await.unwrap();
+    link.write_all(&hello).await.unwrap();
+    link.read_to_end(&mut Vec::new()).await.unwrap();
+    let said = Admin::new(&node, &node.address()).unwrap().problems().await.unwrap();
+    let why = "127.0.0.1: no common version: it speaks 2 to 9";
+    assert!(matches!(&said[..], [cause] if cause.contains(why)), "{said:#?}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expired_certificate_is_one_line_until_it_is_renewed() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());

@@ -140,19 +140,16 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
                 note_copied_address(&core, &hello, &remote, ANOTHER_ANSWERS);
                 return tell_refusal(&core, &mut writer, refusal).await;
             }
-            refuse(&core, &mut writer, Some((&hello, &remote)), refusal).await;
-        }
-        Err(HelloError::Version) => {
-            let refusal = Refusal::Version { min: VERSION, max: VERSION };
-            refuse(&core, &mut writer, None, refusal).await;
+            refuse(&core, &mut writer, (&hello, &remote), refusal).await;
         }
         Err(HelloError::Silent) => tracing::trace!(remote, "a link ended without a word"),
         // The seats have said so.
         Err(HelloError::GaveWay) => Counters::add(&core.observers.counters.handshakes_refused, 1),
         Err(error) => {
             note_unheard(&core, &remote, &error);
-            if matches!(error.other_protocol(), Some(it) if it.contains(SPEAKS_TLS)) {
-                // Any plain text tells it that a node runs here. A proxy without one hangs up.
+            // Any plain text tells it that a node runs here. A proxy without one hangs up.
+            let speaks_tls = matches!(error.other_protocol(), Some(it) if it.contains(SPEAKS_TLS));
+            if speaks_tls || matches!(error, HelloError::Version(..)) {
                 let refusal = Refusal::Version { min: VERSION, max: VERSION };
                 tell_refusal(&core, &mut writer, refusal).await;
             }
@@ -222,7 +219,7 @@ async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
         Err((refusal, why)) => {
             let AcceptedLink { hello, mut new, .. } = accepted;
             let why = with_caller(&core, &hello, new.caller.as_deref().unwrap_or_default(), &why);
-            report(&core, Some(&hello), &refusal, why);
+            report(&core, &hello, &refusal, why);
             return tell_refusal(&core, &mut new.writer, refusal).await;
         }
     };

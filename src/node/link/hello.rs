@@ -18,7 +18,7 @@ pub(super) async fn hello(
     let hello = read_frame(reader, decoder, |frame| match frame {
         ClusterFrame::Hello(versions, body) => {
             if !(versions.min_version..=versions.max_version).contains(&VERSION) {
-                return Err(HelloError::Version);
+                return Err(HelloError::Version(versions.min_version, versions.max_version));
             }
             Ok((versions, decode_pdu(body).map_err(FrameFault::from)?))
         }
@@ -50,8 +50,8 @@ pub(super) async fn read_frame<T>(
 /// The reason why no valid Hello was read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HelloError {
-    #[error("no common version")]
-    Version,
+    #[error("no common version: it speaks {0} to {1}, and this node {VERSION}")]
+    Version(u8, u8),
     /// The link ended before its first byte.
     #[error("nothing was said")]
     Silent,
@@ -83,7 +83,7 @@ impl HelloError {
     /// broke.
     pub(super) fn is_about_the_peer(&self) -> bool {
         match self {
-            Self::Version | Self::Fault(_) => true,
+            Self::Version(..) | Self::Fault(_) => true,
             Self::Io(error) => error.kind() == ErrorKind::PermissionDenied,
             Self::Ended | Self::Silent | Self::GaveWay | Self::Late(_) => false,
         }

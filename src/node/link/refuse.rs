@@ -22,40 +22,32 @@ use crate::transport::UNRESOLVED;
 pub(super) async fn refuse(
     core: &Core,
     writer: &mut LinkWriter,
-    from: Option<(&Hello, &str)>,
+    (hello, remote): (&Hello, &str),
     refusal: Refusal,
 ) {
-    let (hello, remote) = from.unzip();
-    let is_asking = hello.is_some_and(|hello| match &refusal {
+    let is_asking = match &refusal {
         Refusal::System { .. } => hello.from.address().system() == ASKING,
         // A client that has found this node by another name.
         Refusal::WrongTarget { .. } => hello.from.address().is_nowhere(),
         _ => false,
-    });
+    };
     if is_asking {
         // It has what it wanted.
         return tell_refusal(core, writer, refusal).await;
     }
-    let poser = match from.filter(|_| refusal.is_about_proof()) {
-        Some((hello, remote)) if is_posing(core, &hello.from, host_of(remote)).await => from,
-        _ => None,
-    };
-    if let Some((hello, remote)) = poser {
+    let host = host_of(remote);
+    if refusal.is_about_proof() && is_posing(core, &hello.from, host).await {
         // It has proved nothing, so that says nothing of the node whose address it names.
         let why = match refusal {
             Refusal::Certificate { .. } => refusal.to_string(),
             _ => format!("{refusal}; it calls itself {}", hello.from.address()),
         };
-        report(core, Some(hello), &refusal, format!("{}: {why}{OF_POSER}", host_of(remote)));
-        return tell_refusal(core, writer, refusal).await;
+        report(core, hello, &refusal, format!("{host}: {why}{OF_POSER}"));
+    } else {
+        let why = with_caller(core, hello, host, &refusal);
+        // Where its address has a name, nobody knows whether that leads there.
+        tracing::warn_span!("dialled", from = host).in_scope(|| report(core, hello, &refusal, why));
     }
-    let why = match from {
-        Some((hello, remote)) => with_caller(core, hello, host_of(remote), &refusal),
-        None => refusal.to_string(),
-    };
-    // Where its address has a name, nobody knows whether that leads there.
-    let dialler = tracing::warn_span!("dialled", from = remote.map(host_of));
-    dialler.in_scope(|| report(core, hello, &refusal, why));
     tell_refusal(core, writer, refusal).await;
 }
 
@@ -70,7 +62,7 @@ pub(super) async fn refuse_doubted(
         Doubt::AnotherAnswers => ANOTHER_ANSWERS,
         Doubt::NobodyAnswers => NOBODY_ANSWERS,
         Doubt::Uid | Doubt::Taken => {
-            return refuse(core, writer, Some(from), doubt.refusal()).await;
+            return refuse(core, writer, from, doubt.refusal()).await;
         }
     };
     note_copied_address(core, from.0, from.1, heard);
@@ -92,11 +84,11 @@ pub(super) async fn tell_refusal(core: &Core, writer: &mut LinkWriter, refusal: 
     }
 }
 
-pub(super) fn report(core: &Core, hello: Option<&Hello>, refusal: &Refusal, why: String) {
+pub(super) fn report(core: &Core, hello: &Hello, refusal: &Refusal, why: String) {
     Counters::add(&core.observers.counters.handshakes_refused, 1);
     let event = NodeEvent::HandshakeRefused {
-        peer: hello.map(|hello| hello.from.address().clone()),
-        uid: hello.map(|hello| hello.from.uid()),
+        peer: Some(hello.from.address().clone()),
+        uid: Some(hello.from.uid()),
         why,
     };
     core.observers.report(event, refusal.is_about_proof() || *refusal == Refusal::TooManyPeers);
