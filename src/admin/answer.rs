@@ -31,9 +31,22 @@ pub(super) async fn answer(
     question: Question,
     by: &str,
 ) -> Result<String, String> {
-    let is_order = node.upgrade().is_some_and(|it| log_order(&it, by, "this node", &question));
+    let records = node.upgrade().map(|node| Records::of(&node));
+    let (Some(records), Some(order)) = (records, order_to("this node", &question)) else {
+        return carry_out(node, question, by).await;
+    };
+    let mut is_logged = log_order(&records, by, &order);
+    if !is_logged && matches!(question, Question::Leave) {
+        // The process may end with it.
+        is_logged = log_deed(&records, by, &order);
+    }
     let answer = carry_out(node, question, by).await;
-    answer.inspect_err(|why| log_refusal(is_order, by, why))
+    match &answer {
+        Ok(count) if !is_logged && count != "0" => _ = log_deed(&records, by, &order),
+        Ok(_) => {}
+        Err(why) => log_refusal(is_logged, by, why),
+    }
+    answer
 }
 
 /// Says in the log that nothing may have come of an order, if that is logged itself.
@@ -115,33 +128,31 @@ async fn recording(recorder: &Recorder, payloads: bool, since: Since) -> Recordi
 /// Returns the recorder of what goes to and comes from another node; who has begun it is logged.
 fn record(node: &Node, with: &str, payloads: bool, by: &str) -> Result<Arc<Recorder>, String> {
     let with: Address = with.parse().map_err(|error| format!("`{}`: {error}", shown(with)))?;
-    let (recorder, is_new) = Records::of(node).recorders.of(node, &with, payloads, by)?;
+    let records = Records::of(node);
+    let (recorder, is_new) = records.recorders.of(node, &with, payloads, by)?;
     if is_new {
         let what =
             if payloads { "messages and their payloads" } else { "kind and size of messages" };
-        log(node, by, &format!("this node records {what} to and from {with}"));
+        let order = format!("this node records {what} to and from {with}");
+        if !log_order(&records, by, &order) {
+            log_deed(&records, by, &order);
+        }
     }
     Ok(recorder)
 }
 
-/// Logs who has given an order to a node, if the question is one. Returns whether it was logged.
-pub(super) fn log_order(node: &Node, by: &str, at: &str, question: &Question) -> bool {
-    match question {
-        Question::Join { seeds } => {
-            log(node, by, &format!("{at} joins {}", shown(&seeds.join(", "))))
-        }
-        Question::Leave => log(node, by, &format!("{at} leaves its cluster")),
-        Question::Down { node: dead, .. } => {
-            log(node, by, &format!("{at} declares {} dead", shown(dead)))
-        }
-        Question::TryAgain { journal, .. } => {
-            log(node, by, &format!("{at} tries records of {journal} again"))
-        }
+/// Returns in words what a node is told to do, if the question is an order.
+pub(super) fn order_to(at: &str, question: &Question) -> Option<String> {
+    Some(match question {
+        Question::Join { seeds } => format!("{at} joins {}", shown(&seeds.join(", "))),
+        Question::Leave => format!("{at} leaves its cluster"),
+        Question::Down { node: dead, .. } => format!("{at} declares {} dead", shown(dead)),
+        Question::TryAgain { journal, .. } => format!("{at} tries records of {journal} again"),
         Question::Forget { journal, follower } => {
-            log(node, by, &format!("{at} keeps nothing of {journal} for {follower}"))
+            format!("{at} keeps nothing of {journal} for {follower}")
         }
-        _ => false,
-    }
+        _ => return None,
+    })
 }
 
 /// Returns addresses as somebody has written them, but without what may be secret.
@@ -150,9 +161,19 @@ fn shown(addresses: &str) -> String {
     Vec::from_iter(all.map(Excerpt::before_secrets)).join(", ")
 }
 
-/// Says in the log who has told the node to do something, whatever else is logged.
-fn log(node: &Node, by: &str, order: &str) -> bool {
-    let Some(held_back) = Records::of(node).orders.admit() else { return false };
+/// Logs who has told the node to do something, whatever else is logged. Returns whether there was
+/// room for it.
+pub(super) fn log_order(records: &Records, by: &str, order: &str) -> bool {
+    log(records.orders.admit(), by, order)
+}
+
+/// The same for an order that has an effect, which no flood of others may hide.
+fn log_deed(records: &Records, by: &str, order: &str) -> bool {
+    log(records.deeds.admit_once(&format!("{by} {order}")), by, order)
+}
+
+fn log(admitted: Option<Option<u64>>, by: &str, order: &str) -> bool {
+    let Some(held_back) = admitted else { return false };
     let order = cut(order);
     tracing::info!(by, order, held_back, "an operator's order has come; it may be refused");
     true

@@ -1,8 +1,9 @@
 //! Questions to another member, which this node asks for those who do not reach it.
 
-use super::answer::{log_order, log_refusal, members};
+use super::answer::{log_order, log_refusal, members, order_to};
 use super::client::{AdminError, ask_admin};
 use super::question::{Question, path_at};
+use super::recent::Records;
 use crate::address::Address;
 use crate::membership::{Member, MemberStatus};
 use crate::node::WeakNode;
@@ -28,7 +29,8 @@ pub(super) async fn pass_on(
                 "{to} is no member of its cluster, and it passes questions on to members alone"
             ));
         }
-        let is_logged = log_order(&here, by, to.as_str(), question);
+        let order = order_to(to.as_str(), question);
+        let is_logged = order.is_some_and(|order| log_order(&Records::of(&here), by, &order));
         (here.resolve(path_at(to)).map_err(|error| error.to_string())?, here.address(), is_logged)
     };
     let answer = match ask_admin(&there, (None, question.is_order().then_some(by)), question).await

@@ -26,6 +26,8 @@ pub(super) struct Records {
     pub(super) recorders: Recorders,
     /// The lines about orders, whose number nothing else that is logged reduces.
     pub(super) orders: LogLimit,
+    /// The lines about those that have an effect and had none, behind a flood of idle ones.
+    pub(super) deeds: LogLimit,
     /// The actors of the node for which messages wait.
     pub(super) awaited: Awaited,
     /// What went wrong lately.
@@ -45,6 +47,7 @@ impl Records {
                 dead_letters: Record::new(MOST_ENTRIES),
                 recorders: Recorders::default(),
                 orders: LogLimit::new(MOST_ORDERS),
+                deeds: LogLimit::new(MOST_ORDERS),
                 awaited: Awaited::default(),
                 troubles: Troubles::default(),
                 since: now(),

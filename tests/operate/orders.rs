@@ -10,7 +10,7 @@ use tellwire::membership::{MemberStatus, Phase, StopCause};
 use tellwire::node::{Context, NodeBuilder, Peers};
 use tellwire::settings::{Preset, WhenDowned};
 use tellwire::testkit::proxy::Cut;
-use tellwire::transport::{Identity, Tls};
+use tellwire::transport::{Identity, InProcessNetwork, Tls};
 use tellwire::{Node, Settings};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, Command};
@@ -55,6 +55,28 @@ async fn each_order_is_logged_however_much_else_is() {
         admin.down(&nobody).await.unwrap_err();
     }
     assert_eq!(orders(&log, "dead").len(), 14);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_flood_of_idle_orders_hides_one_that_has_an_effect() {
+    let (log, _guard) = Log::start();
+    let net = InProcessNetwork::new();
+    let start = |at| {
+        let builder = Node::builder("Shop").listen(at).seeds(["mem://ada:1"]);
+        builder.transport(net.clone()).admin(Peers::Any).start()
+    };
+    let (ada, bob) = (start("mem://ada:1").await.unwrap(), start("mem://bob:1").await.unwrap());
+    bob.cluster().when_up().await.unwrap();
+    let admin = Admin::new(&bob, &ada.address()).unwrap();
+    for number in 0..300 {
+        admin.try_again(&format!("journal-{number}"), None).await.unwrap();
+    }
+    for _ in 0..2 {
+        admin.messages(&bob.address(), true, None, Duration::ZERO).await.unwrap();
+    }
+    admin.down(&bob.address()).await.unwrap();
+    let lines = ["tries records", "this node records", "declares"].map(|it| orders(&log, it).len());
+    assert_eq!(lines, [100, 1, 1]);
 }
 
 #[tokio::test]
