@@ -100,7 +100,7 @@ async fn who_speaks_another_version_is_named_with_it() {
     link.write_all(&hello).await.unwrap();
     link.read_to_end(&mut Vec::new()).await.unwrap();
     let said = Admin::new(&node, &node.address()).unwrap().problems().await.unwrap();
-    let why = "127.0.0.1: no common version: it speaks 2 to 9";
+    let why = "it speaks 2 to 9, and this node 1 (127.0.0.1)";
     assert!(matches!(&said[..], [cause] if cause.contains(why)), "{said:#?}");
 }
 
