@@ -6,7 +6,8 @@ use std::time::Duration;
 use rcgen::ExtendedKeyUsagePurpose;
 use tellwire::admin::{Admin, AdminError};
 use tellwire::event::Reason;
-use tellwire::membership::{MemberStatus, Phase, StopCause};
+use tellwire::membership::settings::DetectorSettings;
+use tellwire::membership::{ClusterSettings, MemberStatus, Phase, StopCause};
 use tellwire::node::{Context, NodeBuilder, Peers};
 use tellwire::settings::{Preset, WhenDowned};
 use tellwire::testkit::proxy::Cut;
@@ -157,7 +158,14 @@ async fn who_waits_for_a_member_to_leave_hears_what_holds_it_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_waits_for_a_member_that_was_let_go_hears_what_that_still_does() {
     let patient = |_, it: NodeBuilder| it.setting("cluster.leave_timeout", "600s").unwrap();
-    let shop = Shop::start(2, patient).await;
+    // The command notices a silence long before the cluster does, and the link never.
+    let mut settings = ClusterSettings::local();
+    settings.detector = DetectorSettings::Deadline { acceptable_pause: Duration::from_secs(15) };
+    let shop = Shop::start(2, |number, builder| {
+        let builder = builder.cluster_settings(settings.clone());
+        patient(number, builder.setting("association.liveness_timeout", "600s").unwrap())
+    })
+    .await;
     shop.when_up(2).await;
     let stuck = |_| async |_: u64, _: &mut Context| std::future::pending::<()>().await;
     let _stuck = shop.nodes[1].singleton::<u64, _>("stuck", stuck).start().unwrap();
@@ -165,8 +173,23 @@ async fn who_waits_for_a_member_that_was_let_go_hears_what_that_still_does() {
     within("its start", group.when_members(1)).await.unwrap();
     group.tell_any(&1_u64).unwrap();
     let (_order, mut said) = order_to_leave(&shop, 1);
-    let hears = async { while !said.next_line().await.unwrap().unwrap().contains("hands over") {} };
-    within("what it does", hears).await;
+    hear(&mut said, "hands over").await;
+    shop.mesh.split(&[1], Cut::Silent);
+    hear(&mut said, "it may have left already").await;
+    until("its removal", || shop.nodes[0].cluster().members().len() == 1).await;
+    shop.mesh.split(&[1], Cut::Reset);
+    hear(&mut said, "is no member any more").await;
+}
+
+async fn hear(said: &mut Lines<BufReader<ChildStderr>>, words: &str) {
+    let mut heard = Vec::new();
+    while let Some(line) = within(words, said.next_line()).await.unwrap() {
+        if line.contains(words) {
+            return;
+        }
+        heard.push(line);
+    }
+    panic!("no `{words}` in {heard:#?}");
 }
 
 /// Has the first node tell one to leave; returns the command, and what it says while it waits.

@@ -23,7 +23,7 @@ pub(crate) async fn leave(
     let leaver = connection.to(member, &report.members).await?;
     let said = tokio::select! {
         said = leaver.leave() => said,
-        never = say_why_it_stays(&connection.admin, member) => match never {},
+        never = say_why_it_stays(&connection.admin, &leaver, member) => match never {},
     };
     let said = match said {
         // It answers when it has left, which may take longer than anybody waits.
@@ -32,8 +32,16 @@ pub(crate) async fn leave(
             return Err(Trouble::Unknown(format!("{member} {why}")));
         }
         Err(error @ AdminError::Unknown { .. }) => {
-            let or = "stays a member, or comes back as one: give it again";
-            return Err(Trouble::Unknown(format!("{error}; if it was not, {member} {or}")));
+            let or = match without(&connection.admin, member).await {
+                Some(own) => format!(
+                    "{member} is no member any more, as {own} sees it; if it was declared dead \
+                     without the order, it may come back"
+                ),
+                None => format!(
+                    "if it was not, {member} stays a member, or comes back as one: give it again"
+                ),
+            };
+            return Err(Trouble::Unknown(format!("{error}; {or}")));
         }
         said => said?,
     };
@@ -46,14 +54,24 @@ async fn is_on_its_way(admin: &Admin) -> bool {
     report.members.iter().any(|it| it.node == report.node && is_leaving(it))
 }
 
+/// Returns the address of a node if it is a member of a cluster that lacks this one.
+async fn without(admin: &Admin, member: &str) -> Option<String> {
+    let report = timeout(SOON, admin.node()).await.ok()?.ok()?;
+    let is_gone = report.is_ready && find(member, &report.members).is_none();
+    is_gone.then(|| report.address().to_string())
+}
+
 /// Says what holds up a member that leaves, once that takes long, and what does so later.
-async fn say_why_it_stays(admin: &Admin, member: &str) -> Infallible {
+async fn say_why_it_stays(admin: &Admin, leaver: &Admin, member: &str) -> Infallible {
     sleep(SOON).await;
     notice(&format!("waiting for {member} to leave; ctrl-c does not take the order back"));
     let mut said = None;
     loop {
         // The answer to the order says it, if the node is silent.
-        let why = admin.node().await.ok().and_then(|report| obstacle(member, &report));
+        let mut why = admin.node().await.ok().and_then(|report| obstacle(member, &report));
+        if why.as_deref() == Some(HANDS_OVER) && !is_on_its_way(leaver).await {
+            why = Some(SILENT.to_owned());
+        }
         if let Some(why) = why.filter(|why| said.as_ref() != Some(why)) {
             notice(&format!("- {why}"));
             said = Some(why);
@@ -117,6 +135,8 @@ fn no_member(named: &str, report: &NodeReport) -> Trouble {
 /// What a member is busy with that the others have let go.
 const HANDS_OVER: &str = "it hands over states and entities, lets its singletons finish, and waits \
     until singletons elsewhere take what it has told them: for `cluster.leave_timeout` at most";
+/// What is known of such a one that does not answer.
+const SILENT: &str = "the others have let it go, but it does not answer: it may have left already";
 /// The time in which a member leaves that nothing holds up.
 const SOON: Duration = Duration::from_secs(3);
 /// The time between two looks at what holds it up.
