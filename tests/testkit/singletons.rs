@@ -359,6 +359,29 @@ async fn it_stops_at_once_when_its_process_has_stood_still_and_hears_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn short_standstills_do_not_put_off_its_end_behind_a_cut_and_end_none_without_one() {
+    // The seconds for which it runs, and then stands still.
+    let stutters: [&[(u64, u64)]; 3] = [&[(0, 8), (1, 8)], &[(0, 9), (4, 0)], &[(5, 8)]];
+    for (stutter, is_cut) in stutters.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+        let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
+        network.members().all_up(3).await;
+        let only = [offer(&network.nodes()[0], &Arc::default())];
+        runs_on(&only, 0..1).await;
+        let number = only[0].runs_here();
+        if is_cut {
+            network.isolate(0).unwrap();
+        }
+        for (runs, stands) in stutter {
+            sleep(Duration::from_secs(*runs)).await;
+            tokio::time::advance(Duration::from_secs(*stands)).await;
+        }
+        sleep(Duration::from_millis(300)).await;
+        assert_eq!(only[0].runs_here(), number.filter(|_| !is_cut), "{stutter:?}, cut: {is_cut}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn it_does_not_start_by_what_members_have_said_before_its_process_stood_still() {
     for later in (0..16).map(|halves| Duration::from_millis(500 * halves)) {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);

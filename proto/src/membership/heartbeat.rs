@@ -135,6 +135,8 @@ pub struct Heartbeats {
     answers: LiteMap<UniqueAddress, u64>,
     findings: LiteMap<UniqueAddress, Availability>,
     starved: Option<Duration>,
+    /// The first round after this process has last stood still.
+    woke_in: u64,
 }
 
 impl Heartbeats {
@@ -160,6 +162,7 @@ impl Heartbeats {
             answers: LiteMap::new(),
             findings: LiteMap::new(),
             starved: None,
+            woke_in: 0,
         }
     }
 
@@ -200,7 +203,10 @@ impl Heartbeats {
             return;
         }
         match self.lateness(now) {
-            Some(silent_for) => self.starved = Some(silent_for),
+            Some(silent_for) => {
+                self.starved = Some(silent_for);
+                self.woke_in = self.sequence.saturating_add(1);
+            }
             None => self.judge(now),
         }
         self.time.handle_round(now, self.settings.interval);
@@ -220,9 +226,13 @@ impl Heartbeats {
 
     /// Notes the answer of `from`; one that answers nothing outstanding is only traffic.
     pub fn handle_answer(&mut self, now: Instant, from: &UniqueAddress, sequence: u64) {
+        // An answer from before a standstill may have waited all that time.
+        let is_fresh = sequence >= self.woke_in && self.lateness(now).is_none();
+        let next_round = self.next_round.filter(|_| is_fresh);
         let now = self.own_time(now);
         let Some(peer) = self.peers.get_mut(from) else { return };
         if peer.take_answer(sequence) {
+            peer.missed_from = next_round.or(peer.missed_from);
             peer.detector.heartbeat(now);
         } else {
             peer.detector.traffic(now);
@@ -291,6 +301,13 @@ impl Heartbeats {
     pub(crate) fn has_answered(&self, peer: &UniqueAddress, round: u64) -> Option<bool> {
         let peer = self.peers.get(peer)?;
         Some(peer.has_answered && peer.answered >= round)
+    }
+
+    /// Returns since when a monitored peer may have missed this node, if it has not answered since
+    /// this process has last stood still. Its detector knows nothing of that time.
+    pub(crate) fn missed_across_standstill(&self, peer: &UniqueAddress) -> Option<Instant> {
+        let peer = self.peers.get(peer)?;
+        peer.missed_from.filter(|_| peer.answered < self.woke_in)
     }
 
     /// Returns when the next round is due; none while there is nobody to monitor.
@@ -441,6 +458,8 @@ struct MonitoredPeer {
     unanswered: u64,
     /// Whether it has answered at all.
     has_answered: bool,
+    /// When the round after its last answer was due, by the real time.
+    missed_from: Option<Instant>,
     /// When the first heartbeat was sent.
     first_sent: Option<Instant>,
 }
@@ -464,6 +483,7 @@ impl MonitoredPeer {
             answered: sequence,
             unanswered: 0,
             has_answered: false,
+            missed_from: None,
             first_sent: None,
         }
     }

@@ -34,6 +34,8 @@ pub(crate) struct ClusterView {
     pub(crate) lost: Option<(Instant, UniqueAddress)>,
     /// From when on this node has to expect that the others have declared it dead.
     pub(crate) gives_way_at: Option<Instant>,
+    /// Since when the others may have missed this node, if it has stood still meanwhile.
+    pub(crate) missed_since: Option<Instant>,
     /// The second since 1970 in which the last cluster was formed that this node has met beside its
     /// own, and that is gone.
     pub(crate) stray_formed: Option<u64>,
@@ -45,6 +47,7 @@ pub(super) struct OwnMembership {
     pub(super) state: ClusterState,
     pub(super) begins_anew: bool,
     pub(super) gives_way_at: Option<Instant>,
+    pub(super) missed_since: Option<Instant>,
     pub(super) stray_formed: Option<u64>,
     pub(super) lost: Option<(Instant, UniqueAddress)>,
     /// Whether the cluster has removed this node before it heard of that.
@@ -75,6 +78,7 @@ impl ClusterView {
             is_missed: false,
             lost: None,
             gives_way_at: None,
+            missed_since: None,
             stray_formed: None,
         }
     }
@@ -86,6 +90,7 @@ impl ClusterView {
             state,
             begins_anew,
             gives_way_at,
+            missed_since,
             stray_formed,
             lost,
             is_given_up,
@@ -108,7 +113,7 @@ impl ClusterView {
         };
         self.endings += u64::from(events.ended.is_some());
         self.ended = events.ended.or(self.ended);
-        (self.lost, self.stray_formed) = (lost, stray_formed);
+        (self.lost, self.stray_formed, self.missed_since) = (lost, stray_formed, missed_since);
         self.last += events.count;
         (self.phase, self.state) = (phase, state);
         (self.begins_anew, self.gives_way_at) = (begins_anew, gives_way_at);

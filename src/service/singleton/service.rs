@@ -329,14 +329,19 @@ impl Task {
         }
     }
 
-    /// Returns whether so much more than the time of a wait has passed since the last look, and
-    /// logs it if that ends a run. Each wait of the task is followed by this.
+    /// Returns whether so much more than the time of a wait has passed since the last look, or the
+    /// others have not answered for so long, with shorter standstills in between. Logs it if that
+    /// ends a run. Each wait of the task is followed by this.
     fn has_stood_still(&mut self, wait: Duration) -> bool {
         let stood = now().saturating_duration_since(std::mem::replace(&mut self.looked, now()));
-        let is_long = |limit| stood > limit + wait;
-        let has = self.singletons.cluster.time_to_be_downed().is_some_and(is_long);
+        let Some(limit) = self.singletons.cluster.time_to_be_downed() else { return false };
+        let missed = self.singletons.cluster.view().borrow().missed_since;
+        let unanswered = missed.map(|since| now().saturating_duration_since(since));
+        let has = stood > limit + wait || unanswered > Some(limit);
         if has && self.run.is_some() {
-            tracing::warn!(singleton = self.plan.name, ?stood, "{STOOD_STILL}, so it stops here");
+            let (singleton, stood) = (&self.plan.name, Some(stood).filter(|it| *it > limit));
+            let [stood, unanswered] = [stood, unanswered].map(|it| it.map(tracing::field::debug));
+            tracing::warn!(singleton, stood, unanswered, "{STOOD_STILL}, so it stops here");
         }
         has
     }

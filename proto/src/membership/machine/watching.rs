@@ -71,6 +71,25 @@ impl Membership {
         }
     }
 
+    /// Returns since when the side that goes on may have missed this node, if it has stood still
+    /// meanwhile. Each standstill puts off the time at which it finds that out, but not theirs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missed_since(&self) -> Option<Instant> {
+        let (mut since, mut lead, mut is_open) = (None, 0, false);
+        for member in self.view().neighbours() {
+            let node = member.node();
+            if let Some(missed) = self.heartbeats.missed_across_standstill(node) {
+                (since, lead) = (since.max(Some(missed)), lead + 1);
+                is_open |= self.gossip.reachability().is_reachable_from(&self.own, node);
+            } else if self.heartbeats.has_answered(node, 0).is_some() {
+                lead -= 1;
+            }
+        }
+        // Once they are found silent, the strategy says which side that is.
+        since.filter(|_| is_open && lead > 0 || self.downing.gives_way_at().is_some())
+    }
+
     /// States that an incarnation will never answer again.
     pub(super) fn terminate(&mut self, node: &UniqueAddress) {
         if *node != self.own && self.observe(node, ReachabilityStatus::Terminated) {

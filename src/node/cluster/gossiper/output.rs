@@ -100,6 +100,7 @@ impl Gossiper {
             state,
             begins_anew: self.renewal().is_some(),
             gives_way_at: self.machine.gives_way_at(),
+            missed_since: self.machine.missed_since(),
             stray_formed: self.machine.last_stray_formed(now()),
             lost: lost.max(self.machine.last_unwarned()),
             is_given_up: self.is_given_up,
