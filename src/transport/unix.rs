@@ -124,9 +124,7 @@ impl Transport for UnixSockets {
             kind => io::Error::new(kind, format!("{}: {error}", path.display())),
         });
         let checked = dialled.and_then(|dialled| {
-            // The system tells a process who it is only as it tells others.
-            let own = UnixStream::pair()?.0.peer_cred()?;
-            self.check(&path, dialled.peer_cred()?.into(), own.into())?;
+            self.check(&path, dialled.peer_cred()?.into(), own()?)?;
             Ok(dialled)
         });
         let unreachable = |source| TransportError::Unreachable { endpoint: to.endpoint(), source };
@@ -161,6 +159,11 @@ impl From<UCred> for Owner {
     fn from(process: UCred) -> Self {
         Self { user: process.uid(), group: process.gid() }
     }
+}
+
+/// Returns whose this process is, which the system tells it only as it tells others.
+fn own() -> io::Result<Owner> {
+    Ok(UnixStream::pair()?.0.peer_cred()?.into())
 }
 
 /// Returns whether everybody may make files in a folder, or in one above it, and so put another in
@@ -247,12 +250,14 @@ fn is_abandoned(path: &Path) -> bool {
     is_socket && Blocking::connect(path).is_err_and(is_refused)
 }
 
-/// Says what has taken the path of a socket, unless that is a process which listens there.
+/// Says what has taken the path of a socket, unless a process of this user listens there.
 fn in_the_way(path: &Path) -> Option<String> {
     let file = path.symlink_metadata().ok()?;
-    let what = match file.file_type().is_socket() {
-        true => format!("a socket that cannot be dialled: {}", Blocking::connect(path).err()?),
-        false => "no socket".to_owned(),
+    let what = match file.file_type().is_socket().then(|| Blocking::connect(path)) {
+        Some(Err(error)) => format!("a socket that cannot be dialled: {error}"),
+        Some(Ok(_)) if file.uid() == own().ok()?.user => return None,
+        Some(Ok(_)) => "a socket at which a process listens".to_owned(),
+        None => "no socket".to_owned(),
     };
     let (path, user) = (path.display(), file.uid());
     Some(format!("{path} is there, of user {user}, and is {what}; remove it if nobody uses it"))
@@ -278,6 +283,18 @@ const ROOT: u32 = 0;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_socket_that_can_be_dialled_is_named_if_it_is_of_another_user() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("web-1.sock");
+        let _listener = listen(&path, 0o600).unwrap();
+        assert_eq!(in_the_way(&path), None);
+        // Only root can give it away.
+        if std::os::unix::fs::chown(&path, Some(65534), None).is_ok() {
+            assert!(in_the_way(&path).unwrap().contains("of user 65534"));
+        }
+    }
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
