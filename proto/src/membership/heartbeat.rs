@@ -191,7 +191,7 @@ impl Heartbeats {
         self.forget_removed(|peer| members.contains(peer) || elsewhere.members.contains(peer));
         self.release_unassigned(now, &assigned);
         for peer in assigned {
-            let fresh = || MonitoredPeer::new(self.detector.fresh(), self.sequence);
+            let fresh = || MonitoredPeer::new(self.detector.fresh(), self.sequence, now);
             self.peers.entry(peer).or_insert_with(fresh).is_assigned = true;
         }
         self.schedule(now);
@@ -232,7 +232,7 @@ impl Heartbeats {
         let now = self.own_time(now);
         let Some(peer) = self.peers.get_mut(from) else { return };
         if peer.take_answer(sequence) {
-            peer.missed_from = next_round.or(peer.missed_from);
+            peer.missed_from = next_round.unwrap_or(peer.missed_from);
             peer.detector.heartbeat(now);
         } else {
             peer.detector.traffic(now);
@@ -307,7 +307,7 @@ impl Heartbeats {
     /// this process has last stood still. Its detector knows nothing of that time.
     pub(crate) fn missed_across_standstill(&self, peer: &UniqueAddress) -> Option<Instant> {
         let peer = self.peers.get(peer)?;
-        peer.missed_from.filter(|_| peer.answered < self.woke_in)
+        (peer.answered < self.woke_in).then_some(peer.missed_from)
     }
 
     /// Returns when the next round is due; none while there is nobody to monitor.
@@ -458,8 +458,8 @@ struct MonitoredPeer {
     unanswered: u64,
     /// Whether it has answered at all.
     has_answered: bool,
-    /// When the round after its last answer was due, by the real time.
-    missed_from: Option<Instant>,
+    /// When the round after its last answer was due, or when monitoring began, by the real time.
+    missed_from: Instant,
     /// When the first heartbeat was sent.
     first_sent: Option<Instant>,
 }
@@ -474,7 +474,7 @@ enum Availability {
 impl MonitoredPeer {
     /// Begins after `sequence`, so that answers to an earlier time of monitoring count as traffic
     /// only.
-    fn new(detector: Box<dyn FailureDetector>, sequence: u64) -> Self {
+    fn new(detector: Box<dyn FailureDetector>, sequence: u64, now: Instant) -> Self {
         Self {
             detector,
             is_assigned: true,
@@ -483,7 +483,7 @@ impl MonitoredPeer {
             answered: sequence,
             unanswered: 0,
             has_answered: false,
-            missed_from: None,
+            missed_from: now,
             first_sent: None,
         }
     }

@@ -63,6 +63,7 @@ use crate::membership::profile::Profile;
 use crate::membership::seed_list::SeedList;
 use crate::membership::settings::JoinSettings;
 use crate::membership::state::ClusterState;
+use crate::node::clock::now;
 use crate::node::cluster::inbox::GossipInbox;
 use crate::node::cluster::leaving::Duties;
 use crate::node::cluster::seeds::{SeedError, SeedRules};
@@ -305,6 +306,13 @@ impl Cluster {
     pub(crate) fn time_to_be_downed(&self) -> Option<Duration> {
         let is_alone = self.state().members().len() <= 1;
         (!is_alone).then(|| self.detection_time() + self.shared.stable_after)
+    }
+
+    /// Returns for how long the others have not answered, if that is enough for them to declare
+    /// this node dead, and it has stood still meanwhile: then it finds that out late.
+    pub(crate) fn missed_too_long(&self) -> Option<Duration> {
+        let missed = now().saturating_duration_since(self.shared.view.borrow().missed_since?);
+        (missed > self.time_to_be_downed()?).then_some(missed)
     }
 
     /// Adds to the explanation what a service of the node knows.

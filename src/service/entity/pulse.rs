@@ -46,6 +46,12 @@ impl Pulse {
         self.beats.notify_waiters();
     }
 
+    /// Makes it unsure until it beats again.
+    pub(super) fn stop(&self) {
+        let mut last = self.last.lock();
+        *last = now().checked_sub(self.margin).unwrap_or(*last);
+    }
+
     /// Returns whether this is the first doubt since it last beat.
     pub(super) fn doubts_anew(&self) -> bool {
         !self.is_doubted.swap(true, Ordering::Relaxed)

@@ -217,14 +217,18 @@ impl Kinds {
 
     /// Goes on as a member, unless this node has stood still: then others are asked first.
     fn feel_pulse(self: &Arc<Self>, core: &Arc<Core>, members: &View) {
-        if self.pulse.is_sure() {
+        let is_missed = self.cluster.missed_too_long().is_some();
+        if is_missed {
+            self.pulse.stop();
+        } else if self.pulse.is_sure() {
             return self.pulse.beat();
-        }
-        if self.is_asking.swap(true, Ordering::AcqRel) {
-            return;
         }
         if self.pulse.doubts_anew() {
             tracing::warn!("this node has stood still: its entities wait until it is known again");
+        }
+        // Those that are cut off with it would vouch for it.
+        if is_missed || self.is_asking.swap(true, Ordering::AcqRel) {
+            return;
         }
         let own = core.local();
         let others = members.members.keys().filter(|it| **it != own).cloned().collect();

@@ -334,16 +334,13 @@ impl Task {
     /// ends a run. Each wait of the task is followed by this.
     fn has_stood_still(&mut self, wait: Duration) -> bool {
         let stood = now().saturating_duration_since(std::mem::replace(&mut self.looked, now()));
-        let Some(limit) = self.singletons.cluster.time_to_be_downed() else { return false };
-        let missed = self.singletons.cluster.view().borrow().missed_since;
-        let unanswered = missed.map(|since| now().saturating_duration_since(since));
-        let has = stood > limit + wait || unanswered > Some(limit);
-        if has && self.run.is_some() {
-            let (singleton, stood) = (&self.plan.name, Some(stood).filter(|it| *it > limit));
-            let [stood, unanswered] = [stood, unanswered].map(|it| it.map(tracing::field::debug));
-            tracing::warn!(singleton, stood, unanswered, "{STOOD_STILL}, so it stops here");
+        let cluster = &self.singletons.cluster;
+        let is_long = matches!(cluster.time_to_be_downed(), Some(limit) if stood > limit + wait);
+        let missed = if is_long { Some(stood) } else { cluster.missed_too_long() };
+        if let (Some(missed), Some(_)) = (missed, &self.run) {
+            tracing::warn!(singleton = self.plan.name, ?missed, "{STOOD_STILL}, so it stops here");
         }
-        has
+        missed.is_some()
     }
 
     /// Returns whether the node is about to stop or to leave, and waits for what runs here.

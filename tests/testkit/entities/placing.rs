@@ -129,6 +129,27 @@ async fn members_that_have_all_stood_still_go_on() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn short_standstills_do_not_let_entities_go_on_behind_a_cut() {
+    let (network, hosts) = start(3).await;
+    settle(&hosts, &[21, 21, 22]).await;
+    let node = network.node(0).unwrap();
+    add_to(&node, 20, 1).await;
+    network.isolate(0).unwrap();
+    let mut goes_on = Vec::new();
+    for _ in 0..5 {
+        tokio::time::advance(Duration::from_secs(3)).await;
+        sleep(Duration::from_millis(300)).await;
+        let mut has_answered = false;
+        for key in 0..20 {
+            let entity = node.entity("k", &key.to_string());
+            has_answered |= entity.ask::<u64, u64>(&0, Duration::from_millis(1)).await.is_ok();
+        }
+        goes_on.push(has_answered);
+    }
+    assert_eq!(goes_on, [true, true, true, false, false]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn explain_names_the_role_that_no_member_has() {
     let (network, _hosts) = start(1).await;
     let node = network.node(0).unwrap();
