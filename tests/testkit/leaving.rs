@@ -260,6 +260,26 @@ async fn members_that_were_declared_dead_and_then_told_to_leave_are_one_line() {
     assert!(matches!(&said[..], [it] if it.contains(both)), "{said:#?}");
 }
 
+#[cfg(feature = "admin")]
+#[tokio::test(start_paused = true)]
+async fn who_comes_back_misses_whom_the_cluster_has_lost_and_not_whom_its_own_side_has() {
+    let network = cluster(6, WhenDowned::Rejoin).await;
+    let (away, left) = (network.node(4).unwrap(), network.node(1).unwrap());
+    network.crash(5).await.unwrap();
+    until(|| away.cluster().members().len() == 5).await;
+    network.isolate(4).unwrap();
+    sleep(Duration::from_secs(6)).await;
+    away.cluster().down(&left.address()).await.unwrap();
+    until(|| left.cluster().members().len() == 4).await;
+    assert!(left.shutdown(Duration::from_secs(60)).await.has_left);
+    network.recover();
+    sleep(Duration::from_secs(60)).await;
+    let admin = tellwire::admin::Admin::new(&away, &away.address()).unwrap();
+    let said = admin.problems().await.unwrap();
+    let crashed = format!("{} was declared dead", network.address(5).unwrap());
+    assert!(matches!(&said[..], [it] if it.starts_with(&crashed)), "{said:#?}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn of_two_members_that_do_not_reach_each_other_all_say_both_ways() {
     let network = cluster(5, WhenDowned::Rejoin).await;

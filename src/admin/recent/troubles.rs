@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use crate::address::Address;
 use crate::admin::problems::met_with;
 use crate::association::handshake::{QUARANTINED, STAYS_OUT};
+use crate::membership::cluster_id::ClusterId;
 use crate::membership::event::ClusterEvent;
 use crate::membership::explain::{Explanation, Met, Wrong};
 use crate::membership::{Member, MemberStatus};
@@ -33,7 +34,13 @@ pub(in crate::admin) struct Troubles {
 enum Trouble {
     /// A member was declared dead, which was last heard then. The others of its host are none that
     /// have taken its place.
-    Lost { member: Member, heard: Option<Instant>, others: HashSet<Address> },
+    Lost {
+        member: Member,
+        heard: Option<Instant>,
+        others: HashSet<Address>,
+        /// The cluster, until that has removed it: so far it may be the word of one side alone.
+        open_in: Option<ClusterId>,
+    },
     /// An actor panicked.
     Panicked(ActorPath),
 }
@@ -54,6 +61,7 @@ impl Troubles {
             ClusterEvent::Removed { member, .. } => {
                 self.joined.lock().remove(member.node().address());
                 self.leaving.lock().remove(member.node().address());
+                self.confirm(member);
             }
             _ => {}
         }
@@ -63,8 +71,9 @@ impl Troubles {
             {
                 let node = node.upgrade();
                 let heard = node.as_ref().and_then(|node| last_heard(node, member));
+                let open_in = node.as_ref().and_then(|node| node.cluster().state().cluster());
                 let others = node.map(|node| self.neighbours(&node, heard)).unwrap_or_default();
-                self.lose(member, heard, others);
+                self.lose((member, open_in), heard, others);
             }
             // Also the one that was declared dead, in another cluster than that which had lost it.
             // At once: when somebody asks, it may have left in order.
@@ -104,10 +113,27 @@ impl Troubles {
         })
     }
 
-    fn lose(&self, member: &Member, heard: Option<Instant>, mut others: HashSet<Address>) {
+    fn lose(
+        &self,
+        (member, open_in): (&Member, Option<ClusterId>),
+        heard: Option<Instant>,
+        mut others: HashSet<Address>,
+    ) {
         others.extend(self.lately.lock().iter().filter_map(|(_, it)| it.of_node()).cloned());
         others.retain(|other| other.host() == member.node().address().host());
-        self.note(Trouble::Lost { member: member.clone(), heard, others });
+        self.note(Trouble::Lost { member: member.clone(), heard, others, open_in });
+    }
+
+    /// Notes that all members agree on the end of one.
+    fn confirm(&self, removed: &Member) {
+        for (_, trouble) in self.lately.lock().iter_mut() {
+            match trouble {
+                Trouble::Lost { member, open_in, .. } if member.node() == removed.node() => {
+                    *open_in = None;
+                }
+                _ => {}
+            }
+        }
     }
 
     pub(super) fn panicked(&self, path: &ActorPath) {
@@ -182,10 +208,15 @@ impl Troubles {
             is_recent
                 && match trouble {
                     // A node that was declared dead itself knows what to do.
-                    Trouble::Lost { member, heard, .. } => {
+                    Trouble::Lost { member, heard, open_in, .. } => {
                         let lost = member.node().address();
                         let is_own = lost == node.core().address();
+                        // The side that has gone on knows what has become of it.
+                        let is_overruled = Some(*at) <= renewed
+                            && open_in.is_some()
+                            && *open_in == state.cluster();
                         !is_own
+                            && !is_overruled
                             && !was_back_unseen(member, *at)
                             && !self.is_back_elsewhere(node, lost, *heard)
                     }
