@@ -272,6 +272,7 @@ async fn who_comes_back_misses_whom_the_cluster_has_lost_and_not_whom_its_own_si
     away.cluster().down(&left.address()).await.unwrap();
     until(|| left.cluster().members().len() == 4).await;
     assert!(left.shutdown(Duration::from_secs(60)).await.has_left);
+    until(|| network.node(0).unwrap().cluster().members().len() == 3).await;
     network.recover();
     sleep(Duration::from_secs(60)).await;
     let admin = tellwire::admin::Admin::new(&away, &away.address()).unwrap();
