@@ -304,7 +304,11 @@ impl Gossiper {
 }
 
 fn warn(words: &dyn std::fmt::Display) {
-    tracing::warn!("{words}");
+    warn_according_to(words, None);
+}
+
+fn warn_according_to(words: &dyn std::fmt::Display, according_to: Option<String>) {
+    tracing::warn!(according_to, "{words}");
 }
 
 /// PDUs that are read before time has its turn.

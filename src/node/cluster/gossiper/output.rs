@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{Gossiper, warn};
+use super::{Gossiper, warn, warn_according_to};
 use crate::event::NodeEvent;
 use crate::membership::event::{ClusterEvent, StopCause};
 use crate::membership::explain::list;
@@ -165,8 +165,7 @@ fn log(event: &ClusterEvent, gossip: &Gossip) {
         }
         ClusterEvent::Unreachable(member) => {
             let observers = Vec::from_iter(gossip.reachability().observers_of(member.node()));
-            let according_to = (!observers.is_empty()).then(|| list(&observers));
-            tracing::warn!(according_to, "{event}");
+            warn_according_to(event, (!observers.is_empty()).then(|| list(&observers)));
         }
         ClusterEvent::Downed(_)
         | ClusterEvent::Island { .. }
