@@ -131,9 +131,13 @@ impl Records {
         let (new, now) = (happened(event), self.clock.ms());
         // What is from later was noted while the clock was wrong.
         let lately = now.saturating_sub(LATELY.as_secs() * 1_000)..=now;
+        // Nodes of another system are no trouble, and take no room from what is.
+        let is_foreign = |it: &RecentEntry| it.text.contains("another system");
         let count = |is_alike: &dyn Fn(&RecentEntry) -> bool| {
-            self.events
-                .count(|it| it.kind == new.kind && lately.contains(&it.time_ms) && is_alike(it))
+            self.events.count(|it| {
+                let is_of_kind = it.kind == new.kind && is_foreign(it) == is_foreign(&new);
+                is_of_kind && lately.contains(&it.time_ms) && is_alike(it)
+            })
         };
         match event {
             GaveUp { .. } => count(&|it| it.peer == new.peer) > 0,

@@ -93,6 +93,24 @@ pub(crate) fn renew(folder: &Path, authority: &Authority, days: i64) {
 }
 
 #[tokio::test]
+async fn nodes_of_another_system_hide_no_trouble_of_their_host() {
+    let node = node().await;
+    let (at, mut others) = (node.address().endpoint().to_string(), Vec::new());
+    for _ in 0..10 {
+        let other = Node::builder("Other").listen("tcp://127.0.0.1:0").seeds([&at]);
+        others.push(other.start().await.unwrap());
+    }
+    until("their refusals", || others.iter().all(|it| it.stats().handshakes_refused > 0)).await;
+    let mut link = TcpStream::connect(("127.0.0.1", node.address().port())).await.unwrap();
+    link.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+    drop(link.read_to_end(&mut Vec::new()).await);
+    for command in ["explain", "events"] {
+        let said = text(&tellwire(&["-n", &at, command]).await.stdout);
+        assert!(said.contains("HTTP"), "{said}");
+    }
+}
+
+#[tokio::test]
 async fn who_speaks_another_version_is_named_with_it() {
     let node = node().await;
     let hello = [&[0, 0, 0, 7, FrameKind::HELLO.0][..], b"TWR1\x02\x09"].concat();

@@ -75,6 +75,8 @@ struct Logged {
     last: Instant,
     /// The event, if somebody has to see to it.
     alarm: Option<NodeEvent>,
+    /// Whether it has begun as such a one: the others take no room from these.
+    is_alarm: bool,
     /// Who was refused, if it has called this node: that may be anybody.
     caller: Option<String>,
     /// What it has [in common](refusals::fault) with others, if it is a refused handshake.
@@ -86,7 +88,8 @@ struct Logged {
 /// Time within which the same failure is not logged again, and within which a node that was refused
 /// has tried again, if it still does: twice the longest pause between two dials over a long way.
 const REPEATED_WITHIN: Duration = Duration::from_secs(60);
-/// Failures that are remembered for that: so many of callers, and as many others.
+/// Failures that are remembered for that: so many alarms of callers, as many other alarms, and
+/// as many again that are no alarms.
 const MOST_LOGGED: usize = 256;
 /// Those of one caller among them. No others of it are logged meanwhile.
 pub(crate) const MOST_OF_ONE: usize = 8;
@@ -231,19 +234,21 @@ impl Observers {
         }
         // Strangers take no room from the nodes that this one dials, nor one from all others.
         let caller = caller(event);
-        let alike = || logged.values().filter(|it| it.caller.is_some() == caller.is_some());
+        let kind = (caller.is_some(), is_alarm);
+        let alike = || logged.values().filter(|it| (it.caller.is_some(), it.is_alarm) == kind);
         let own = alike().filter(|it| caller.is_some() && it.caller.as_deref() == caller);
         if own.count() >= MOST_OF_ONE {
             self.log.hold_back(1);
             return true;
         }
         if alike().count() >= MOST_LOGGED {
-            let Some(commonest) = caller.and_then(|_| commonest(&logged)) else { return false };
+            let commonest = caller.and_then(|_| commonest(&logged, is_alarm));
+            let Some(commonest) = commonest else { return false };
             logged.remove(&commonest);
         }
         let caller = caller.map(str::to_owned);
-        logged
-            .insert(cause(&text).to_owned(), Logged { at, last: now, alarm, caller, fault, peer });
+        let new = Logged { at, last: now, alarm, is_alarm, caller, fault, peer };
+        logged.insert(cause(&text).to_owned(), new);
         said.is_some()
     }
 
@@ -311,11 +316,12 @@ fn is_failure(event: &NodeEvent) -> bool {
 
 /// Returns a failure of a caller whose reason most of them have, and of these one that was not
 /// seen for long: it says least.
-fn commonest(logged: &HashMap<String, Logged>) -> Option<String> {
+fn commonest(logged: &HashMap<String, Logged>, is_alarm: bool) -> Option<String> {
     fn reason(text: &str) -> &str {
         text.rsplit(": ").next().unwrap_or(text)
     }
-    let of_callers = || logged.iter().filter(|(_, it)| it.caller.is_some());
+    let of_callers =
+        || logged.iter().filter(|(_, it)| it.caller.is_some() && it.is_alarm == is_alarm);
     let mut counts = BTreeMap::<&str, usize>::new();
     of_callers().for_each(|(text, _)| *counts.entry(reason(text)).or_default() += 1);
     let commonest = of_callers().max_by_key(|(text, it)| (counts[reason(text)], Reverse(it.last)));
