@@ -1,9 +1,10 @@
 //! Fewer than half of the members stand still until they are removed, and all who knew that are
 //! started anew or give way to others. However the sleepers wake, they are no cluster.
 
+use tellwire::UniqueAddress;
 use tellwire::membership::machine::Phase;
 use tellwire::membership::member::MemberStatus;
-use tellwire::testkit::cluster::{SimCluster, Start};
+use tellwire::testkit::cluster::{NetworkSettings, SimCluster, Start};
 
 use crate::reunion::{check, reunited};
 use crate::{Run, draw, formed, millis, secs, status, wait};
@@ -29,6 +30,7 @@ fn those_that_were_removed_in_their_sleep_never_go_on_by_themselves() {
         replace(cluster, &mut awake)?;
         pairs.iter().for_each(|(sleeper, other)| cluster.mend(*sleeper, *other));
 
+        let before = incarnations(cluster, &awake);
         cluster.rng().shuffle(&mut sleepers);
         for sleeper in &sleepers {
             // It wakes cut off from nobody, from all that are awake, or from everybody.
@@ -41,8 +43,39 @@ fn those_that_were_removed_in_their_sleep_never_go_on_by_themselves() {
             stay_out(cluster, &sleepers, until_next.into())?;
         }
         stay_out(cluster, &sleepers, 60_000)?;
-        reunited(cluster)
+        reunited(cluster)?;
+        cluster.require("those that were awake stay", incarnations(cluster, &awake) == before)
     });
+}
+
+#[test]
+fn sleepers_that_wake_end_nobody_of_a_cluster_that_was_formed_meanwhile() {
+    check("sleepers_that_wake_end_nobody_of_a_cluster_that_was_formed_meanwhile", |cluster| {
+        // A cluster whose card is lost, and not the answer behind it, is taken for one of the first
+        // version, to which all others give way.
+        cluster.set_network(NetworkSettings::default().with_delay(millis(1), millis(20)));
+        let nodes = draw(cluster, 3..=7);
+        formed(cluster, nodes)?;
+        let mut awake: Vec<u16> = (1..=nodes).collect();
+        cluster.rng().shuffle(&mut awake);
+        let count = draw(cluster, 1..=(nodes - 1) / 2);
+        let sleepers = awake.split_off(usize::from(nodes - count));
+        sleepers.iter().for_each(|sleeper| cluster.pause(*sleeper));
+        awake.iter().for_each(|node| cluster.crash(*node));
+        awake.iter().for_each(|node| cluster.restart(*node, Start::default(), &awake));
+        cluster.run_for(secs(60))?;
+        let before = incarnations(cluster, &awake);
+        for sleeper in sleepers {
+            cluster.resume(sleeper);
+            wait(cluster, 0..=6_000)?;
+        }
+        reunited(cluster)?;
+        cluster.require("those that were awake stay", incarnations(cluster, &awake) == before)
+    });
+}
+
+fn incarnations(cluster: &SimCluster, nodes: &[u16]) -> Vec<Option<UniqueAddress>> {
+    nodes.iter().map(|node| cluster.own(*node).cloned()).collect()
 }
 
 /// Has each node crash or leave, one after the other, and another one take its place. All but the

@@ -215,7 +215,12 @@ impl Membership {
         let is_known =
             self.joined_at.is_some_and(|at| now.saturating_duration_since(at) >= patience);
         // One that was cut off may just have missed that this node has joined.
-        if is_known && self.gossip.contains(from) && self.gossip.reachability().is_reachable(from) {
+        let is_informed =
+            self.gossip.contains(from) && self.gossip.reachability().is_reachable(from);
+        // Nobody answers the heartbeats of a node that it has removed. Such a one has meant a former
+        // incarnation at this address; if not, it asks again.
+        let answers = self.heartbeats.has_answered(from, self.heartbeats.round().saturating_sub(1));
+        if is_known && is_informed && answers != Some(true) {
             self.hear_of_removal(now, from);
         }
     }

@@ -178,7 +178,7 @@ impl Membership {
     }
 
     /// Asks a cluster that a member speaks of what it says of itself: its speaker, or others if
-    /// that one was removed here and is not talked to any more.
+    /// that one was removed here and is not talked to any more, or a member has its address.
     fn ask_about(&mut self, now: Instant, card: Card) {
         if self.gossip.contains(&card.speaker) {
             return;
@@ -188,7 +188,10 @@ impl Membership {
         let is_other = |address: &&Address| {
             *address != speaker && self.gossip.members_at(address).next().is_none()
         };
-        let asked: Vec<_> = match is_removed {
+        // The speaker may be a former incarnation of a member, which would take the question for
+        // the sign that it was removed.
+        let is_replaced = self.gossip.members_at(speaker).next().is_some();
+        let asked: Vec<_> = match is_removed || is_replaced {
             true => card.contacts.iter().filter(is_other).cloned().collect(),
             false => vec![speaker.clone()],
         };

@@ -53,6 +53,26 @@ fn what_a_member_says_of_another_cluster_is_asked_there() {
 }
 
 #[test]
+fn no_member_is_asked_about_a_cluster_for_which_its_former_incarnation_has_spoken() {
+    let mut world = World::formed(&[1, 2]);
+    let from = world.nodes[&2].own().clone();
+    let former = UniqueAddress::new(from.address().clone(), Uid::new(99));
+    let card = card(5, &former).with_contact(unique(9).address());
+    let asked = answers(&mut world, 1, MembershipPdu::Card { from, card });
+    assert!(matches!(&asked[..], [(9, MembershipPdu::InitJoin { .. })]), "{asked:?}");
+}
+
+#[test]
+fn the_question_of_a_member_that_answers_heartbeats_is_no_sign_of_a_removal() {
+    let mut world = World::formed(&[1, 2]);
+    world.run(30);
+    let asker = &world.nodes[&2];
+    let (from, cluster, settings) = (asker.own().clone(), asker.cluster(), asker.shared.clone());
+    world.say(1, &MembershipPdu::InitJoin { from, cluster, settings });
+    assert_eq!(world.phase(1), Phase::Member);
+}
+
+#[test]
 fn only_who_was_told_that_it_may_join_is_let_in() {
     let mut world = World::formed(&[1, 2]);
     let (from, cluster) = (unique(9), world.nodes[&1].cluster().unwrap());
