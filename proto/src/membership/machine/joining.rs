@@ -217,8 +217,8 @@ impl Membership {
         // One that was cut off may just have missed that this node has joined.
         let is_informed =
             self.gossip.contains(from) && self.gossip.reachability().is_reachable(from);
-        // Nobody answers the heartbeats of a node that it has removed. Such a one has meant a former
-        // incarnation at this address; if not, it asks again.
+        // Nobody answers the heartbeats of a node that it has removed. Such a one has meant a
+        // former incarnation at this address; if not, it asks again.
         let answers = self.heartbeats.has_answered(from, self.heartbeats.round().saturating_sub(1));
         if is_known && is_informed && answers != Some(true) {
             self.hear_of_removal(now, from);
