@@ -312,6 +312,30 @@ async fn another_cluster_is_named_by_a_member_that_it_still_has() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_member_of_another_cluster_is_missed_though_only_one_of_them_is_named() {
+    let was_started = [const { AtomicBool::new(false) }; 5];
+    let each = move |number: usize, node: NodeBuilder| {
+        let is_changed = was_started[number].swap(true, Relaxed);
+        if is_changed {
+            node.preset(Preset::Lan).downing(DownAll)
+        } else {
+            node.preset(Preset::Lan)
+        }
+    };
+    let network = start(5, each).await;
+    form_another(&network).await;
+    network.recover();
+    let moved = network.restart(1).await.unwrap();
+    sleep(LONG).await;
+    assert_eq!(moved.cluster().members().len(), 2);
+    for _ in 0..60 {
+        let said = said(&network, 2).await.concat();
+        assert!(said.contains("belongs to another") && !said.contains("not back"), "{said}");
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn who_is_not_let_in_is_named_so_before_its_former_run_is_removed() {
     let network = start_with_a_change(5).await;
     network.isolate(4).unwrap();

@@ -157,7 +157,7 @@ pub struct Island {
     pub outlook: IslandOutlook,
     /// Time between the first and the last that was heard of it.
     pub known_for: Duration,
-    /// The members that it has named.
+    /// The members that it has named, or else others of them that were heard lately.
     pub contacts: Vec<Address>,
     /// Whether this node has a seed or a lost member in it.
     pub is_sought: bool,

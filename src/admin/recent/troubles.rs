@@ -340,10 +340,10 @@ fn lives_at(member: &Member, node: &Address) -> bool {
 }
 
 /// What is said of a lost member whose process has been heard since.
-const RUNS: &str = "the process runs; `explain` there says why it is no member";
+const RUNS: &str = "the process runs; `explain` there says why it stays away";
 /// What is said of one that has not been dialled since its link was closed.
 const MAY_RUN: &str =
-    "not heard since; if the process runs, `explain` there says why it is no member";
+    "not heard since; if the process runs, `explain` there says why it stays away";
 /// Troubles that are remembered.
 const MOST_TROUBLES: usize = 32;
 /// How long a trouble counts, if nobody mends it: somebody who is called has come by then.

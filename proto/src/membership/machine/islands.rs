@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::Membership;
 use crate::address::{Address, UniqueAddress};
-use crate::membership::card::{Card, Stance};
+use crate::membership::card::{Card, MOST_CONTACTS, Stance};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::event::ClusterEvent;
 use crate::membership::explain::{Island, IslandOutlook};
@@ -20,6 +20,8 @@ pub(super) struct KnownIsland {
     heard: Instant,
     /// The member of it that was heard last.
     member: UniqueAddress,
+    /// Those that were heard before, and when: without a card nothing else names them.
+    others: Vec<(Address, Instant)>,
     /// What it has said of itself; members of the first version say nothing.
     card: Option<Card>,
     /// The settings in which it differs.
@@ -42,6 +44,12 @@ impl Membership {
         self.turned_away.remove(member.address());
         let (is_apart, is_recent) = (self.keeps_apart(), self.hears_of(now, cluster));
         if let Some(known) = self.islands.get_mut(&cluster) {
+            let (before, node) = (known.member.address(), member.address());
+            if before != node {
+                known.others.retain(|(other, _)| other != node);
+                known.others.insert(0, (before.clone(), known.heard));
+                known.others.truncate(MOST_CONTACTS);
+            }
             (known.heard, known.is_passing, known.member) = (now, false, member.clone());
             known.is_apart = is_apart;
             if !is_recent {
@@ -52,6 +60,7 @@ impl Membership {
                 met: now,
                 heard: now,
                 member: member.clone(),
+                others: Vec::new(),
                 card: None,
                 differs: Vec::new(),
                 is_passing: false,
@@ -151,7 +160,7 @@ impl Membership {
             cluster: *cluster,
             member: known.member.clone(),
             members: known.card.as_ref().map(|card| card.size).filter(|size| *size > 0),
-            contacts: known.card.as_ref().map(|card| card.contacts.clone()).unwrap_or_default(),
+            contacts: self.contacts_of(now, known),
             is_sought: self.is_sought(known),
             speakers: match (&own, &known.card) {
                 (Some(own), Some(other)) => Some((own.speaker.clone(), other.speaker.clone())),
@@ -161,6 +170,20 @@ impl Membership {
             known_for: known.heard.saturating_duration_since(known.met),
         };
         lately.map(island).collect()
+    }
+
+    /// Returns the members that another cluster has named, or else those that were heard lately.
+    fn contacts_of(&self, now: Instant, known: &KnownIsland) -> Vec<Address> {
+        if let Some(card) = &known.card {
+            return card.contacts.clone();
+        }
+        let mut contacts = Vec::new();
+        for (other, heard) in &known.others {
+            if now < *heard + self.settings.join.probe_interval * ISLAND_HOLDS {
+                contacts.push(other.clone());
+            }
+        }
+        contacts
     }
 
     /// Returns in which second since 1970 the youngest other cluster was formed that has run beside
