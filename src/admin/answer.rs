@@ -42,6 +42,7 @@ pub(super) async fn answer(
     }
     let answer = carry_out(node, question, by).await;
     match &answer {
+        // To try no record again has no effect.
         Ok(count) if !is_logged && count != "0" => _ = log_deed(&records, by, &order),
         Ok(_) => {}
         Err(why) => log_refusal(is_logged, by, why),

@@ -70,7 +70,7 @@ impl Task {
             // In brackets, so that members who say it at other times say the same. One that has got
             // the order to declare it dead waits longer, and says so only when it is asked.
             (None, Some((left, (_, lost)))) => format!(
-                "it waits for a former member, which may still run it (at least {} s more for {})",
+                "it waits for a former member, which may still run it ({} s more for {}, unless its end is heard of)",
                 left.as_secs() + 1,
                 lost.address()
             ),
