@@ -383,6 +383,9 @@ async fn who_may_not_or_has_other_messages_is_told_so() {
     }
     let (said, by) = (log.text(), here.node.address().to_string());
     assert_eq!(said.matches("a sync was refused").count(), 1, "{said}");
+    let made_up = here.node.journal::<String>("made-up", &store).unwrap();
+    made_up.sync(&peer).await.unwrap_err();
+    assert_eq!(log.text().matches("a sync was refused").count(), 1, "it had a line before");
     assert!(
         ["a sync was refused", "journal=\"closed\"", &by].iter().all(|it| said.contains(it)),
         "{said}"

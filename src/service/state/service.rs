@@ -263,7 +263,7 @@ impl States {
             match step {
                 Step::New(_) => {}
                 Step::Refused(error) => {
-                    if let Some(held_back) = core.log.admit_once(&format!("state {from} {error}")) {
+                    if let Some(held_back) = core.log.admit_once(&format!("state {from}")) {
                         tracing::warn!(node = %from, %error, held_back, "an entry of another member was refused");
                     }
                 }

@@ -73,7 +73,7 @@ impl Opened {
     /// not to learn which journals there are.
     fn find(&self, core: &Core, name: &str, from: &Address) -> Result<Journal, &'static str> {
         let journal = self.by_name.lock().get(name).cloned();
-        let journal = journal.ok_or("no journal of that name is open to any node (`open_to`)")?;
+        let journal = journal.ok_or(NONE_OPEN)?;
         core.is_among(&journal.peers, from).then_some(journal).ok_or(NOT_OPEN)
     }
 
@@ -121,7 +121,9 @@ fn words(refusal: &Refusal) -> Option<(&str, &str)> {
 /// Says why a sync does not go on: its caller may be one who tries to read what it may not.
 fn log_refusal(core: &Core, journal: &str, asker: &ReplyTo, (what, why): (&str, &str)) {
     let (journal, by) = (String::from_iter(journal.chars().take(MAX_NAME)), asker.who());
-    if let Some(held_back) = core.log.admit_once(&format!("sync {journal} {by} {why}")) {
+    // A peer can make up any number of names.
+    let known = if why == NONE_OPEN { "" } else { &journal };
+    if let Some(held_back) = core.log.admit_once(&format!("sync {known} {by} {why}")) {
         tracing::warn!(journal, by, why, held_back, "{what}");
     }
 }
@@ -256,6 +258,7 @@ impl From<StoreError> for Refusal {
 }
 
 const REFUSED: &str = "a sync was refused";
+const NONE_OPEN: &str = "no journal of that name is open to any node (`open_to`)";
 const NOT_OPEN: &str = "no journal of that name is open to that node (`open_to`)";
 /// Requests that are answered at a time.
 const AT_A_TIME: usize = 16;
