@@ -26,7 +26,7 @@ pub(super) struct Records {
     pub(super) recorders: Recorders,
     /// The lines about orders, whose number nothing else that is logged reduces.
     pub(super) orders: LogLimit,
-    /// The lines about those that have an effect and had none, behind a flood of idle ones.
+    /// The lines about orders with an effect, for which a flood of idle ones has left no room.
     pub(super) deeds: LogLimit,
     /// The actors of the node for which messages wait.
     pub(super) awaited: Awaited,

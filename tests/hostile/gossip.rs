@@ -35,6 +35,7 @@ async fn gossip_that_is_none_stops_no_cluster() {
     a_third_joins(&[&ada, &bob]).await;
     stranger.send(&frame(FrameKind::GOSSIP, &[])).await;
     assert_eq!(ada.stats().handshakes_refused, 0, "bad gossip costs nobody a link: {}", log.text());
+    assert_eq!(log.text().matches("gossip that cannot be read").count(), 1, "a line a minute");
 }
 
 #[tokio::test]

@@ -303,6 +303,11 @@ impl Heartbeats {
         Some(peer.has_answered && peer.answered >= round)
     }
 
+    /// Returns whether this process has ever stood still.
+    pub(crate) fn has_stood_still(&self) -> bool {
+        self.woke_in > 0
+    }
+
     /// Returns since when a monitored peer may have missed this node, if it has not answered since
     /// this process has last stood still. Its detector knows nothing of that time.
     pub(crate) fn missed_across_standstill(&self, peer: &UniqueAddress) -> Option<Instant> {

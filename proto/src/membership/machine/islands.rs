@@ -179,7 +179,7 @@ impl Membership {
         }
         let mut contacts = Vec::new();
         for (other, heard) in &known.others {
-            if now < *heard + self.settings.join.probe_interval * ISLAND_HOLDS {
+            if self.holds(now, *heard) {
                 contacts.push(other.clone());
             }
         }
@@ -258,7 +258,12 @@ impl Membership {
     }
 
     fn is_recent(&self, now: Instant, known: &KnownIsland) -> bool {
-        now < known.heard + self.settings.join.probe_interval * ISLAND_HOLDS
+        self.holds(now, known.heard)
+    }
+
+    /// Returns whether what was heard of another cluster at some time still holds.
+    fn holds(&self, now: Instant, heard: Instant) -> bool {
+        now < heard + self.settings.join.probe_interval * ISLAND_HOLDS
     }
 }
 

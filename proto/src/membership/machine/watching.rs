@@ -76,6 +76,10 @@ impl Membership {
     #[doc(hidden)]
     #[must_use]
     pub fn missed_since(&self) -> Option<Instant> {
+        // It is asked after each PDU.
+        if !self.heartbeats.has_stood_still() {
+            return None;
+        }
         let (mut since, mut lead, mut is_open) = (None, 0, false);
         for member in self.view().neighbours() {
             let node = member.node();
