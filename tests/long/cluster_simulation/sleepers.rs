@@ -4,7 +4,7 @@
 use tellwire::UniqueAddress;
 use tellwire::membership::machine::Phase;
 use tellwire::membership::member::MemberStatus;
-use tellwire::testkit::cluster::{NetworkSettings, SimCluster, Start};
+use tellwire::testkit::cluster::{SimCluster, Start};
 
 use crate::reunion::{check, reunited};
 use crate::{Run, draw, formed, millis, secs, status, wait};
@@ -51,9 +51,6 @@ fn those_that_were_removed_in_their_sleep_never_go_on_by_themselves() {
 #[test]
 fn sleepers_that_wake_end_nobody_of_a_cluster_that_was_formed_meanwhile() {
     check("sleepers_that_wake_end_nobody_of_a_cluster_that_was_formed_meanwhile", |cluster| {
-        // A cluster whose card is lost, and not the answer behind it, is taken for one of the first
-        // version, to which all others give way.
-        cluster.set_network(NetworkSettings::default().with_delay(millis(1), millis(20)));
         let nodes = draw(cluster, 3..=7);
         formed(cluster, nodes)?;
         let mut awake: Vec<u16> = (1..=nodes).collect();

@@ -24,6 +24,8 @@ pub(super) struct KnownIsland {
     others: Vec<(Address, Instant)>,
     /// What it has said of itself; members of the first version say nothing.
     card: Option<Card>,
+    /// How often it has answered without one.
+    bare_answers: u8,
     /// The settings in which it differs.
     differs: Vec<Label>,
     /// Whether all that is known of it comes from a node that talks to this one.
@@ -62,6 +64,7 @@ impl Membership {
                 member: member.clone(),
                 others: Vec::new(),
                 card: None,
+                bare_answers: 0,
                 differs: Vec::new(),
                 is_passing: false,
                 is_apart,
@@ -137,9 +140,11 @@ impl Membership {
         }
     }
 
-    /// Returns whether a cluster has said what it is.
-    pub(super) fn has_card_of(&self, cluster: ClusterId) -> bool {
-        self.islands.get(&cluster).is_some_and(|known| known.card.is_some())
+    /// Counts an answer of a cluster that has not said what it is, and returns how many there were.
+    pub(super) fn note_bare_answer(&mut self, cluster: ClusterId) -> Option<u8> {
+        let known = self.islands.get_mut(&cluster).filter(|known| known.card.is_none())?;
+        known.bare_answers = known.bare_answers.saturating_add(1);
+        Some(known.bare_answers)
     }
 
     /// Returns whether another cluster was heard of lately.

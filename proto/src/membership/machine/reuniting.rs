@@ -269,15 +269,17 @@ impl Membership {
     }
 
     /// Takes the word of a member of another cluster that it would let this node in. Only members
-    /// of the first version say no more of their cluster.
+    /// of the first version say no more of their cluster; the card of another one may be lost.
     pub(super) fn take_foreign_ack(
         &mut self,
         now: Instant,
         from: &UniqueAddress,
         cluster: ClusterId,
     ) {
-        if self.has_card_of(cluster) {
-            return;
+        match self.note_bare_answer(cluster) {
+            None => return,
+            Some(..BARE_ANSWERS) => return self.ask_stranger(from.address().clone()),
+            Some(_) => {}
         }
         let contacts = vec![from.address().clone()];
         let speaker = from.clone();
@@ -398,6 +400,9 @@ impl Membership {
     }
 }
 
+/// Answers without a card after which a cluster counts as one of the first version, to which all
+/// others give way. Each takes a round trip.
+const BARE_ANSWERS: u8 = 4;
 /// Time after which a node begins anew to bring two sides together that do not talk.
 const ESTRANGED: Duration = Duration::from_secs(4);
 /// The same while the other side may be the smaller one.

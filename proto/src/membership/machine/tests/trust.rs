@@ -6,6 +6,7 @@ use crate::membership::card::{Card, Stance};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::exchange::{Status, Version};
 use crate::membership::member::Member;
+use crate::membership::pdu::Admission;
 
 fn card(cluster: u64, speaker: &UniqueAddress) -> Card {
     let (speaker, contacts) = (speaker.clone(), vec![speaker.address().clone()]);
@@ -19,6 +20,27 @@ fn answers(world: &mut World, to: u16, pdu: MembershipPdu) -> Vec<(u16, Membersh
     node.handle_pdu(now, &from, pdu);
     let sent = std::iter::from_fn(|| node.poll_transmit());
     sent.map(|transmit| (transmit.to.port(), transmit.pdu)).collect()
+}
+
+#[test]
+fn a_cluster_whose_card_is_lost_is_not_taken_for_one_of_the_first_version() {
+    for is_first_version in [false, true] {
+        let mut world = World::formed(&[1, 2]);
+        let (from, cluster) = (unique(9), ClusterId::new(5));
+        let admission = Admission::Granted;
+        let ack = MembershipPdu::InitJoinAck { from: from.clone(), cluster, admission };
+        let asked = world.say(1, &ack);
+        assert!(matches!(&asked[..], [MembershipPdu::InitJoin { .. }]), "{asked:?}");
+        if !is_first_version {
+            let card = Card { size: 1, stance: Stance::Ready, ..card(5, &from) };
+            world.say(1, &MembershipPdu::Card { from, card });
+        }
+        for _ in 0..3 {
+            assert_eq!(world.phase(1), Phase::Member);
+            world.say(1, &ack);
+        }
+        assert_eq!(world.phase(1) == Phase::Member, !is_first_version);
+    }
 }
 
 #[test]
