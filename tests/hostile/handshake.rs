@@ -95,6 +95,7 @@ async fn garbage_in_place_of_a_hello_closes_the_link() {
     }
     let log = log.text();
     assert!(log.matches("another protocol").count() == 1 && !log.contains("frame of"), "{log}");
+    assert_eq!(log.matches("handshake was refused").count(), 3, "HTTP, TLS and the rest: {log}");
     target.serves_a_healthy_peer().await;
 }
 

@@ -70,13 +70,16 @@ pub(super) enum HelloError {
 }
 
 impl HelloError {
-    /// Says what the peer speaks, if that is another protocol. Without the length that was read,
+    /// Says what the peer speaks, if that is another protocol. Without the bytes that were read,
     /// which would make a new cause of all that a scanner tries.
     pub(super) fn other_protocol(&self) -> Option<&'static str> {
-        let Self::Fault(FrameFault::Frame(FrameError::TooLarge { length, .. })) = self else {
-            return None;
-        };
-        Some(other_protocol(*length).unwrap_or(UNKNOWN_PROTOCOL))
+        match self {
+            Self::Fault(FrameFault::Frame(FrameError::TooLarge { length, .. })) => {
+                Some(other_protocol(*length).unwrap_or(UNKNOWN_PROTOCOL))
+            }
+            Self::Fault(_) => Some(UNKNOWN_PROTOCOL),
+            _ => None,
+        }
     }
 
     /// Returns whether the peer is one that cannot be let in as it is, rather than a link that
@@ -96,5 +99,5 @@ impl HelloError {
     }
 }
 
-/// What is said of a dialler whose first frame is larger than any Hello.
+/// What is said of a dialler whose frames are not those of a handshake.
 const UNKNOWN_PROTOCOL: &str = "the peer speaks another protocol than that of nodes";

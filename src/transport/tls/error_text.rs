@@ -46,6 +46,10 @@ fn in_words(error: &Error, own: &Identity) -> String {
         Error::NoCertificatesPresented => "the peer shows no certificate".to_owned(),
         Error::AlertReceived(alert) => refused(*alert, own),
         Error::InvalidMessage(_) => format!("{SPEAKS_NO_TLS}, but plain text perhaps"),
+        // Without their kinds, which would make a new cause of all that a scanner tries.
+        Error::InappropriateMessage { .. } | Error::InappropriateHandshakeMessage { .. } => {
+            "the peer sends messages of TLS out of turn".to_owned()
+        }
         Error::PeerIncompatible(why) => {
             format!("the peer speaks another version of TLS, or has other ciphers: {why:?}")
         }
@@ -236,6 +240,19 @@ mod tests {
         let why = |after| cut_short(after).to_string();
         assert!(why(Duration::from_millis(50)).ends_with("it may speak plain text"));
         assert!(why(Duration::from_secs(5)).ends_with("lost on the way (MTU)"));
+    }
+
+    #[test]
+    fn messages_out_of_turn_are_one_cause_whatever_their_kinds() {
+        let (folder, key) = (tempfile::tempdir().unwrap(), rcgen::KeyPair::generate().unwrap());
+        let authority = rcgen::CertificateParams::default().self_signed(&key).unwrap();
+        std::fs::write(folder.path().join("ca.pem"), authority.pem()).unwrap();
+        let own = Identity::anonymous(folder.path().join("ca.pem")).unwrap();
+        let why = |kind: u8| {
+            let (expect_types, got_type) = (Vec::new(), kind.into());
+            in_words(&Error::InappropriateHandshakeMessage { expect_types, got_type }, &own)
+        };
+        assert_eq!(why(0x20), why(0x21));
     }
 
     #[test]
