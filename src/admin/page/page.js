@@ -123,8 +123,12 @@ function show(now) {
   const name = address(node.node);
   document.title = `${up}/${node.members.length} ${place(name)}`;
   at("title").textContent = name;
+  // Who is heard to miss others runs.
+  const complains = (one) => node.members.some((other) => other.unreachable_by.includes(one.node));
+  const isParted = node.members.some((one) => one.unreachable_by.length > 1 && complains(one));
+  const how = isParted ? "up and reached by all" : "up";
   at("state").textContent = node.members.length
-    ? `${up} of ${node.members.length} members are up, as this node sees it.`
+    ? `${up} of ${node.members.length} members are ${how}, as this node sees it.`
     : `This node is in no cluster: ${node.phase}.`;
 
   const problems = [...new Set([...node.problems, ...now.seen.flatMap((one) => one.problems)])];

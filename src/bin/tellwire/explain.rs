@@ -205,6 +205,12 @@ pub(crate) fn is_leaving(member: &MemberReport) -> bool {
     matches!(&*member.status, "Leaving" | "Exiting")
 }
 
+/// Returns whether members that do not count as up are heard to miss others: so they run.
+fn is_parted_in_part(node: &NodeReport) -> bool {
+    let complains = |by: &String| node.members.iter().any(|it| it.unreachable_by.contains(by));
+    node.members.iter().any(|it| it.unreachable_by.len() > 1 && complains(&it.node))
+}
+
 fn show(first: &NodeReport, all: &[Said], expect: Option<usize>) -> Result<(), Trouble> {
     let (own, up) = (first.address(), first.members_up());
     match first.members.len() {
@@ -221,7 +227,8 @@ fn show(first: &NodeReport, all: &[Said], expect: Option<usize>) -> Result<(), T
             };
             let others =
                 and("weakly up", |it| it.status == "WeaklyUp") + &and("leaving", is_leaving);
-            line(&format!("{up} of {count} members are up{others}, as {own} sees it"))?;
+            let how = if is_parted_in_part(first) { "up and reached by all" } else { "up" };
+            line(&format!("{up} of {count} members are {how}{others}, as {own} sees it"))?;
         }
     }
     let mut closed = BTreeMap::<_, Vec<&str>>::new();
@@ -284,6 +291,19 @@ const MISSING: &str =
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn members_that_miss_each_other_are_not_said_to_be_down() {
+        let is_in_part = |by: [&[&str]; 4]| {
+            let member = |(node, by)| serde_json::json!({ "node": node, "unreachable_by": by });
+            let members = Vec::from_iter(["a", "b", "c", "d"].into_iter().zip(by).map(member));
+            let node = serde_json::from_value(serde_json::json!({ "members": members }));
+            is_parted_in_part(&node.unwrap())
+        };
+        assert!(is_in_part([&["c", "d"], &["c", "d"], &["a", "b"], &["a", "b"]]));
+        assert!(!is_in_part([&[], &[], &["a", "b"], &["a", "b"]]), "two are lost");
+        assert!(!is_in_part([&["b"], &["a"], &[], &[]]), "all count as up");
+    }
 
     #[test]
     fn a_member_that_has_gone_in_order_need_not_be_reached() {
