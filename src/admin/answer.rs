@@ -23,6 +23,7 @@ use crate::membership::machine::Phase;
 use crate::membership::{Member, MemberStatus};
 use crate::node::clock::now;
 use crate::node::{AssociationSnapshot, Node, UnansweredAsks, WeakNode};
+use crate::path::ActorPath;
 use crate::settings::WhenDowned;
 
 /// Answers whoever asks in JSON, or says why not in words.
@@ -92,7 +93,8 @@ async fn carry_out(node: &WeakNode, question: Question, by: &str) -> Result<Stri
             json(&journals::try_again(&here()?, &journal, number).await?)
         }
         Question::Forget { journal, follower } => {
-            json(&journals::forget(&here()?, &journal, &follower).await?)
+            let forgotten = journals::forget(&here()?, &journal, &follower).await;
+            json_or_why(forgotten.map_err(|why| why.replace(&follower, shown_follower(&follower))))
         }
         Question::Join { seeds } => json(&joining::join(node, seeds).await?),
         Question::Leave => {
@@ -150,7 +152,7 @@ pub(super) fn order_to(at: &str, question: &Question) -> Option<String> {
         Question::Down { node: dead, .. } => format!("{at} declares {} dead", shown(dead)),
         Question::TryAgain { journal, .. } => format!("{at} tries records of {journal} again"),
         Question::Forget { journal, follower } => {
-            format!("{at} keeps nothing of {journal} for {follower}")
+            format!("{at} keeps nothing of {journal} for {}", shown_follower(follower))
         }
         _ => return None,
     })
@@ -160,6 +162,12 @@ pub(super) fn order_to(at: &str, question: &Question) -> Option<String> {
 fn shown(addresses: &str) -> String {
     let all = addresses.split([',', ';', ' ']).filter(|it| !it.is_empty());
     Vec::from_iter(all.map(Excerpt::before_secrets)).join(", ")
+}
+
+/// The same for the name of a follower, which may be meant as its path.
+fn shown_follower(name: &str) -> &str {
+    let is_no_path = name.contains("://") && name.parse::<ActorPath>().is_err();
+    if is_no_path { Excerpt::before_secrets(name) } else { name }
 }
 
 /// Logs who has told the node to do something, whatever else is logged. Returns whether there was

@@ -76,6 +76,12 @@ async fn a_cluster_is_shown_to_people_and_to_scripts() {
     let (code, why) = fails(&["-n", &first, "down", "127.0.0.1:1"]).await;
     assert_eq!(code, 4, "{why}");
     assert!(why.contains("is no member"), "{why}");
+    for command in ["down", "leave", "record", "join", "ping", "explain"] {
+        for node in ["tcp://me:sesame@127.0.0.1:1", "127.0.0.1:1?secret=sesame"] {
+            let (_, why) = fails(&["-n", &first, command, node]).await;
+            assert!(!why.contains("sesame"), "{command}: {why}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -286,6 +286,8 @@ async fn a_password_in_an_address_is_not_repeated() {
     let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
     let told = node().admin(Peers::Trusted).start().await.unwrap();
     let admin = Admin::new(&told, &told.address()).unwrap();
+    let orders = told.journal::<u64>("orders", &Store::in_memory()).unwrap();
+    let _follower = orders.follow(&told.resolve("/user/till").unwrap()).start().unwrap();
     for text in [
         "tcp://me:sesame@web:1",
         "me:sesame@web:1",
@@ -294,6 +296,10 @@ async fn a_password_in_an_address_is_not_repeated() {
         "x://me:a@sesame@web/db",
     ] {
         admin.join([text]).await.unwrap_err();
+        if text.contains("://") {
+            let error = admin.forget("orders", &format!("{text}/user/till")).await.unwrap_err();
+            assert!(!error.to_string().contains("sesame"), "{error}");
+        }
         assert_eq!(count(&log, "sesame"), 0, "{:#?}", log.lines());
         for node in [node().seeds([text]), node().listen(text), node().advertise(text)] {
             let error = node.start().await.unwrap_err();

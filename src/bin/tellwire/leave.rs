@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use tellwire::address::Excerpt;
 use tellwire::admin::{Admin, AdminError, MemberReport, NodeReport};
 use tellwire::membership::explain::list;
 use tokio::time::{sleep, timeout};
@@ -123,7 +124,7 @@ fn may_leave(named: &str, report: &NodeReport) -> Result<(), Trouble> {
 }
 
 fn no_member(named: &str, report: &NodeReport) -> Trouble {
-    let own = report.address();
+    let (own, named) = (report.address(), Excerpt::before_secrets(named));
     Trouble::Refused(match report.members.iter().find(|it| it.node == report.node) {
         Some(it) if it.status != "Down" && report.cluster.is_some() => {
             format!("{named} is no member, as {own} sees it; see `tellwire members`")

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tellwire::Address;
+use tellwire::address::Excerpt;
 use tellwire::admin::{Admin, RecordedMessage, RecordingHead};
 use tokio::time::timeout;
 
@@ -43,7 +44,7 @@ pub(crate) async fn record(
     let node = admin.node().await?;
     let links = admin.associations().await?;
     let Some(link) = links.iter().find(|link| is_meant(&peer, &link.peer)) else {
-        let own = node.address();
+        let (own, peer) = (node.address(), Excerpt::before_secrets(&peer));
         let why = format!("{own} has no association with {peer}; see `tellwire associations`");
         return Err(Trouble::Refused(why));
     };
