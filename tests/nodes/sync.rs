@@ -401,6 +401,10 @@ async fn who_may_not_or_has_other_messages_is_told_so() {
     assert_eq!(numbers.sync(&peer).await, Err(other));
     assert!(log.text().contains("messages of different types"), "{}", log.text());
     assert_eq!((numbers.last(), texts.last()), (Ok(1), Ok(0)));
+    there.node.journal::<u64>("counts", &theirs).unwrap().open_to(Peers::Any);
+    there.node.journal::<u64>("counts", &theirs).unwrap().append(&1).await.unwrap();
+    here.node.journal::<String>("counts", &mine).unwrap().sync(&peer).await.unwrap_err();
+    assert!(log.text().contains("`counts` has messages of one type here"), "{}", log.text());
 
     let misspelt = peer.to_string().replace("tcp://Test@", "tcp://Tset@").parse().unwrap();
     let refused = numbers.sync(&misspelt).await.unwrap_err().to_string();

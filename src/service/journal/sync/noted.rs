@@ -2,6 +2,7 @@
 //! that.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{SyncError, Synced};
 use crate::address::Address;
@@ -72,7 +73,11 @@ impl Noted {
             Err(error) => {
                 let (journal, why, waiting) =
                     (&*self.journal, error.to_string(), outflow.waiting());
-                let is_due = outflow.note(0, &why, LASTING);
+                // What the next try may mend is not worth a line yet.
+                let is_passing =
+                    matches!(error, SyncError::Failed { .. } | SyncError::Budget { .. });
+                let lasting = if is_passing { LASTING } else { Duration::ZERO };
+                let is_due = outflow.note(0, &why, lasting);
                 if let Some(held_back) = is_due.then(|| self.core.log.admit()).flatten() {
                     tracing::warn!(journal, why, waiting, held_back, "a journal is not synced");
                 }
