@@ -77,7 +77,12 @@ impl Peers {
             return Ok(());
         }
         // The address of a client says nothing of who has tried.
-        let detail = match (self, &peer.view().peer_names) {
+        let view = peer.view();
+        let detail = match (self, &view.peer_names) {
+            (Self::Trusted, _) if view.is_local => format!(
+                "{self}, but not of one that it has dialled in the clear: any user of the machine \
+                 may have taken that port"
+            ),
             (Self::Named(_), Some(names)) => format!("{self}, not of {}", OneLine(names.owner())),
             (Self::Named(_), None) => {
                 format!("{self}, and has asked for no certificate or got none")

@@ -278,6 +278,9 @@ async fn who_is_dialled_in_the_clear_on_this_machine_is_not_trusted_for_that() {
     };
     assert_eq!(ask(&ada, helper.path().to_string()).await, Ok(7));
     assert_eq!(ask(&anybody, format!("{}/user/local", ada.address())).await, Ok(7));
+    let mut letters = ada.dead_letters();
     let refused = ask(&anybody, format!("{}/user/trusted", ada.address())).await;
     assert_eq!(refused, Err(AskError::Failed(Reason::NotAccepted)));
+    let letter = format!("{:?}", letters.next().await);
+    assert!(letter.contains("that it has dialled in the clear"), "{letter}");
 }
