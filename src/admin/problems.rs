@@ -17,9 +17,11 @@ use super::recent::Records;
 use super::silence::{MOST_SILENT, silent_actors};
 use crate::address::Address;
 use crate::association::AssociationState;
-use crate::event::{CALLED_FROM, NodeEvent, OneLine, cause};
+use crate::event::{CALLED_FROM, NodeEvent, brief, cause};
 use crate::membership::MemberStatus;
-use crate::membership::explain::{Accusation, Explanation, Met, Wrong, left_out, list};
+use crate::membership::explain::{
+    Accusation, Explanation, LONGEST_LINE, Met, Wrong, left_out, list,
+};
 use crate::membership::machine::Phase;
 use crate::node::Node;
 
@@ -59,7 +61,7 @@ pub(super) async fn problems(
     if !is_ready(node) && !is_ending(node) && !is_said() {
         problems.insert(0, format!("{own} takes no part: {}", why_not_ready(node)));
     }
-    let problems = problems.iter().map(|problem| without_uids(&OneLine(problem).to_string()));
+    let problems = problems.iter().map(|problem| without_uids(&brief(problem, LONGEST_LINE)));
     named::together(&distinct(problems.collect()))
 }
 

@@ -168,10 +168,11 @@ impl Answers {
         free.map(|(_, address, _)| address)
     }
 
-    /// Returns whether there may be a cluster. That holds for longer than an answer: to form a
-    /// second one is worse than to wait.
-    pub(super) fn knows_cluster(&self, now: Instant) -> bool {
-        self.has_heard_of_cluster(now, 2 * self.patience)
+    /// Returns for how much longer there may be a cluster, if so. That holds for longer than an
+    /// answer: to form a second one is worse than to wait.
+    pub(super) fn cluster_holds_for(&self, now: Instant) -> Option<Duration> {
+        let heard = self.cards.values().map(|known| known.heard).max()?;
+        (heard + 2 * self.patience).checked_duration_since(now).filter(|left| !left.is_zero())
     }
 
     /// Returns whether a cluster has been heard of within this time.

@@ -37,7 +37,7 @@ use super::answers::{Answer, Answers};
 use super::card::{Card, MOST_CONTACTS};
 use super::cluster_id::ClusterId;
 use super::event::JoinRefusal;
-use super::explain::{JoinProgress, list, not_counted};
+use super::explain::{JoinProgress, list, not_counted, seconds};
 use super::returning::{Company, Returning};
 use super::seed_list::SeedList;
 use super::sets::set_of;
@@ -600,6 +600,33 @@ impl Joiner {
             }
         }
         None
+    }
+
+    /// Says what keeps nodes from forming a cluster although no member answers: the word of one, or
+    /// seeds that go by their former one.
+    pub(super) fn held_up_by(&self, now: Instant) -> Option<String> {
+        let mut returning = Vec::new();
+        for (_, node, answer) in self.answers().fresh(now) {
+            match answer {
+                Answer::Member(..) | Answer::Refusing => return None,
+                Answer::Returning(_) => returning.push(node),
+                Answer::Free => {}
+            }
+        }
+        if self.returning.is_some() {
+            let left = seconds(self.answers().cluster_holds_for(now)?);
+            return Some(format!(
+                "it has lately heard of a cluster that may still be there, so it forms none for {left}, \
+                 or longer if it hears of that again"
+            ));
+        }
+        (!returning.is_empty() && !self.goes_ahead).then(|| {
+            format!(
+                "it leaves the forming of a cluster to who is in none either, but was in one before \
+                 ({}): `explain` there says what that waits for",
+                list(&returning)
+            )
+        })
     }
 
     /// Returns the seeds other than this node.

@@ -79,7 +79,7 @@ impl Returning {
 
     /// Returns who is in no cluster, if there is none.
     pub(super) fn company(&self, now: Instant, seeds: &[Address]) -> Option<Company> {
-        if self.answers.knows_cluster(now) {
+        if self.answers.cluster_holds_for(now).is_some() {
             // Its members may be about to answer.
             return None;
         }

@@ -140,7 +140,9 @@ fn members(report: &NodeReport, as_json: bool) -> Result<(), Trouble> {
     }
     match report.problems.len() {
         0 => Ok(()),
-        count => lines(&format!("\nwhat is wrong: {count}; see `tellwire explain`")),
+        count => lines(&format!(
+            "\nwhat is wrong: {count}; see `tellwire explain`, which asks the others too"
+        )),
     }
 }
 

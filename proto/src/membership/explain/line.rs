@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 
+use super::LONGEST_LINE;
 use super::{Outcome, list};
 use crate::address::{Address, UniqueAddress};
-use crate::event::{OneLine, cause};
+use crate::event::{brief, cause};
 
 /// Something that is wrong, which becomes words at the end.
 #[doc(hidden)]
@@ -160,7 +161,7 @@ impl fmt::Display for Wrong {
                 false => format!(" ({why})"),
             };
         }
-        OneLine(line).fmt(f)
+        f.write_str(&brief(line, LONGEST_LINE))
     }
 }
 

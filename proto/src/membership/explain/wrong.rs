@@ -175,11 +175,19 @@ impl Explanation {
             silent.clone_from(&self.unheard);
         }
         let seeds = list(&silent.iter().map(|seed| &seed.address).collect::<Vec<_>>());
+        let all_refuse = silent.iter().all(|seed| seed.why.starts_with("it refuses"));
         let what = match (self.members, silent.len()) {
             (0 | 1, _) => format!(
-                "{} is a member alone, and has seeds that do not answer: {seeds}; if they run, there \
-                 are two clusters, or they are in none",
-                self.own
+                "{} is a member alone, and has seeds that {}: {seeds}; if they run, there are two \
+                 clusters, or they are in none",
+                self.own,
+                if all_refuse { "take no link" } else { "do not answer" }
+            ),
+            (_, 1) if all_refuse => format!(
+                "{seeds} takes no link, and is no member: this seed is in another cluster, or in none"
+            ),
+            _ if all_refuse => format!(
+                "{seeds} take no link, and are no members: these seeds are in another cluster, or in none"
             ),
             (_, 1) => format!(
                 "{seeds} does not answer, and is no member: if this seed runs, it is in another cluster, or \

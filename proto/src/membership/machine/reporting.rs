@@ -91,7 +91,8 @@ impl Membership {
                 .push(format!("enough are there: it forms a cluster in {time}, if no other does"));
         }
         let Some(progress) = progress else { return };
-        remarks.extend(self.joiner.awaited_seeds(now).or_else(|| self.joiner.unlike_seeds(now)));
+        let unlike = self.joiner.awaited_seeds(now).or_else(|| self.joiner.unlike_seeds(now));
+        remarks.extend(unlike.or_else(|| self.joiner.held_up_by(now)));
         let reaches_none = matches!(progress, JoinProgress::Returning { out_of_reach, .. } if out_of_reach.is_empty());
         if reaches_none && !self.former_centres.is_empty() {
             remarks.push("enough of each data centre are needed, as each goes on alone".to_owned());

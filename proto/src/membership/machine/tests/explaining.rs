@@ -4,8 +4,10 @@ use super::{
     Address, DetectorSettings, KeepMajority, Phase, Profile, SECOND, Uid, UniqueAddress, World,
     address, seeds, settings, unique,
 };
+use crate::membership::card::{Card, Stance};
 use crate::membership::downing::{Cause, Decision, StaticQuorum};
 use crate::membership::explain::{Forecast, Island, IslandOutlook, SilentSeed, out_of_reach};
+use crate::membership::pdu::MembershipPdu;
 use crate::membership::settings::Islands;
 
 /// Returns for each node about whom each of its lines is, after a while in which nothing is decided
@@ -197,6 +199,8 @@ fn a_seed_that_does_not_answer_and_never_was_a_member_may_be_in_another_cluster(
         address(4)
     );
     assert_eq!(explained.problems(), [said]);
+    explained.unheard[0].why = "it refuses this node: another system".to_owned();
+    assert!(explained.problems()[0].contains("takes no link, and is no member"), "{explained}");
 
     start(&mut world, 4);
     world.run(60);
@@ -419,6 +423,42 @@ fn who_waits_for_its_turn_to_form_a_cluster_says_how_long() {
     world.run(2);
     let said = world.nodes[&4].explain(world.now).problems().concat();
     assert!(said.contains("enough are there: it forms a cluster in 1"), "{said}");
+}
+
+#[test]
+fn nodes_that_all_answer_say_why_they_form_no_cluster_yet() {
+    let mut world = World::formed(&[1, 2, 3, 4, 5]);
+    world.paused.extend(1..=5);
+    for n in [3, 4, 5] {
+        world.paused.remove(&n);
+        start_by_file(&mut world, n, &[1, 2, 3, 4, 5], settings());
+    }
+    // As from one that has woken, and is about to hear of its end.
+    let (from, cluster) = (world.nodes[&2].own().clone(), world.nodes[&2].cluster().unwrap());
+    let contacts = vec![address(2)];
+    let card = Card { cluster, speaker: from.clone(), size: 5, contacts, stance: Stance::Ready };
+    for n in [3, 4, 5] {
+        world.say(n, &MembershipPdu::Card { from: from.clone(), card: card.clone() });
+    }
+    world.paused.remove(&1);
+    world.start(1, &[1, 3]);
+    world.run(5);
+    let said = |n| world.nodes[&n].explain(world.now).problems().concat();
+    assert!(said(3).contains("may still be there, so it forms none for"), "{}", said(3));
+    assert!(said(1).contains(&format!("was in one before ({})", address(3))), "{}", said(1));
+    world.run(30);
+    world.assert_agreed(&[1, 3, 4, 5]);
+}
+
+#[test]
+fn what_helps_is_not_cut_off_a_line_with_long_addresses() {
+    let mut world = World::new();
+    world.start(2, &[1]);
+    let mut explained = world.nodes[&2].explain(world.now);
+    let silent = |n| SilentSeed { address: address(n), why: n.to_string().repeat(200) };
+    explained.silent = Vec::from_iter((3..=9).map(silent));
+    let said = explained.problems().concat();
+    assert!(said.ends_with("tell one node to `join` with its own address"), "{said}");
 }
 
 #[test]
