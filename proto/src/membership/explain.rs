@@ -596,8 +596,8 @@ pub(super) fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
 
-/// Bytes of a line about a cause. It may list long addresses several times, and what helps stands at
-/// its end.
+/// Bytes of a line about a cause. It may list long addresses several times, and what helps stands
+/// at its end.
 #[doc(hidden)]
 pub const LONGEST_LINE: usize = 4 * 1_024;
 /// Items of a list that are written out.

@@ -331,7 +331,8 @@ impl Downing {
         let but = if keeps && *decision == Decision::DownAll { UNSURE } else { "" };
         let seen = match view.indirectly_connected().is_empty() {
             _ if *cause == Cause::Unstable => {
-                "only those count that could be reached all the time".to_owned()
+                let goes = if *decision == Decision::DownSelf { NOT_STEADY } else { "" };
+                format!("only those count that could be reached all the time{goes}")
             }
             true => format!(
                 "{here} of {all} members that count are on this side, {oldest} the oldest{but}"
@@ -573,6 +574,8 @@ const LEAST_WAIT: Duration = Duration::from_secs(1);
 const LONGEST_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
 /// What the time for instability goes beyond the wait, at least.
 const LEAST_UNSTABLE: Duration = Duration::from_secs(4);
+/// Why a node goes at the end of an unrest.
+const NOT_STEADY: &str = ", and they are too few, or this node is none of them";
 /// Why a side goes that has what its strategy asks for.
 const UNSURE: &str = ", but members have come up or left just before, and the other side may go on \
     if it has not heard of that";

@@ -165,6 +165,9 @@ fn endless_changes_end_those_that_they_trouble_where_the_others_are_enough() {
             }
         }
         let expected = expected.map(|(it, nodes)| (it, Cause::Unstable, nodes.to_owned()));
+        let said = scene.machine.forecast().and_then(|(_, it)| scene.machine.account_for(&it));
+        let goes = matches!(expected, Some((Decision::DownSelf, ..)));
+        assert_eq!(said.is_some_and(|it| it.contains("they are too few")), goes, "{members}");
         assert_eq!(scene.after(35_000), expected, "{members}");
     }
 }
