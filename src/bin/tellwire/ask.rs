@@ -164,7 +164,7 @@ async fn associations(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
                 link.queued.to_string(),
                 link.refused.to_string(),
                 link.lost.to_string(),
-                link.last_failure.clone().unwrap_or_default(),
+                last_failure(link),
             ]
         })
         .collect();
@@ -180,6 +180,12 @@ async fn associations(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
         "LAST FAILURE",
     ];
     table(&headings, &rows)
+}
+
+/// Returns what has last failed with a peer, marked if that is over.
+fn last_failure(link: &tellwire::admin::LinkReport) -> String {
+    let over = if link.state == "up" { "over: " } else { "" };
+    link.last_failure.as_ref().map_or_else(String::new, |why| format!("{over}{why}"))
 }
 
 async fn groups(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
@@ -256,3 +262,17 @@ fn said(entry: &RecentEntry) -> String {
 
 /// How long one question waits for something to happen: a node that is gone is missed soon after.
 const FOLLOWING: Duration = Duration::from_secs(3);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_is_over_once_the_link_is_up() {
+        let said = |state: &str| {
+            let link = serde_json::json!({ "state": state, "last_failure": "refused" });
+            last_failure(&serde_json::from_value(link).unwrap())
+        };
+        assert_eq!(["up", "backoff"].map(said), ["over: refused", "refused"]);
+    }
+}
