@@ -218,6 +218,10 @@ pub(super) fn met_with(node: &Node, other: &Address, explanation: Option<&Explan
     });
     let met = node.core().peers.view(other, |peer| {
         let view = peer.view();
+        if view.state == AssociationState::Up && view.is_outsider() {
+            let why = "a program with a certificate for clients alone calls itself so".to_owned();
+            return Some(Met { why: Some(why), since: None });
+        }
         (view.state != AssociationState::Up).then(|| Met {
             why: refusal.or(view.last_why.as_ref()).cloned(),
             since: view.down_since.map(|_| peer.heard_at()),

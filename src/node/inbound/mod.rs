@@ -28,6 +28,7 @@ use crate::association::control::{ControlPdu, Rest};
 use crate::association::handshake::PROOF_NONCE;
 use crate::event::{Reason, RegistryDifference};
 use crate::frame::{ClusterFrame, FrameFault};
+use crate::membership::pdu::says_no_member;
 use crate::node::ask::Answer;
 use crate::node::clock::now;
 use crate::node::core::Core;
@@ -314,7 +315,7 @@ impl Dispatcher {
     fn gossip(&mut self, pdu: &[u8]) {
         Counters::add(&self.core.observers.counters.gossip_in, 1);
         if self.from.peer.view().is_outsider() {
-            return self.refuse_member();
+            return self.refuse_member(pdu);
         }
         if let Some(from) = &self.from.node {
             let outcome = catch_unwind(AssertUnwindSafe(|| self.core.gossip.receive(from, pdu)));
@@ -326,12 +327,14 @@ impl Dispatcher {
     }
 
     /// Says why the peer cannot become a member, and again before that is forgotten.
-    fn refuse_member(&mut self) {
+    fn refuse_member(&mut self, pdu: &[u8]) {
         let Some(from) = self.from.node.as_ref().filter(|from| !from.address().is_nowhere()) else {
             return;
         };
         let now = now();
-        if self.told_outsider.is_none_or(|told| now >= told + TOLD_AGAIN) {
+        // Members ask at the addresses of those that they have lost.
+        let is_due = self.told_outsider.is_none_or(|told| now >= told + TOLD_AGAIN);
+        if is_due && !says_no_member(pdu) {
             self.told_outsider = Some(now);
             let why = "it wants to be a member, and has shown a certificate for clients alone: \
                        a member needs one for serverAuth and clientAuth";

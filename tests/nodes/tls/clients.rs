@@ -116,6 +116,29 @@ async fn a_certificate_for_clients_does_not_take_the_place_of_a_member_that_is_a
     assert!(!is_let_in.await);
 }
 
+#[cfg(feature = "admin")]
+#[tokio::test]
+async fn a_client_at_the_address_of_a_dead_member_does_not_hide_its_death() {
+    let authority = Authority::new("the shop");
+    let ada = builder(authority.identity(&["127.0.0.1"])).admin(Peers::Any).start().await.unwrap();
+    ada.cluster().join([ada.address()]).await.unwrap();
+    let bob = member(&authority, &[&ada]).await;
+    let issued = for_clients(&authority);
+    let laptop = builder(authority.identity_of(&issued)).advertise(bob.listens_on().to_string());
+    let laptop = laptop.standalone().start().await.unwrap();
+    ada.cluster().down(&bob.address()).await.unwrap();
+    bob.shutdown(Duration::ZERO).await;
+    until("its removal", || ada.cluster().members().len() == 1).await;
+    assert_eq!(ask(&laptop, &double(&ada)).await, Ok(Doubled(8)));
+    // A member looks for those that it has lost, and that one answers.
+    let before = ada.stats().gossip_received;
+    until("its answers", || ada.stats().gossip_received > before + 1).await;
+    let admin = tellwire::admin::Admin::new(&ada, &ada.address()).unwrap();
+    let said = admin.node().await.unwrap().problems.concat();
+    assert!(said.contains("is not back (a program with a certificate for clients alone"), "{said}");
+    assert!(!said.contains("wants to be a member"), "{said}");
+}
+
 #[tokio::test]
 async fn a_certificate_for_clients_keeps_no_node_from_the_seed_whose_address_it_claims() {
     let authority = Authority::new("the shop");
