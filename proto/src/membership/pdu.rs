@@ -275,11 +275,13 @@ pub fn decode(bytes: &[u8]) -> Result<MembershipPdu, PduError> {
     Bincode::decode(bytes).map_err(PduError::Malformed)
 }
 
-/// Returns whether a PDU is the answer of a node that it is no member. Long ones are not read.
+/// Returns whether a PDU is the answer of a node that it is no member, to a question or to a
+/// heartbeat. Long ones are not read.
 #[doc(hidden)]
 #[must_use]
 pub fn says_no_member(bytes: &[u8]) -> bool {
-    bytes.len() <= 1_024 && matches!(decode(bytes), Ok(MembershipPdu::InitJoinNack { .. }))
+    use MembershipPdu::{InitJoinNack, Leave};
+    bytes.len() <= 1_024 && matches!(decode(bytes), Ok(InitJoinNack { .. } | Leave { .. }))
 }
 
 /// Why a PDU was not written or not read. The same one fails again.

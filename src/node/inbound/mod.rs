@@ -338,7 +338,11 @@ impl Dispatcher {
             self.told_outsider = Some(now);
             let why = "it wants to be a member, and has shown a certificate for clients alone: \
                        a member needs one for serverAuth and clientAuth";
-            self.core.observers.refused(from.address(), Some(from.uid()), why.to_owned());
+            let why = match self.from.peer.view().calls_from_elsewhere(from.address()) {
+                Some(caller) => format!("{why}; it calls from {caller}"),
+                None => why.to_owned(),
+            };
+            self.core.observers.refused(from.address(), Some(from.uid()), why);
         }
     }
 

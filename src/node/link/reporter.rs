@@ -45,6 +45,7 @@ impl Reporter<'_> {
         view.is_authenticated = link.is_some_and(LinkHandle::is_authenticated);
         view.has_other_secret = link.is_some_and(|link| link.shared.has_other_secret());
         view.is_local = link.is_some_and(|link| link.is_local);
+        view.caller = link.and_then(|link| link.caller.clone());
         let is_open = |scheme: &str| self.core.privacy(scheme) == Some(Privacy::Plaintext);
         view.is_only_dialled = link.is_some_and(|link| link.is_dialled)
             && is_open(node.address().scheme())

@@ -122,6 +122,8 @@ pub(crate) struct AssociationView {
     /// Whether it could not have got in by itself: this node, which does not listen in the
     /// clear, has dialled it so.
     pub(crate) is_only_dialled: bool,
+    /// The IP address from which it has dialled this node, if the link came so.
+    pub(crate) caller: Option<String>,
     /// When the last link began, whether it is still up or not.
     pub(crate) linked_at: Option<Instant>,
     /// When the last link broke.
@@ -501,6 +503,7 @@ impl Default for AssociationView {
             is_local: false,
             has_other_secret: false,
             is_only_dialled: false,
+            caller: None,
             linked_at: None,
             down_since: None,
             activations: 0,

@@ -12,11 +12,12 @@
 //! anything for a group. Nor may it have an address at which this node looks for its cluster: its
 //! link would be in the way of that with the node which answers there.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use super::input::Input;
 use super::{AssociationView, Peer};
-use crate::address::UniqueAddress;
+use crate::address::{Address, UniqueAddress};
 use crate::node::clock::now;
 use crate::transport::PeerNames;
 
@@ -69,6 +70,13 @@ impl AssociationView {
         if self.peer_names.as_ref().is_some_and(PeerNames::are_proved) {
             self.client = None;
         }
+    }
+
+    /// Returns the IP address from which the peer has dialled, if its own address has another one.
+    pub(crate) fn calls_from_elsewhere(&self, own: &Address) -> Option<IpAddr> {
+        let ip = |host: &str| host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+        let claimed = ip(own.host())?;
+        ip(self.caller.as_deref()?).filter(|caller| caller.to_canonical() != claimed)
     }
 
     /// Returns whether the peer is kept out of the cluster.

@@ -116,6 +116,24 @@ async fn a_certificate_for_clients_does_not_take_the_place_of_a_member_that_is_a
     assert!(!is_let_in.await);
 }
 
+#[tokio::test]
+async fn a_client_that_wants_in_under_another_address_is_named_by_where_it_calls_from() {
+    let authority = Authority::new("the shop");
+    let ada = member(&authority, &[]).await;
+    let issued = authority.issue_with(&["127.0.0.2"], |params| {
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    });
+    let mut events = ada.events();
+    let laptop = builder(authority.identity_of(&issued)).advertise("tls://127.0.0.2:1");
+    let _laptop = laptop.seeds([ada.address()]).start().await.unwrap();
+    let why = event(&mut events, |event| match event {
+        NodeEvent::HandshakeRefused { why, .. } => Some(why),
+        _ => None,
+    });
+    let why = why.await;
+    assert!(why.ends_with("it calls from 127.0.0.1"), "{why}");
+}
+
 #[cfg(feature = "admin")]
 #[tokio::test]
 async fn a_client_at_the_address_of_a_dead_member_does_not_hide_its_death() {
