@@ -114,8 +114,11 @@ pub(crate) async fn down(admin: &Admin, member: &str, as_json: bool) -> Result<(
 fn may_leave(named: &str, report: &NodeReport) -> Result<(), Trouble> {
     let member = report.members.iter().find(|it| is_named(named, &it.node));
     match member.map(|it| &*it.status) {
-        Some(status @ ("Exiting" | "Down")) => Err(Trouble::Refused(format!(
-            "{named} is {status} already; see `tellwire members`. One that was declared dead may come back: it takes the order itself, with `--node`, as does a new process there"
+        Some("Exiting") => Err(Trouble::Refused(format!(
+            "{named} is Exiting already: it goes when it has handed over its work; see `tellwire members`"
+        ))),
+        Some("Down") => Err(Trouble::Refused(format!(
+            "{named} is Down already; see `tellwire members`. One that was declared dead may come back: it takes the order itself, with `--node`, as does a new process there"
         ))),
         // The node at hand may still look for its cluster.
         None if !is_named(named, &report.node) => Err(no_member(named, report)),

@@ -55,6 +55,10 @@ impl Membership {
         if is_estranged && !self.would_yield_to(by.address()) {
             self.meet_estranged(now, by);
             self.settle(now);
+        } else if self.phase == Phase::Exiting && self.gossip.contains(by) {
+            // They have let it go, and nobody has declared it dead.
+            self.stop(now, StopCause::Removed);
+            self.settle(now);
         } else if self.is_member() && self.gossip.contains(by) {
             // The node logs who it was.
             self.down(std::slice::from_ref(&self.own.clone()));

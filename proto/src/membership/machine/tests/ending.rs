@@ -152,6 +152,19 @@ fn a_user_downs_a_member_that_lives_and_it_stops() {
 }
 
 #[test]
+fn a_leaver_that_hears_of_its_removal_by_a_quarantine_was_not_declared_dead() {
+    let mut world = World::formed(&[1, 2, 3]);
+    world.with(3, |node, now| node.handle_leave(now, &address(3))).unwrap();
+    world.run(4);
+    let by = world.nodes[&1].own().clone();
+    world.with(3, |node, now| node.handle_quarantined_by(now, &by));
+    assert_eq!(world.phase(3), Phase::Stopped(StopCause::Removed));
+    world.run(15);
+    world.assert_agreed(&[1, 2]);
+    assert_eq!(world.told(2, 3).last().map(String::as_str), Some("removed from Exiting"));
+}
+
+#[test]
 fn a_quarantined_node_downs_itself_and_is_down_everywhere() {
     let mut world = World::formed(&[1, 2, 3]);
     let by = world.nodes[&1].own().clone();
