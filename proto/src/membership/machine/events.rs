@@ -154,6 +154,11 @@ impl Membership {
         }
         for (node, member) in self.reported.members.iter() {
             let status = before.members.get(node).map(Member::status);
+            if status.is_none() {
+                for (_, island) in self.islands.iter_mut() {
+                    island.note_newcomer(node);
+                }
+            }
             if status != Some(member.status()) {
                 self.events.extend(event_of(member.clone()));
             }

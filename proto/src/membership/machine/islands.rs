@@ -33,6 +33,8 @@ pub(super) struct KnownIsland {
     /// Whether this cluster kept others apart when the two last met. It is not looked for then,
     /// also when the member that said so has gone.
     is_apart: bool,
+    /// Whether that member has come into this cluster since it was heard.
+    has_come: bool,
 }
 
 impl Membership {
@@ -53,7 +55,7 @@ impl Membership {
                 known.others.truncate(MOST_CONTACTS);
             }
             (known.heard, known.is_passing, known.member) = (now, false, member.clone());
-            known.is_apart = is_apart;
+            (known.is_apart, known.has_come) = (is_apart, false);
             if !is_recent {
                 known.met = now;
             }
@@ -68,6 +70,7 @@ impl Membership {
                 differs: Vec::new(),
                 is_passing: false,
                 is_apart,
+                has_come: false,
             };
             self.islands.insert(cluster, known);
             self.events.push_back(ClusterEvent::Island { cluster, member: member.clone() });
@@ -211,7 +214,8 @@ impl Membership {
     /// Returns whether another cluster was heard of lately. A former member of one that has given
     /// itself up may be in this one by now, or in a third.
     fn is_there(&self, now: Instant, known: &KnownIsland) -> bool {
-        let mut is_over = self.gossip.members_at(known.member.address()).next().is_some();
+        let mut is_over =
+            known.has_come || self.gossip.members_at(known.member.address()).next().is_some();
         for other in self.islands.values() {
             is_over |= known.has_moved_to(other);
         }
@@ -273,6 +277,11 @@ impl Membership {
 }
 
 impl KnownIsland {
+    /// Notes that a node has become a member of this node's cluster.
+    pub(super) fn note_newcomer(&mut self, node: &UniqueAddress) {
+        self.has_come |= node.address() == self.member.address();
+    }
+
     fn stays_apart(&self) -> bool {
         self.is_apart || matches!(self.card, Some(Card { stance: Stance::Apart, .. }))
     }

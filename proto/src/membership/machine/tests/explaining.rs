@@ -451,6 +451,28 @@ fn nodes_that_all_answer_say_why_they_form_no_cluster_yet() {
 }
 
 #[test]
+fn another_cluster_is_not_named_again_when_its_member_has_come_and_gone() {
+    let mut world = World::formed(&[1, 2, 3]);
+    let mut other = settings();
+    other.heartbeat.interval *= 2;
+    world.start_with(5, &[5], other, Profile::default());
+    world.run(2);
+    world.with(1, |node, now| node.handle_join_as_member(now, vec![address(5)])).unwrap();
+    world.run(1);
+    let islands = |world: &World| world.nodes[&1].explain(world.now).islands.len();
+    assert_eq!(islands(&world), 1);
+    world.start(5, &[1]);
+    world.run(3);
+    world.with(5, |node, now| node.handle_leave(now, &address(5))).unwrap();
+    for _ in 0..30 {
+        world.run(1);
+        world.end_duties();
+        assert_eq!(islands(&world), 0);
+    }
+    world.assert_agreed(&[1, 2, 3]);
+}
+
+#[test]
 fn what_helps_is_not_cut_off_a_line_with_long_addresses() {
     let mut world = World::new();
     world.start(2, &[1]);
