@@ -17,6 +17,8 @@ use crate::membership::refusals::RefusedPdu;
 pub(super) struct OwnEnd {
     /// When the duties of this Exiting node were ended.
     pub(super) duties_done_at: Option<Instant>,
+    /// Whether a member that is Up has seen that this node is Exiting.
+    is_exit_known: bool,
     /// The leader's rounds since this node is Down; none while it is not.
     pub(super) rounds_while_down: Option<u32>,
     /// Members that say that this node was removed.
@@ -68,11 +70,16 @@ impl Membership {
     /// Ends the membership of an Exiting node that has nothing left to do, if the others know or
     /// cannot be told.
     pub(super) fn stop_if_exit_is_seen(&mut self, now: Instant) {
-        let Some(since) = self.ending.duties_done_at.filter(|_| self.phase == Phase::Exiting)
-        else {
+        if self.phase != Phase::Exiting {
             return;
-        };
+        }
+        let is_needed = self.is_needed_by_those_that_stay();
+        let Some(since) = self.ending.duties_done_at else { return };
         let waited = now.saturating_duration_since(since);
+        // By then they have decided, also if the cut has ended and links take a while.
+        if is_needed && waited < self.detection_time().saturating_add(self.stable_after() * 3 / 2) {
+            return;
+        }
         if !self.is_exit_seen() && waited < self.settings.gossip_interval * MOST_FAREWELL_ROUNDS {
             return;
         }
@@ -193,6 +200,21 @@ impl Membership {
         };
         let looks = self.ending.rounds_while_down.unwrap_or(0);
         looks >= MOST_ROUNDS_WHILE_DOWN || !self.view().neighbours().any(is_waiting)
+    }
+
+    /// Returns whether those that stay would give themselves up for those that are Exiting: they
+    /// are no more than these, and count them until one has heard how far they are.
+    fn is_needed_by_those_that_stay(&mut self) -> bool {
+        let (mut staying, mut going, mut is_known) = (0, 0, self.ending.is_exit_known);
+        for member in self.view().neighbours() {
+            if member.status() == MemberStatus::Up && !self.ended.contains(member.node()) {
+                staying += 1;
+                is_known |= self.gossip.has_seen(member.node());
+            }
+            going += usize::from(member.status() == MemberStatus::Exiting);
+        }
+        self.ending.is_exit_known = is_known;
+        !is_known && (1..=going).contains(&staying)
     }
 
     /// Returns whether a member that stays has seen the state, or one that goes too if there is no

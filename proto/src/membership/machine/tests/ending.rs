@@ -151,6 +151,46 @@ fn a_user_downs_a_member_that_lives_and_it_stops() {
     assert_eq!(refused, Err(RequestError::NotAMember { address: address(3) }));
 }
 
+/// Returns five members of which three have just become Exiting, behind a cut.
+fn shrinking() -> World {
+    for tenths in 1..60 {
+        let mut world = World::formed(&[1, 2, 3, 4, 5]);
+        for n in [1, 2, 3] {
+            world.with(n, |node, now| node.handle_leave(now, &address(n))).unwrap();
+        }
+        world.run_for(SECOND / 10 * tenths);
+        world.cut_off(&[1, 2, 3], &[4, 5]);
+        world.run(2);
+        if [1, 2, 3].iter().all(|n| world.phase(*n) == Phase::Exiting) {
+            assert_eq!([1, 2, 3].map(|n| world.status(n, 4)), [Some(MemberStatus::Leaving); 3]);
+            world.end_duties();
+            return world;
+        }
+    }
+    panic!("no cut comes at that moment");
+}
+
+#[test]
+fn most_members_that_leave_wait_out_a_short_cut_for_those_that_stay() {
+    let mut world = shrinking();
+    world.run(7);
+    // Their processes end with their memberships.
+    for n in [1, 2, 3] {
+        assert_eq!(world.phase(n), Phase::Exiting);
+    }
+    world.heal();
+    world.run(40);
+    world.assert_agreed(&[4, 5]);
+    assert_eq!([1, 2, 3].map(|n| world.phase(n)), [Phase::Stopped(StopCause::Left); 3]);
+}
+
+#[test]
+fn most_members_that_leave_do_not_wait_for_a_long_cut_to_end() {
+    let mut world = shrinking();
+    world.run(25);
+    assert!([1, 2, 3].iter().all(|n| matches!(world.phase(*n), Phase::Stopped(_))));
+}
+
 #[test]
 fn a_leaver_that_hears_of_its_removal_by_a_quarantine_was_not_declared_dead() {
     let mut world = World::formed(&[1, 2, 3]);
