@@ -89,6 +89,8 @@ pub(super) struct Joiner {
     /// Whether this node was told to form a cluster: those that wait for their former members count
     /// as in none.
     pub(super) goes_ahead: bool,
+    /// Whether it ever was.
+    pub(super) was_told_to_form: bool,
     /// Whether such an order is spent, and the membership machine has yet to hear of that.
     has_spent_order: bool,
     /// Whether one of them keeps this node waiting.
@@ -138,6 +140,7 @@ impl Joiner {
             answers,
             contacts: VecDeque::new(),
             goes_ahead: false,
+            was_told_to_form: false,
             has_spent_order: false,
             is_held_up: false,
             heard: None,
@@ -175,7 +178,7 @@ impl Joiner {
     pub(super) fn handle_order(&mut self, now: Instant, seeds: Vec<Address>) {
         self.add_seeds(seeds);
         if self.list.is_told_to_form(&self.own) {
-            self.goes_ahead = true;
+            (self.goes_ahead, self.was_told_to_form) = (true, true);
             (self.heard, self.invited) = (None, None);
             self.left_behind = self.returning.take().or(self.left_behind.take());
             (self.is_held_up, self.is_unlike) = (false, false);

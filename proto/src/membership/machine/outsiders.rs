@@ -178,9 +178,11 @@ impl Membership {
         };
         let former = self.joiner.before().filter(is_new).filter(|_| self.is_member());
         let (Some(former), Some(joined)) = (former, self.joined_at) else { return Vec::new() };
-        // Who takes longer to come back than a crash to be found is missed.
+        // Who takes longer to come back than a crash to be found is missed; at once who is silent
+        // when an order has ended the wait for it.
         let age = now.saturating_duration_since(joined);
-        if age < self.detection_time() || age >= MISSED_FOR {
+        let is_early = age < self.detection_time();
+        if is_early && !self.joiner.was_told_to_form || age >= MISSED_FOR {
             return Vec::new();
         }
         let members = self.gossip.members().map(|member| member.node().address());
@@ -190,6 +192,7 @@ impl Membership {
             .former()
             .filter(|node| !here.contains(node) && !self.departed.contains(node))
             .collect();
+        missing.retain(|node| !is_early || !self.joiner.has_heard(now, node));
         // Nobody misses who was told to leave, or had not come up.
         let views = self.former.iter().flat_map(View::members).chain(&self.former_leavers);
         for member in views {

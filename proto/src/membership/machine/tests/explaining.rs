@@ -126,6 +126,18 @@ fn who_is_back_at_another_port_after_a_power_cut_is_not_missing() {
     }
 }
 
+#[test]
+fn a_cluster_that_is_formed_by_order_misses_the_silent_at_once() {
+    let mut world = World::formed(&[1, 2, 3, 4, 5]);
+    world.cut_off(&[1, 2], &[3, 4, 5]);
+    run_renewing(&mut world, &[1, 2], 40);
+    world.join(2, &[2]).unwrap();
+    world.run(1);
+    assert_eq!(world.phase(2), Phase::Member);
+    let missing = world.nodes[&2].explain(world.now).missing;
+    assert_eq!(Vec::from_iter(missing.into_iter().map(|it| it.node)), seeds(&[3, 4, 5]));
+}
+
 /// Begins the memberships anew that have ended, as their nodes do, while time passes.
 pub(super) fn run_renewing(world: &mut World, nodes: &[u16], seconds: u64) {
     for _ in 0..seconds {
