@@ -449,6 +449,14 @@ mod tests {
     }
 
     #[test]
+    fn a_seed_that_refuses_links_is_one_line() {
+        let why = "the two nodes have different shared secrets";
+        let refused = format!("a handshake was refused: {why} ({})", of([1], ""));
+        let seed = of([1], &format!(" takes no link, and is no member (it refuses: {why:?})"));
+        assert_eq!(distinct(vec![seed.clone(), refused]), [&*seed]);
+    }
+
+    #[test]
     fn who_is_refused_and_was_declared_dead_is_one_line() {
         let refused = "a handshake was refused: the two nodes have different shared secrets (";
         let refused = refused.to_owned() + &of([1], ")");

@@ -254,7 +254,7 @@ fn without_rest(said: &str) -> &str {
 }
 
 /// What lines say of nodes that are away.
-const AWAY: [&str; 14] = [
+const AWAY: [&str; 16] = [
     "alone does not reach",
     "are Down",
     "are gone for good",
@@ -265,6 +265,8 @@ const AWAY: [&str; 14] = [
     "is Down",
     "is gone for good",
     "is unreachable",
+    "take no link",
+    "takes no link",
     "was a member before",
     "was declared dead",
     "were declared dead",
