@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 
-use crate::address::UniqueAddress;
+use crate::address::{Address, UniqueAddress};
 use crate::membership::Member;
 use crate::membership::explain::list;
 use crate::membership::machine::Membership;
@@ -119,19 +119,18 @@ impl OneWay {
 
     /// Says which members do not answer at their addresses. Of several, this node may be the cause.
     pub(crate) fn remark(&self, core: &Core) -> Option<String> {
-        let (mut failing, mut last) = (Vec::new(), None);
+        let (mut failing, mut reasons) = (Vec::new(), Vec::new());
         for (node, (failures, why)) in self.doubted.iter() {
             if *failures >= FAILURES && runs(core, node) && !core.was_dialled(node) {
                 failing.push(node.address());
-                last = Some((node, why));
+                reasons.push(why.as_str());
             }
         }
-        let (node, why) = last?;
+        let (node, why) = (failing.first()?, together(&failing, &reasons));
         Some(match failing.len() {
             1 => format!(
-                "the member {} runs, and does not answer at that address, so nodes that come later \
-                 may stay out: see what it advertises, and firewalls in between ({why})",
-                node.address()
+                "the member {node} runs, and does not answer at that address, so nodes that come \
+                 later may stay out: see what it advertises, and firewalls in between ({why})"
             ),
             _ => format!(
                 "{} cannot dial the members {}, which run: see the firewalls on its way out, and \
@@ -140,6 +139,17 @@ impl OneWay {
                 list(&failing)
             ),
         })
+    }
+}
+
+/// Returns the reason of all these nodes, or that of each with its address.
+fn together(nodes: &[&Address], reasons: &[&str]) -> String {
+    match reasons {
+        [first, rest @ ..] if rest.iter().all(|why| why == first) => (*first).to_owned(),
+        _ => {
+            let each = nodes.iter().zip(reasons).map(|(node, why)| format!("{node}: {why}"));
+            list(&Vec::from_iter(each))
+        }
     }
 }
 
@@ -156,3 +166,16 @@ const FAILURES: u32 = 2;
 /// Dials at the same time, which leave room for other [doubts](crate::node::link).
 const MOST_DIALS: usize = 4;
 const MOST_DOUBTED: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reason_of_one_member_is_not_given_for_another() {
+        let [one, two] = ["mem://Test@a:1", "mem://Test@b:1"].map(|it| it.parse().unwrap());
+        assert_eq!(together(&[&one, &two], &["refused", "refused"]), "refused");
+        let each = format!("{one}: refused, {two}: no answer");
+        assert_eq!(together(&[&one, &two], &["refused", "no answer"]), each);
+    }
+}

@@ -72,7 +72,7 @@ impl Membership {
         let tips = match was_outvoted && !self.is_outvoted(now) {
             true => format!(
                 "this side would have given up, and now goes on: there are two clusters if those \
-                 that it does not reach still run{}",
+                 that it does not reach still run{}, and are cut off from all of this side",
                 if missing.is_empty() { String::new() } else { format!(" ({})", list(&missing)) }
             ),
             false => format!(

@@ -318,6 +318,7 @@ fn who_declares_a_member_dead_is_told_if_that_tips_the_sides() {
         let said = said.unwrap().join("\n");
         assert!(said.contains("still runs and is cut off") && said.contains("two clusters"));
         assert_eq!(said.contains("would have given up, and now goes on"), tips, "{said}");
+        assert_eq!(said.ends_with("and are cut off from all of this side"), tips, "{said}");
     }
 }
 
