@@ -117,6 +117,8 @@ pub mod adapter;
 #[cfg(feature = "admin")]
 pub mod admin;
 mod files;
+#[cfg(any(feature = "entities", feature = "store"))]
+mod format;
 #[cfg(feature = "testkit")]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -125,6 +127,8 @@ pub mod node;
 pub mod prelude;
 pub mod seeds;
 pub mod service;
+#[cfg(feature = "store")]
+mod store;
 #[cfg(feature = "testkit")]
 pub mod testkit;
 pub mod transport;

@@ -36,11 +36,13 @@ const FLOORS: &[(&str, u8)] = &[
     ("association", 2),
     ("membership", 2),
     ("entity", 2),
+    ("format", 2),
     ("frame", 3),
     ("transport", 3),
     ("lease", 3),
     ("seeds", 3),
     ("node", 4),
+    ("store", 4),
     ("service", 5),
     ("adapter", 6),
     ("admin", 6),
@@ -84,7 +86,6 @@ const ROOMS: &[(&str, u8)] = &[
 
 /// The rooms of `service/`, in the same way.
 const SERVICES: &[(&str, u8)] = &[
-    ("format", 0),
     ("state", 0),
     ("watch", 0),
     ("group", 1),
@@ -160,7 +161,7 @@ fn the_time_of_day_comes_from_the_clock_of_a_node() {
     for (_, file, code) in library() {
         let name = file.to_string_lossy().replace('\\', "/");
         // A store and a certificate may be there before any node.
-        let may_ask = ["node/clock.rs", "service/journal/", "transport/tls/"];
+        let may_ask = ["node/clock.rs", "store/clock.rs", "transport/tls/"];
         let asks = code.contains("SystemTime::now");
         if asks && !may_ask.iter().any(|place| name.contains(place)) {
             wrong.push(file);
@@ -177,8 +178,12 @@ fn tasks_are_spawned_only_by_nodes_and_the_test_kit() {
         let is_quic = file.components().any(|part| part.as_os_str() == "quic");
         // A PostgreSQL store connects on a runtime of its own, which ends with the store.
         let is_store_runtime = file.ends_with("postgres/target/connect.rs");
-        let may_spawn =
-            is_quic || is_store_runtime || ["node", "testkit"].contains(&module.as_str());
+        // A blocking task keeps paused time from advancing while a store's thread is working.
+        let is_store_wait = file.ends_with("store/blocking.rs");
+        let may_spawn = is_quic
+            || is_store_runtime
+            || is_store_wait
+            || ["node", "testkit"].contains(&module.as_str());
         if !may_spawn && ["tokio::spawn(", "spawn_blocking("].iter().any(|call| code.contains(call))
         {
             wrong.push(file);

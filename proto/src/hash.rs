@@ -2,7 +2,7 @@
 
 /// Computes the 64-bit hash of some bytes.
 ///
-/// Its last bytes reach only the lower bits: whoever needs all bits spread mixes the result.
+/// Its last bytes reach only the lower bits: apply [`spread`] if the upper bits matter.
 pub fn fnv1a(bytes: impl Iterator<Item = u8>) -> u64 {
     bytes.fold(EMPTY, step)
 }
@@ -20,6 +20,14 @@ pub const fn add(mut hash: u64, bytes: &[u8]) -> u64 {
         at += 1;
     }
     hash
+}
+
+/// Mixes a hash so that every input bit affects every output bit. The function is a bijection.
+#[inline]
+pub fn spread(hash: u64) -> u64 {
+    let hash = (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let hash = (hash ^ (hash >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    hash ^ (hash >> 32)
 }
 
 /// The 64-bit hash of no bytes.

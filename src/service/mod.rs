@@ -5,8 +5,6 @@
 
 #[cfg(feature = "entities")]
 pub mod entity;
-#[cfg(any(feature = "entities", feature = "store"))]
-mod format;
 pub mod group;
 #[cfg(feature = "store")]
 pub mod journal;

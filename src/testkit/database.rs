@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Leases;
 use crate::lease::Lease;
-use crate::service::journal::{SimulatedLink, Store};
+use crate::store::{SimulatedLink, Store};
 
 /// A database in memory that the nodes of a test share, as they would share PostgreSQL.
 ///

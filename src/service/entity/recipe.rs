@@ -8,10 +8,10 @@ use parking_lot::Mutex;
 
 use super::Entity;
 use crate::codec::{CodecError, DecodeError, RemoteMessage, encode};
+use crate::format;
 use crate::node::core::Core;
 use crate::node::stateful::Stateful;
 use crate::node::{Encoded, RemoteRef, TellError};
-use crate::service::format;
 
 /// How the entities of a kind are made.
 pub(super) struct Recipe<A> {
@@ -43,7 +43,7 @@ pub(super) struct Travel<A> {
     pub(super) pack: Box<Pack<A>>,
     pub(super) unpack: Box<Unpack<A>>,
     /// Encodes a state as this node does, for a store. The name is a [stored
-    /// format](crate::service::format), which
+    /// format](crate::format), which
     /// `unpack` accepts as well and which must not be sent to a peer.
     pub(super) write: fn(&A) -> Result<Encoded, CodecError>,
 }

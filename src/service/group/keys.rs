@@ -9,6 +9,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+pub(in crate::service) use crate::hash::spread;
+
 /// The owners of all keys among some members.
 #[derive(Debug)]
 pub(super) struct Keys {
@@ -63,13 +65,6 @@ impl Keys {
         let (key, lower) = (spread(key), self.remembered.len() as u64 - 1);
         (usize::try_from(key & lower).unwrap_or_default(), key & !lower, lower)
     }
-}
-
-/// Spreads all bits of a hash over all bits of the result, each input to one of its own.
-pub(in crate::service) fn spread(hash: u64) -> u64 {
-    let hash = (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let hash = (hash ^ (hash >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    hash ^ (hash >> 32)
 }
 
 /// Keys that are remembered at each place. There are two to four places for each member, so that

@@ -8,14 +8,14 @@ use std::time::{Duration, SystemTime};
 #[cfg(feature = "admin")]
 use super::outflows::Outflows;
 use super::records::Formats;
-#[cfg(feature = "admin")]
-use super::store::is_snapshot_follower;
-use super::store::{Aside, Outcome, Step, Store, StoreError};
 use super::{Journal, JournalError};
 use crate::codec::RemoteMessage;
+use crate::format;
 #[cfg(feature = "admin")]
 use crate::node::core::Core;
-use crate::service::format;
+#[cfg(feature = "admin")]
+use crate::store::is_snapshot_follower;
+use crate::store::{Aside, Outcome, Step, Store, StoreError};
 
 /// A record that a follower has failed with too often.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,10 +4,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::records::{Record, Records};
-use super::store::{Hold, Snapshot, Step, StoreError, snapshot_follower};
 use super::{Journal, JournalError};
 use crate::codec::{Codec, CodecEntry, DecodeError, RemoteMessage, encode};
-use crate::service::format;
+use crate::format;
+use crate::store::{Hold, Snapshot, Step, StoreError, snapshot_follower};
 
 /// A state that comes of the records of a journal. Its store keeps it, so that after a restart only
 /// the last records are read again.

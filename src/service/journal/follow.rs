@@ -23,17 +23,17 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::outflows::{Outflow, Passing};
-use super::pdu::{Batch, Handled, Record, Trouble};
+use super::pdu::{Batch, Handled, Trouble};
 use super::reach::{is_up, reach, unreached};
 use super::share::Shared;
 use super::source::{Feed, Source};
-use super::store::{OpenJournal, Store, StoreError};
 use crate::address::UniqueAddress;
 use crate::event::Reason;
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef, TellError};
 use crate::service::group::Group;
+use crate::store::{OpenJournal, Record, Store, StoreError};
 
 /// Gathers how an actor, or a group of them, follows a journal.
 #[must_use = "it begins with `start`"]

@@ -15,9 +15,9 @@ mod follow;
 mod missed;
 mod outflows;
 mod pdu;
-mod position;
 mod queue;
 mod reach;
+mod reads;
 mod receive;
 mod records;
 #[cfg(feature = "entities")]
@@ -25,7 +25,6 @@ mod repair;
 mod restored;
 mod share;
 mod source;
-mod store;
 mod subscriptions;
 mod sync;
 mod transaction;
@@ -36,7 +35,6 @@ mod versions;
 use std::any::TypeId;
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::time::Duration;
 
 pub use self::aside::SetAside;
 #[cfg(feature = "admin")]
@@ -52,12 +50,6 @@ use self::receive::Followed;
 pub use self::records::{Record, Records};
 #[cfg(feature = "entities")]
 pub use self::repair::StoredState;
-#[cfg(feature = "testkit")]
-pub(crate) use self::store::SimulatedLink;
-use self::store::{OpenJournal, Outcome, Step};
-pub use self::store::{Store, StoreError};
-#[cfg(feature = "entities")]
-pub(crate) use self::store::{Version, slot_of};
 pub(super) use self::sync::SERVICE as SYNC_SERVICE;
 pub use self::sync::{SyncError, Synced, Syncing};
 pub use self::transaction::{Committed, Transaction};
@@ -66,11 +58,15 @@ pub(crate) use self::unfed::unfed;
 use crate::codec::{
     Codec, CodecEntry, CodecError, CodecFault, DecodeError, Origin, RemoteMessage, encode,
 };
+use crate::format;
 use crate::node::core::Core;
 use crate::node::door::ServicePlan;
 use crate::node::{Node, NodeBuilder, Peers, RemoteRef};
-use crate::service::format;
 use crate::service::group::Group;
+use crate::store::{self, OpenJournal, Outcome, Step};
+pub use crate::store::{Keep, Store, StoreError};
+#[cfg(feature = "entities")]
+pub(crate) use crate::store::{Version, slot_of};
 
 /// An append-only log of messages of type `M`, kept in a [`Store`]. Opened by [`Node::journal`].
 ///
@@ -125,23 +121,6 @@ pub struct Journal<M> {
     name: Arc<str>,
     open: Arc<OpenJournal>,
     message: PhantomData<fn() -> M>,
-}
-
-/// Which records a journal keeps. It always keeps the last one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub enum Keep {
-    /// All.
-    #[default]
-    All,
-    /// Those that some follower has not handled yet; all, if nobody has ever followed. A
-    /// [sync](Journal::sync) is no follower: nothing is kept for the other node.
-    UntilConfirmed,
-    /// Those of this time, whether followers have had the others or not.
-    For(Duration),
-    /// The last ones whose messages have so many bytes together, whether followers have had the
-    /// others or not.
-    Bytes(u64),
 }
 
 /// Why a journal could not be opened, written or read.

@@ -8,6 +8,7 @@ use super::versions::{V1, Versioned, remove_hashes};
 pub(super) use crate::codec::Bytes;
 use crate::codec::{Bincode, CodecFault, Encoding, RemoteMessage};
 use crate::event::{OneLine, Reason};
+use crate::store::Record;
 
 /// Records for an actor, in their order. Who asks is told [`Handled`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,23 +22,12 @@ pub(super) struct Batch {
     /// Whether other actors get records of the same journal, so that their times say nothing of
     /// what this one has handled.
     pub(super) is_shared: bool,
-    /// The [formats](crate::service::format) that the records refer to by their place here.
+    /// The [formats](crate::format) that the records refer to by their place here.
     pub(super) formats: Vec<String>,
     /// None if the actor is new to the journal: its node is to forget what it has handled before.
     /// None, and shared: it is to [say](Handled::in_term) how far the actor has come in that term.
     /// Older versions refuse that as malformed.
     pub(super) records: Vec<Record>,
-}
-
-/// A record on its way.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
-    pub(super) number: u64,
-    /// Later than that of the record before; it tells records of one number apart, if a journal was
-    /// restored from a backup.
-    pub(super) time: u64,
-    pub(super) format: u16,
-    pub(super) message: Bytes,
 }
 
 /// What has become of a batch.
@@ -144,28 +134,6 @@ impl fmt::Display for Trouble {
         };
         OneLine(self.why.as_deref().unwrap_or(reason)).fmt(f)
     }
-}
-
-impl Record {
-    /// Returns its time and its number.
-    pub(super) fn at(&self) -> (u64, u64) {
-        (self.time, self.number)
-    }
-
-    /// Returns the bytes that it takes, roughly.
-    pub(super) fn size(&self) -> usize {
-        size_of::<Self>() + self.message.0.len()
-    }
-}
-
-/// Returns whether a record was handled, if `last` is the last one that was. Both are told by time
-/// and number.
-///
-/// These grow from each record of a term to the next. If only one of them does, the record comes
-/// from a journal of an older version that tells no terms apart, and was appended after a backup of
-/// that was restored.
-pub(super) fn was_handled(last: (u64, u64), record: (u64, u64)) -> bool {
-    record == last || record.0 < last.0 && record.1 < last.1
 }
 
 impl RemoteMessage for Batch {

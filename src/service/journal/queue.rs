@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::follow::{ALONE_AFTER, LONGEST_PAUSE, SHORTEST_PAUSE};
-use super::pdu::Record;
 use super::source::MOST_BYTES;
+use crate::store::Record;
 
 /// Records without a member, by their numbers.
 #[derive(Default)]

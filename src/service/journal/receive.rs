@@ -14,21 +14,20 @@ pub(super) use self::at_hand::{AtHand, Noted};
 pub(super) use self::subscription::Subscription;
 use super::MAX_NAME;
 use super::pdu::{Batch, Handled, Trouble};
-use super::position::Position;
 use super::restored::Remembered;
-use super::store::{Step, Store, is_of_any_term, of_any_term};
 use super::subscriptions::{Place, Subscriptions};
 #[cfg(feature = "admin")]
 use super::{follow::SLOW, outflows::not_past, source::still_has};
 use crate::address::{Address, UniqueAddress};
 use crate::event::Reason;
+use crate::format;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::peer::Peer;
 use crate::node::{ReplyTo, door};
-use crate::service::format;
+use crate::store::{Position, Step, Store, is_of_any_term, of_any_term};
 
 /// What the actors of one node follow.
 pub(super) struct Followed {
@@ -321,10 +320,11 @@ pub(super) const TRIM_EVERY: usize = 1_024;
 mod tests {
     use std::time::Duration;
 
-    use super::super::pdu::{Bytes, Record};
+    use super::super::pdu::Bytes;
     use super::*;
     use crate::Node;
     use crate::node::{Context, Peers, RemoteRef};
+    use crate::store::Record;
 
     fn batch(journal: &str, follower: &str, format: &str) -> Batch {
         let (journal, follower) = (journal.to_owned(), follower.to_owned());

@@ -5,10 +5,10 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use super::store::{Store, StoreError, Stored};
 use super::{Journal, JournalError};
 use crate::codec::RemoteMessage;
-use crate::service::format;
+use crate::format;
+use crate::store::{Store, StoreError, Stored};
 
 /// A record of a journal.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,10 +6,9 @@ use std::thread;
 use tokio::sync::oneshot;
 
 use super::JournalError;
-use super::store::{KeptState, Store, StoreError, Version};
 use crate::codec::{RemoteMessage, encode};
-use crate::node::clock::from_thread;
-use crate::service::format;
+use crate::format;
+use crate::store::{KeptState, Store, StoreError, Version, from_thread};
 
 /// The stored state of one entity, as [`Store::entity_state`] read it.
 ///

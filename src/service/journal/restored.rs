@@ -20,10 +20,10 @@ use tokio::time::Instant;
 
 use super::pdu::{Batch, Handled, Trouble};
 use super::source::Source;
-use super::store::{Step, Store, Term, of_any_term};
 use crate::address::Uid;
 use crate::event::Reason;
 use crate::path::ActorPath;
+use crate::store::{Step, Store, Term, of_any_term};
 
 /// What the store of a node knew when that started, of actors of which it knew all.
 #[derive(Default)]

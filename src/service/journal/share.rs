@@ -19,7 +19,7 @@ use super::follow::{
     outcome, paced,
 };
 use super::outflows::Passing;
-use super::pdu::{Handled, Record, Trouble};
+use super::pdu::{Handled, Trouble};
 use super::queue::{MOST_WAITING, Queue, Taker, Tries};
 use super::reach::reach;
 use super::source::{Feed, NOBODY, Source};
@@ -27,6 +27,7 @@ use crate::node::clock::sleep_until;
 use crate::node::{AskError, RemoteRef};
 use crate::path::ActorPath;
 use crate::service::group::Group;
+use crate::store::Record;
 
 /// Gives each record to one member.
 pub(super) struct Shared {

@@ -21,19 +21,21 @@ use self::again::Again;
 use super::follow::{FollowError, Follower};
 use super::missed::Missed;
 use super::outflows::{LASTING, Outflow, Outflows, Passing};
-use super::pdu::{Batch, Bytes, Record, Trouble};
+use super::pdu::{Batch, Bytes, Trouble};
 use super::reach::is_silent;
 use super::receive::Followed;
 use super::records::Formats;
-use super::store::{Feeding, OpenJournal, Step, Store, StoreError, Stored, Term, done_by_new};
 use super::turn::Turn;
 use crate::event::Reason;
+use crate::format;
 use crate::membership::Phase;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::peer::Peer;
 use crate::path::ActorPath;
-use crate::service::format;
+use crate::store::{
+    Feeding, OpenJournal, Record, Step, Store, StoreError, Stored, Term, done_by_new,
+};
 
 /// What both kinds of followers have in common.
 pub(super) struct Source {

@@ -13,11 +13,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 #[cfg(feature = "admin")]
 use std::time::Duration;
 
-use super::pdu::Record;
-use super::position::Position;
 use super::receive::Subscription;
-use super::store::{is_of_any_term, of_any_term};
 use crate::address::Address;
+use crate::store::{Position, Record, is_of_any_term, of_any_term};
 
 /// The journals that the actors of a node follow.
 #[derive(Default)]

@@ -66,7 +66,7 @@ async fn journals_that_come_and_go_leave_a_bounded_number_of_positions() {
     let node = builder.start().await.unwrap();
     node.spawn("/user/open", async |_: u64, _: &mut Context| {}).unwrap();
     // As after many of them, but for the last look.
-    let (steps, surplus) = super::store::too_many("");
+    let (steps, surplus) = crate::store::too_many("");
     positions.write(steps).await.unwrap();
     let (store, open) = (Store::in_memory(), node.resolve("/user/open").unwrap());
     for number in 0..super::receive::TRIM_EVERY {

@@ -5,10 +5,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use super::receive::{AtHand, Noted};
-use super::store::{Outcome, Step, Store, StoreError};
 use super::{Journal, JournalError};
 use crate::codec::RemoteMessage;
 use crate::node::Context;
+use crate::store::{Outcome, Step, Store, StoreError};
 
 /// Writes to the journals of one store that are done together, or not at all.
 ///

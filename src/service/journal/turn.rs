@@ -18,10 +18,10 @@ use super::outflows::Outflow;
 use super::receive::Followed;
 use super::records::lost;
 use super::source::{Feed, Source};
-use super::store::{Step, Store, StoreError};
 use crate::lease::Holder;
 use crate::membership::Phase;
 use crate::node::core::Core;
+use crate::store::{Step, Store, StoreError};
 
 /// The place of a node among those that would feed one follower.
 pub(super) struct Turn {

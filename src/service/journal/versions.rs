@@ -4,7 +4,7 @@
 //! the hashes, because it would take them for a part of the wire name.
 
 use crate::codec::{Bincode, Codec, CodecEntry, CodecFault, Origin};
-use crate::service::format;
+use crate::format;
 
 /// A message that can hold formats.
 pub(super) trait Versioned: Clone + 'static {

@@ -8,8 +8,7 @@ use parking_lot::Mutex;
 use super::{Subscription, key_in};
 use crate::event::Reason;
 use crate::node::peer::reply_to::{Handling, Unhandled};
-use crate::service::journal::position::Gaps;
-use crate::service::journal::store::Store;
+use crate::store::{Gaps, Store};
 
 /// The record that an actor has: who waits for it in place of an asker.
 pub(in crate::service::journal) struct AtHand {

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use super::{AtHand, Followed, send, undone};
 use crate::codec::{CodecEntry, DecodeError};
 use crate::event::Reason;
+use crate::format;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::mailbox::route::{Grant, Leftover};
@@ -25,10 +26,9 @@ use crate::node::mailbox::sink::DeliverError;
 use crate::node::peer::Peer;
 use crate::node::peer::reply_to::{Handling, Unhandled};
 use crate::node::{Envelope, ReplyTo};
-use crate::service::format;
-use crate::service::journal::pdu::{Batch, Handled, Record, Trouble, was_handled};
-use crate::service::journal::position::Position;
+use crate::service::journal::pdu::{Batch, Handled, Trouble};
 use crate::service::journal::subscriptions::{Place, Waiting};
+use crate::store::{Position, Record, was_handled};
 
 /// A journal that one actor follows.
 pub(in crate::service::journal) struct Subscription {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::at_hand::STORE_FAILED;
 use super::{AtHand, Followed, Subscription};
 use crate::node::peer::reply_to::Unhandled;
-use crate::service::journal::store::{Store, StoreError, of_any_term};
+use crate::store::{Store, StoreError, of_any_term};
 
 impl AtHand {
     /// Returns the last record before this one whose transaction was committed; 0 if none.

@@ -7,13 +7,13 @@ use std::time::Instant;
 
 use super::Source;
 use crate::event::DeadLetter;
+use crate::format;
 use crate::node::clock::now;
 use crate::path::ActorPath;
-use crate::service::format;
 use crate::service::journal::follow::LONGEST_PAUSE;
 use crate::service::journal::outflows::Passing;
-use crate::service::journal::pdu::{Handled, Record, Trouble};
-use crate::service::journal::store::{Outcome, Step, StoreError};
+use crate::service::journal::pdu::{Handled, Trouble};
+use crate::store::{Outcome, Record, Step, StoreError};
 
 /// How far trying again has come.
 #[derive(Default)]

@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::pdu::EncodedDelta;
 use crate::codec::{Bincode, Codec, CodecEntry, CodecFault, CodecRegistry};
-use crate::service::format;
+use crate::format;
 use crate::service::journal::pdu::Bytes;
 use crate::service::journal::records::Formats;
-use crate::service::journal::store::{Passed, Store, StoreError, begin_of};
 use crate::service::journal::versions::remove_hashes;
+use crate::store::{Passed, Store, StoreError, begin_of};
 
 /// Records of some parts, and the names of the formats that they refer to by their place here.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -244,7 +244,7 @@ pub(super) const MOST: usize = 4 << 20;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::journal::store::part_of;
+    use crate::store::part_of;
 
     #[test]
     fn peer_without_version_2_gets_wire_names_only() {

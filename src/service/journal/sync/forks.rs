@@ -7,7 +7,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use crate::service::journal::store::{Progress, Step, Store, StoreError, begin_of, part_of};
+use crate::store::{Progress, Step, Store, StoreError, begin_of, part_of};
 
 /// Returns the parts that go as far here as there, or further, and differ at the end of those
 /// there.

@@ -26,13 +26,13 @@ use self::pdu::{SyncAnswer, SyncPdu};
 use self::serve::Opened;
 use self::session::Session;
 use super::Journal;
-use super::store::StoreError;
 use super::versions::v1_entry;
 use crate::address::Address;
 use crate::codec::{CodecEntry, Origin, RemoteMessage};
 use crate::event::OneLine;
 use crate::node::Peers;
 use crate::node::door::ServicePlan;
+use crate::store::StoreError;
 
 /// A sync that is to begin: await it.
 #[must_use = "it begins when it is awaited"]

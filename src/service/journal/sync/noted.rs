@@ -8,7 +8,7 @@ use super::{SyncError, Synced};
 use crate::address::Address;
 use crate::node::core::Core;
 use crate::service::journal::outflows::{LASTING, Outflow, Outflows};
-use crate::service::journal::store::{Step, Store};
+use crate::store::{Step, Store};
 
 /// Says in the log how many records a sync could not bring to the other node, and how many not to
 /// this one.

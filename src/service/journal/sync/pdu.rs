@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{Bincode, CodecFault, Encoding, RemoteMessage};
 use crate::service::journal::pdu::Bytes;
-use crate::service::journal::store::Progress;
 use crate::service::journal::versions::{V1, Versioned};
+use crate::store::Progress;
 
 /// What the caller asks of the node there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

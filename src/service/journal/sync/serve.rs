@@ -20,9 +20,7 @@ use crate::node::door;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::{Peers, ReplyTo};
 use crate::service::journal::MAX_NAME;
-use crate::service::journal::store::{
-    OpenJournal, Outcome, Progress, Step, Store, StoreError, part_of,
-};
+use crate::store::{OpenJournal, Outcome, Progress, Step, Store, StoreError, part_of};
 
 /// The journals of a node that others may sync with.
 pub(super) struct Opened {

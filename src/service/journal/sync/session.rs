@@ -19,7 +19,7 @@ use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef};
 use crate::service::journal::follow::{SERVICE_PATH, why_unanswered};
 use crate::service::journal::outflows::Outflows;
-use crate::service::journal::store::{Outcome, Progress, Step, Store, StoreError, part_of};
+use crate::store::{Outcome, Progress, Step, Store, StoreError, part_of};
 
 /// A sync from the side of its caller.
 pub(super) struct Session {

@@ -8,9 +8,9 @@ use super::schemas::entities::{deposit, host};
 use super::schemas::{
     RIGHT, TIMEOUT, WRONG, append_from_each_build, assert_each_build_reads_its_own, start, total,
 };
-use crate::service::format;
+use crate::format;
 use crate::service::journal::Store;
-use crate::service::journal::store::{Step, Version};
+use crate::store::{Step, Version};
 
 const STATE_FORMAT: &str = "bincode:bank.v1.Account 0000000000002222";
 

@@ -1,0 +1,70 @@
+//! Runs the blocking reads of a store on the threads of a node.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use crate::node::core::Core;
+use crate::store::{KeptState, Store, StoreError, Tables};
+
+impl Store {
+    /// Runs `read` on a blocking thread, once one of this store's threads is free. Returns `None`
+    /// if `read` panics or the runtime shuts down.
+    pub(super) async fn block<T: Send + 'static>(
+        &self,
+        core: &Core,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let permit = self.read_permit().await?;
+        // The thread holds the permit, because it continues if the caller is cancelled.
+        core.tasks.block(move || permit.run(read)).await
+    }
+}
+
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
+impl Store {
+    /// Returns the stored state of an entity, if it has one.
+    pub(in crate::service) async fn entity(
+        &self,
+        core: &Core,
+        kind: &Arc<str>,
+        key: &Arc<str>,
+    ) -> Result<Option<KeptState>, StoreError> {
+        let (kind, key) = (Arc::clone(kind), Arc::clone(key));
+        match self.tables().shared() {
+            Some(shared) => shared.entity(kind, key).await,
+            None => self.read_local(core, move |tables| tables.entity(&kind, &key)).await,
+        }
+    }
+
+    /// Lists up to `limit` keys of stored entities in a range of slots, ordered by slot and key. In
+    /// the first slot, the list starts after the key `after`.
+    pub(in crate::service) async fn keys(
+        &self,
+        core: &Core,
+        kind: &Arc<str>,
+        slots: RangeInclusive<u16>,
+        after: Arc<str>,
+        limit: usize,
+    ) -> Result<Vec<Arc<str>>, StoreError> {
+        let kind = Arc::clone(kind);
+        match self.tables().shared() {
+            Some(shared) => shared.keys(kind, slots, after, limit).await,
+            None => {
+                let list = move |tables: &Tables| tables.keys(&kind, (&slots, &after), limit);
+                self.read_local(core, list).await
+            }
+        }
+    }
+
+    async fn read_local<T: Send + 'static>(
+        &self,
+        core: &Core,
+        read: impl FnOnce(&Tables) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        #[cfg(feature = "testkit")]
+        self.cross_simulated_link().await?;
+        let store = self.clone();
+        let read = self.block(core, move || store.tables().local().map(read)).await;
+        read.flatten().unwrap_or_else(|| Err(self.tables().error_of("the read was interrupted")))
+    }
+}

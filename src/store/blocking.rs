@@ -1,0 +1,77 @@
+//! The boundary between async tasks and the threads that block on a store.
+//!
+//! The blocking pool belongs to the application. A store that does not answer must not fill it, so
+//! each read needs a [`ReadPermit`].
+
+use std::hint::spin_loop;
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::task::spawn_blocking;
+
+use super::Store;
+
+/// The right to occupy one blocking thread with a read.
+pub(crate) struct ReadPermit {
+    requested: Instant,
+    _permit: OwnedSemaphorePermit,
+}
+
+tokio::task_local! {
+    /// When the read on this thread was requested.
+    static REQUESTED: Instant;
+}
+
+impl Store {
+    /// Waits until fewer than [`MAX_THREADS`] reads of this store are running.
+    pub(crate) async fn read_permit(&self) -> Option<ReadPermit> {
+        let requested = Instant::now();
+        let permit = Arc::clone(&self.0.readers).acquire_owned().await.ok()?;
+        Some(ReadPermit { requested, _permit: permit })
+    }
+}
+
+impl ReadPermit {
+    /// Runs `read` on the current thread, and then releases the permit.
+    pub(crate) fn run<T>(self, read: impl FnOnce() -> T) -> T {
+        REQUESTED.sync_scope(self.requested, read)
+    }
+}
+
+/// Returns when the current read was requested, so that its wait for a thread counts towards its
+/// timeout.
+#[cfg(feature = "postgres")]
+pub(super) fn requested() -> Instant {
+    REQUESTED.try_with(|requested| *requested).unwrap_or_else(|_| Instant::now())
+}
+
+/// Waits for a value from a thread outside the runtime. Returns `None` if the sender is dropped.
+///
+/// When tokio's clock is paused, it jumps to the next timer as soon as the runtime is idle. A
+/// blocking task prevents that jump, so in that case the wait runs in one.
+pub(crate) async fn from_thread<T: Send + 'static>(sent: oneshot::Receiver<T>) -> Option<T> {
+    if !is_paused() {
+        return sent.await.ok();
+    }
+    spawn_blocking(|| sent.blocking_recv().ok()).await.ok().flatten()
+}
+
+/// Returns whether tokio's clock is paused.
+fn is_paused() -> bool {
+    let runtime = Handle::try_current().map(|runtime| runtime.runtime_flavor());
+    // Only a current-thread runtime can pause its clock.
+    if !matches!(runtime, Ok(RuntimeFlavor::CurrentThread)) {
+        return false;
+    }
+    let before = tokio::time::Instant::now();
+    let real = Instant::now();
+    while Instant::now() == real {
+        spin_loop();
+    }
+    tokio::time::Instant::now() == before
+}
+
+/// Enough to keep a disk busy, and a small part of tokio's default of 512.
+pub(super) const MAX_THREADS: usize = 16;

@@ -1,0 +1,75 @@
+//! Version vectors and deltas: the values that two stores exchange to synchronize a journal.
+//!
+//! Each store appends to its own *part* of a journal. A record has the same number within its part
+//! in every store. These types are part of the wire format.
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::codec::Bytes;
+
+/// An entry of a version vector: the last record that a store has of one writer's part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    pub(crate) part: u128,
+    pub(crate) last: u64,
+    /// The time of the last record. It differs between copies of a store that have diverged.
+    pub(crate) time: u64,
+}
+
+/// Identifies a record within a part. Diverged copies of a store reuse numbers, but not times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct RecordId {
+    pub(crate) number: u64,
+    /// 0 if the record is gone.
+    pub(crate) time: u64,
+}
+
+/// Consecutive records of one writer, as they are sent to another store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Passed {
+    pub(crate) part: u128,
+    /// The record before the first one.
+    pub(crate) before: RecordId,
+    pub(crate) records: Vec<PassedRecord>,
+}
+
+/// A record, encoded relative to the previous one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PassedRecord {
+    /// The number of records between the two that retention has removed.
+    pub(crate) skipped: u64,
+    pub(crate) later: u64,
+    pub(crate) format: u16,
+    pub(crate) message: Bytes,
+}
+
+impl RecordId {
+    /// The predecessor of the first record.
+    pub(super) const NONE: Self = Self { number: 0, time: 0 };
+
+    /// Returns the ID of `record`, which follows the record with this ID.
+    pub(super) fn next(self, record: &PassedRecord) -> Self {
+        Self {
+            number: self.number.saturating_add(record.skipped).saturating_add(1),
+            time: self.time.wrapping_add(record.later),
+        }
+    }
+}
+
+/// Returns the ID of the part that starts at a record where two copies of a store have diverged.
+/// The upper half is a hash, and the lower half is the number of the record.
+pub(crate) fn part_of(number: u64, time: u64) -> u128 {
+    let digest = Sha256::new().chain_update(number.to_le_bytes()).chain_update(time.to_le_bytes());
+    let hash = digest.finalize().iter().take(8).fold(0, |id, byte| id << 8 | u128::from(*byte));
+    hash << 64 | u128::from(number)
+}
+
+/// Returns the record number in an ID from [`part_of`]. For the ID of a store, the result is random
+/// and far above any record number.
+pub(crate) fn begin_of(part: u128) -> u64 {
+    u64::try_from(part & u128::from(u64::MAX)).unwrap_or(0)
+}
+
+/// The bound on record numbers from other stores. It leaves room for later appends.
+pub(super) const MOST_NUMBER: u64 = 1 << 62;

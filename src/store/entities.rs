@@ -1,0 +1,128 @@
+//! Persistent entity states.
+//!
+//! A write of a state must pass two checks. The shard's epoch fences off a former owner, and the
+//! state's [`Version`] refuses a write that is based on a stale read.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use sha2::{Digest, Sha256};
+use tokio::time::timeout;
+
+use super::{Outcome, Step, Store, StoreError, Tables};
+use crate::format;
+use crate::hash::{fnv1a, spread};
+
+/// An encoded state: its [format](crate::format), and the bytes.
+pub(crate) type KeptState = (String, Vec<u8>);
+
+/// Identifies the stored state of an entity, for a compare-and-set.
+///
+/// The version is a digest of the stored format and bytes instead of a counter, so it also reflects
+/// writes by released nodes and by operators, and a failover cannot reuse it for another state. A
+/// state that returns to the same bytes has the same version, and a write based on it loses
+/// nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Version(pub(super) u64);
+
+impl Version {
+    /// The version of an entity that has no stored state.
+    pub(crate) const NONE: Self = Self(0);
+
+    /// Returns the version of a stored state. Must agree with `version_2` in `safe_writes.sql`.
+    pub(crate) fn of(format: &str, state: &[u8]) -> Self {
+        let wire_name = format::wire_name(format);
+        let digest = Sha256::new().chain_update(wire_name).chain_update([0]).chain_update(state);
+        let prefix = digest.finalize().into_iter().take(8);
+        let prefix = prefix.fold(0, |prefix, byte| prefix << 8 | u64::from(byte));
+        // Fits a signed `bigint`, and is never `NONE`.
+        Self(prefix & (u64::MAX >> 1) | 1)
+    }
+}
+
+/// Returns the slot of a key: the upper 16 bits of its hash. Each shard covers a range of slots, so
+/// slots do not depend on the number of shards.
+pub(crate) fn slot_of(key: &str) -> u16 {
+    u16::try_from(spread(fnv1a(key.bytes())) >> 48).unwrap_or(0)
+}
+
+impl Store {
+    /// Returns the ID of the store, which is the same on all nodes.
+    pub(crate) fn id(&self) -> u128 {
+        self.tables().id()
+    }
+
+    /// Returns whether several nodes can use the store at the same time.
+    pub(crate) fn is_shared(&self) -> bool {
+        #[cfg(feature = "testkit")]
+        if self.0.simulation.is_some() {
+            return true;
+        }
+        self.tables().shared().is_some()
+    }
+
+    /// Starts a new epoch of a shard. From then on, writes with a lower epoch are refused.
+    pub(crate) async fn begin_stay(
+        &self,
+        kind: &Arc<str>,
+        (shard, number): (u16, u64),
+    ) -> Result<(), StoreError> {
+        let kind = Arc::clone(kind);
+        self.write(vec![Step::Stay { kind, shard, number }]).await.map(drop)
+    }
+
+    /// Writes or removes the state of an entity, and returns the new version. Returns `None` and
+    /// writes nothing if the stored state is not at the version `base`.
+    ///
+    /// Fails with [`StoreError::Refused`] unless `number` is the shard's current epoch.
+    pub(crate) async fn keep_entity(
+        &self,
+        kind: &Arc<str>,
+        (shard, number): (u16, u64),
+        key: &Arc<str>,
+        base: Version,
+        state: Option<KeptState>,
+    ) -> Result<Option<Version>, StoreError> {
+        let version =
+            state.as_ref().map_or(Version::NONE, |(format, state)| Version::of(format, state));
+        let (kind, key) = (Arc::clone(kind), Arc::clone(key));
+        let step = Step::Entity { kind, shard, number, key, base, state };
+        Ok((self.write(vec![step]).await? != Outcome::Stale).then_some(version))
+    }
+
+    /// Returns whether a file holds states of this kind. May block on the disk.
+    pub(crate) fn has_local_states(&self, kind: &str) -> bool {
+        let first = |tables: &Tables| tables.keys(kind, (&(0..=u16::MAX), ""), 1).ok();
+        self.tables().local().and_then(first).is_some_and(|keys| !keys.is_empty())
+    }
+
+    /// Checks that entity states can be read and written, within [`PROBE_TIMEOUT`].
+    ///
+    /// A database is probed through the queues and connections that entities use. A file is not
+    /// touched: its writer retries a failure by itself and keeps the health current.
+    pub(crate) async fn probe_entities(&self) -> Result<(), StoreError> {
+        let tables = self.tables();
+        let Some(shared) = tables.shared() else {
+            #[cfg(feature = "testkit")]
+            timeout(PROBE_TIMEOUT, self.cross_simulated_link())
+                .await
+                .map_err(|_| tables.error_of("the simulated connection is cut"))??;
+            return tables.health().trouble().map_or(Ok(()), Err);
+        };
+        let read = shared.entity("".into(), "".into());
+        let probe = async { tokio::try_join!(read, self.write(vec![Step::Probe])) };
+        let Ok(probed) = timeout(PROBE_TIMEOUT, probe).await else {
+            let silence = || tables.error_of(&format!("no answer within {PROBE_TIMEOUT:?}"));
+            return Err(tables.health().trouble().unwrap_or_else(silence));
+        };
+        match probed? {
+            (_, Outcome::Written(0)) => Ok(()),
+            _ => Err(tables.error_of(
+                "the user needs `GRANT SELECT, INSERT, UPDATE, DELETE ON tellwire.entities, \
+                 tellwire.shards`",
+            )),
+        }
+    }
+}
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

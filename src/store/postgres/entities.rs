@@ -1,0 +1,215 @@
+//! Batched reads of entity states and keys.
+//!
+//! Requests that arrive while a query is running share the next one. Their callers wait
+//! asynchronously and hold no thread.
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::time::timeout;
+use tokio_postgres::Row;
+
+use super::batch::text;
+use super::link::{Arg, Failure};
+use super::reading::plain;
+use super::target::TO_ANSWER;
+use super::{OUTAGE_TIMEOUT, Shared};
+use crate::store::{KeptState, MOST_WAITING, StoreError, from_thread, slot_of};
+
+/// A read of which many fit into one query.
+pub(super) trait Request: Sized + Send + 'static {
+    type Answer: Send + 'static;
+    /// Returns one row per request, in order. It may omit the rows of all but the first request.
+    const SQL: &str;
+    const MAX_BATCH: usize;
+
+    fn queue(shared: &Shared) -> &Queue<Self>;
+    fn args(batch: &[&Self]) -> Vec<Arg>;
+    fn answer(row: &Row) -> Self::Answer;
+}
+
+/// The requests of one type that wait for the next query.
+pub(super) struct Queue<R: Request> {
+    waiting: Mutex<VecDeque<Pending<R>>>,
+    /// Bounds the callers that wait in the queue.
+    capacity: Semaphore,
+    pushed: Notify,
+}
+
+struct Pending<R: Request> {
+    request: R,
+    reply: oneshot::Sender<Result<R::Answer, StoreError>>,
+}
+
+/// Reads the state of one entity.
+pub(super) struct ReadState {
+    pub(super) kind: Arc<str>,
+    pub(super) key: Arc<str>,
+}
+
+/// Lists up to `limit` keys in a range of slots, starting after the key `after` in the first slot.
+pub(super) struct ListKeys {
+    pub(super) kind: Arc<str>,
+    pub(super) slots: RangeInclusive<u16>,
+    pub(super) after: Arc<str>,
+    pub(super) limit: usize,
+}
+
+impl Shared {
+    /// Queues a request and waits for its answer, for at most [`OUTAGE_TIMEOUT`].
+    pub(super) async fn request<R: Request>(
+        self: &Arc<Self>,
+        request: R,
+    ) -> Result<R::Answer, StoreError> {
+        let (mut done, answered) = oneshot::channel();
+        let shared = Arc::clone(self);
+        // The timeout runs on the store's runtime, because the caller's clock may be paused.
+        self.runtime.spawn(async move {
+            let answer = tokio::select! {
+                answer = timeout(OUTAGE_TIMEOUT, R::queue(&shared).submit(request)) => answer,
+                () = done.closed() => return,
+            };
+            drop(done.send(answer.ok().flatten().unwrap_or_else(|| Err(shared.timed_out()))));
+        });
+        from_thread(answered).await.unwrap_or_else(|| Err(super::writer::ended(self)))
+    }
+}
+
+/// Answers requests of one type until the store's runtime ends.
+pub(super) async fn run<R: Request>(shared: Arc<Shared>) {
+    let queue = R::queue(&shared);
+    let mut limit = R::MAX_BATCH;
+    loop {
+        let mut batch = queue.take(limit).await;
+        let args = R::args(&batch.iter().map(|pending| &pending.request).collect::<Vec<_>>());
+        let deadline = Instant::now() + OUTAGE_TIMEOUT;
+        match shared.rows_until(deadline, TO_ANSWER, R::SQL, &args).await {
+            Ok(rows) => {
+                let answered = batch.drain(..rows.len().min(batch.len()));
+                for (pending, row) in answered.zip(&rows) {
+                    drop(pending.reply.send(Ok(R::answer(row))));
+                }
+                limit = (2 * limit).min(R::MAX_BATCH);
+            }
+            // Each caller has its own timeout.
+            Err(Failure::Lost(_)) => {}
+            // The server may object to a single request, such as a key that its encoding cannot
+            // represent. Halve the batch until that request fails alone.
+            Err(_) if batch.len() > 1 => limit = batch.len() / 2,
+            Err(failure) => {
+                for pending in batch.drain(..) {
+                    drop(pending.reply.send(Err(shared.target.away(failure.why()))));
+                }
+            }
+        }
+        queue.put_back(batch);
+    }
+}
+
+impl<R: Request> Queue<R> {
+    pub(super) fn new() -> Self {
+        let capacity = Semaphore::new(MOST_WAITING);
+        Self { waiting: Mutex::default(), capacity, pushed: Notify::new() }
+    }
+
+    async fn submit(&self, request: R) -> Option<Result<R::Answer, StoreError>> {
+        let _permit = self.capacity.acquire().await.ok()?;
+        let (reply, answered) = oneshot::channel();
+        {
+            let mut waiting = self.waiting.lock();
+            if waiting.len() >= 2 * MOST_WAITING {
+                waiting.retain(|pending| !pending.reply.is_closed());
+            }
+            waiting.push_back(Pending { request, reply });
+        }
+        self.pushed.notify_one();
+        answered.await.ok()
+    }
+
+    /// Waits for requests whose callers still wait, and takes the first `limit` of them.
+    async fn take(&self, limit: usize) -> Vec<Pending<R>> {
+        loop {
+            let batch: Vec<_> = {
+                let mut waiting = self.waiting.lock();
+                let all = std::iter::from_fn(|| waiting.pop_front());
+                all.filter(|pending| !pending.reply.is_closed()).take(limit).collect()
+            };
+            if !batch.is_empty() {
+                return batch;
+            }
+            self.pushed.notified().await;
+        }
+    }
+
+    fn put_back(&self, unanswered: Vec<Pending<R>>) {
+        let mut waiting = self.waiting.lock();
+        unanswered.into_iter().rev().for_each(|pending| waiting.push_front(pending));
+    }
+}
+
+impl Request for ReadState {
+    type Answer = Option<KeptState>;
+    const SQL: &str = "SELECT format, state FROM (SELECT wanted.place, stored.format, \
+        stored.state, sum(octet_length(stored.state)) OVER (ORDER BY wanted.place \
+            ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS bytes_before \
+        FROM unnest($1, $2, $3) WITH ORDINALITY wanted (kind, slot, key, place) \
+        LEFT JOIN LATERAL (SELECT it.format || coalesce(' ' || it.hashes, '') AS format, \
+            it.state FROM tellwire.entities it \
+            WHERE it.kind = wanted.kind AND it.slot = wanted.slot AND it.key = wanted.key \
+            LIMIT 1) stored ON true) found \
+        WHERE coalesce(bytes_before, 0) < $4 ORDER BY place";
+    const MAX_BATCH: usize = 1_024;
+
+    fn queue(shared: &Shared) -> &Queue<Self> {
+        &shared.state_reads
+    }
+
+    fn args(batch: &[&Self]) -> Vec<Arg> {
+        vec![
+            Arg::texts(batch.iter().map(|read| text(&read.kind)).collect()),
+            Arg::numbers(batch.iter().map(|read| slot_of(&read.key).into()).collect()),
+            Arg::texts(batch.iter().map(|read| text(&read.key)).collect()),
+            Arg::count(MAX_STATE_BYTES),
+        ]
+    }
+
+    fn answer(row: &Row) -> Self::Answer {
+        row.get::<_, Option<&str>>(0).map(|format| (plain(format), row.get(1)))
+    }
+}
+
+impl Request for ListKeys {
+    type Answer = Vec<Arc<str>>;
+    const SQL: &str = "SELECT ARRAY(SELECT it.key FROM tellwire.entities it \
+            WHERE it.kind = wanted.kind AND (it.slot, it.key) > (wanted.first, wanted.after) \
+            AND it.slot <= wanted.last ORDER BY it.slot, it.key LIMIT wanted.most) \
+        FROM unnest($1, $2, $3, $4, $5) WITH ORDINALITY \
+            wanted (kind, first, after, last, most, place) ORDER BY place";
+    const MAX_BATCH: usize = 64;
+
+    fn queue(shared: &Shared) -> &Queue<Self> {
+        &shared.key_reads
+    }
+
+    fn args(batch: &[&Self]) -> Vec<Arg> {
+        vec![
+            Arg::texts(batch.iter().map(|list| text(&list.kind)).collect()),
+            Arg::numbers(batch.iter().map(|list| (*list.slots.start()).into()).collect()),
+            Arg::texts(batch.iter().map(|list| text(&list.after)).collect()),
+            Arg::numbers(batch.iter().map(|list| (*list.slots.end()).into()).collect()),
+            Arg::numbers(batch.iter().map(|list| list.limit as u64).collect()),
+        ]
+    }
+
+    fn answer(row: &Row) -> Self::Answer {
+        row.get::<_, Vec<&str>>(0).into_iter().map(|key| plain(key).into()).collect()
+    }
+}
+
+/// The bytes of states after which a query returns no more. At 1 Mbit/s they still arrive within
+/// the timeout of a query.
+const MAX_STATE_BYTES: usize = 1 << 20;

@@ -1,0 +1,381 @@
+//! A store in a PostgreSQL database that many nodes share: what it has acknowledged outlives them.
+//!
+//! ```text
+//! writes ─▶ Writer ─ one call of `write_2`, which is one transaction ─▶ safe_writes.sql
+//! reads  ─▶ two connections that read ◀──────────────────────────────────┤
+//!           Watching: has anybody else written? ◀────────────────────────┘
+//! ```
+//! All of it runs on a thread of its own, as the store of a file does. Nothing belongs to a session
+//! of the server: no named statement, no lock that outlives a call. So a pooler may stand in
+//! between, a node that is paused or cut off holds up nobody, and a call whose answer was lost is
+//! made again: the server knows it by its number.
+
+mod batch;
+mod cache;
+mod entities;
+mod leases;
+mod link;
+mod migrations;
+mod notices;
+mod opening;
+mod policies;
+mod pool;
+mod reading;
+mod retention;
+mod syncing;
+mod target;
+mod watching;
+mod writer;
+
+use std::fmt;
+use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
+use tokio::time::{sleep, timeout_at};
+use tokio_postgres::Row;
+
+use self::cache::Known;
+use self::entities::{ListKeys, Queue, ReadState};
+use self::leases::Leasing;
+use self::link::{Arg, Failure};
+use self::pool::{Connection, Pool};
+use self::retention::Keeping;
+use self::target::{TO_ANSWER, Target};
+use self::writer::Writer;
+use super::Write;
+use super::health::Health;
+use super::{Inner, Journals, MOST_WAITING, Store, StoreError};
+use crate::store::from_thread;
+
+/// A database as this process sees it.
+pub(super) struct Shared {
+    target: Target,
+    id: u128,
+    /// That of its thread.
+    runtime: Handle,
+    /// Connections that read, and have nothing to do.
+    idle: Mutex<Vec<Connection>>,
+    pool: Pool,
+    state_reads: Queue<ReadState>,
+    key_reads: Queue<ListKeys>,
+    leasing: Leasing,
+    /// Lets some read at a time.
+    turns: Semaphore,
+    known: Known,
+    health: Health,
+    /// What ends the trouble that `health` has, if it has any.
+    cure: Mutex<Cure>,
+    keeping: Keeping,
+    /// Nobody can write any more.
+    closed: Notify,
+}
+
+/// What shows that the trouble of a database is over.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cure {
+    /// Any answer: the server was away.
+    Read,
+    /// What else is wrong with writing, no read shows.
+    Write,
+    /// That one call succeeds does not show that all rights are there.
+    Rights,
+}
+
+/// With what is to be said of the settings of the server.
+type Opened = Result<(Arc<Shared>, Vec<&'static str>), StoreError>;
+
+impl Store {
+    /// Opens a store in a PostgreSQL database, which many nodes may use at a time, and makes its
+    /// tables if there are none. It needs the feature `postgres`.
+    ///
+    /// ```no_run
+    /// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
+    /// use tellwire::service::journal::Store;
+    ///
+    /// let store = Store::connect("postgres://shop:secret@db-1,db-2/shop").await?;
+    /// # Ok(()) }
+    /// ```
+    /// `url` is a [libpq connection string], either a URL or `key=value` pairs. As with `psql`, the
+    /// `PG*` environment variables, the service and password files, and the certificates in
+    /// `~/.postgresql` supply what it leaves out. An unsupported option is an error that names it.
+    ///
+    /// The store differs from libpq in these ways:
+    ///
+    /// - `sslmode` defaults to `require` unless every host is on this machine. To authenticate the
+    ///   server too, use `sslmode=verify-full` with `sslrootcert=FILE` or `sslrootcert=system`.
+    /// - A missing `sslrootcert` file that the string names is an error whenever TLS may be used.
+    /// - `connect_timeout` defaults to 5 seconds per address, and `tcp_user_timeout` to 10 seconds.
+    /// - The store always selects a server that accepts writes.
+    /// - A repeated `host` option adds a host instead of replacing the previous one.
+    ///
+    /// [libpq connection string]:
+    /// https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-CONNSTRING
+    ///
+    /// The first node of a newer release migrates the schema in a way that running nodes tolerate.
+    /// That node must connect as the owner of the schema's objects, or as a member of that role. A
+    /// new store needs a database with the encoding `UTF8`.
+    ///
+    /// # Errors
+    /// [`StoreError::Away`] says what is wrong with the URL, the server or its settings, and never
+    /// has the password; [`StoreError::Newer`].
+    pub async fn connect(url: &str) -> Result<Self, StoreError> {
+        let target = Target::read(url)?;
+        let (writes, gathered) = mpsc::channel(MOST_WAITING);
+        let (commits, committed) = watch::channel(0);
+        let (opened, opening) = oneshot::channel();
+        let journals = Arc::new(Journals::default());
+        let (used, failed) = (Arc::downgrade(&journals), target.clone());
+        let writer = thread::Builder::new()
+            .name("tellwire-store".to_owned())
+            .spawn(move || run(target, (gathered, commits), used, opened));
+        let writer = writer.map_err(|error| failed.away(error.to_string()))?;
+        let ended = || Err(failed.away("its thread has ended"));
+        let (shared, warnings) = from_thread(opening).await.unwrap_or_else(ended)?;
+        for warning in warnings {
+            tracing::warn!(store = failed.name, "{warning}");
+        }
+        let tables = Arc::new(shared);
+        let (writes, writer) = (Some(writes), Some(writer));
+        let readers = Arc::new(Semaphore::new(super::MAX_THREADS));
+        Ok(Self(Arc::new(Inner {
+            tables,
+            writes,
+            writer,
+            committed,
+            journals,
+            readers,
+            #[cfg(feature = "testkit")]
+            simulation: None,
+        })))
+    }
+}
+
+/// Serves a store on a thread, until nobody can write any more.
+fn run(
+    target: Target,
+    (writes, commits): (mpsc::Receiver<Write>, watch::Sender<u64>),
+    journals: Weak<Journals>,
+    opened: oneshot::Sender<Opened>,
+) {
+    let runtime = match Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return drop(opened.send(Err(target.away(error.to_string())))),
+    };
+    runtime.block_on(async {
+        let (link, id, warnings) = match target.open().await {
+            Ok(link) => link,
+            Err(error) => return drop(opened.send(Err(error))),
+        };
+        let shared = Arc::new(Shared::new(target, id));
+        let link = shared.pool.adopt(link);
+        shared.runtime.spawn(entities::run::<ReadState>(Arc::clone(&shared)));
+        shared.runtime.spawn(entities::run::<ListKeys>(Arc::clone(&shared)));
+        shared.runtime.spawn(retention::run(Arc::clone(&shared), Weak::clone(&journals)));
+        shared.runtime.spawn(watching::run(Arc::clone(&shared), journals, commits.clone()));
+        if opened.send(Ok((Arc::clone(&shared), warnings))).is_ok() {
+            let closed = async {
+                shared.closed.notified().await;
+                sleep(TO_CLOSE).await;
+            };
+            tokio::select! {
+                () = Writer::new(Arc::clone(&shared), writes, (commits, link)).run() => {}
+                // What is left can be found out again.
+                () = closed => {}
+            }
+        }
+    });
+}
+
+impl Shared {
+    fn new(target: Target, id: u128) -> Self {
+        Self {
+            target,
+            id,
+            runtime: Handle::current(),
+            idle: Mutex::default(),
+            pool: Pool::default(),
+            state_reads: Queue::new(),
+            key_reads: Queue::new(),
+            leasing: Leasing::default(),
+            turns: Semaphore::new(READERS),
+            known: Known::default(),
+            health: Health::default(),
+            cure: Mutex::new(Cure::Read),
+            keeping: Keeping::default(),
+            closed: Notify::new(),
+        }
+    }
+
+    /// Runs a query, retrying for [`OUTAGE_TIMEOUT`] while the server is unavailable.
+    async fn rows(&self, sql: &str, args: Vec<Arg>) -> Result<Vec<Row>, StoreError> {
+        let rows = self.rows_until(Instant::now() + OUTAGE_TIMEOUT, TO_ANSWER, sql, &args).await;
+        rows.map_err(|failure| self.target.away(failure.why()))
+    }
+
+    /// Runs a query, retrying until `deadline` while the server is unavailable.
+    async fn rows_until(
+        &self,
+        deadline: Instant,
+        longest: Duration,
+        sql: &str,
+        args: &[Arg],
+    ) -> Result<Vec<Row>, Failure> {
+        let mut backoff = Backoff::new();
+        let mut failure = Failure::Lost("earlier queries have not been answered".to_owned());
+        while let Ok(turn) = timeout_at(deadline.into(), self.turns.acquire()).await {
+            let rows = self.rows_within(longest, sql, args).await;
+            drop(turn);
+            self.note_read(rows.as_ref().err());
+            let left = deadline.saturating_duration_since(Instant::now());
+            match rows {
+                Err(lost @ Failure::Lost(_)) if !left.is_zero() => failure = lost,
+                rows => return rows,
+            }
+            sleep(backoff.next().min(left)).await;
+        }
+        Err(failure)
+    }
+
+    /// Runs a query whose result may be large. After each timeout the query is repeated with a
+    /// longer one, up to `longest`.
+    async fn rows_within(
+        &self,
+        longest: Duration,
+        sql: &str,
+        args: &[Arg],
+    ) -> Result<Vec<Row>, Failure> {
+        let mut time = TO_ANSWER;
+        loop {
+            let rows = self.rows_once(time, (sql, args)).await;
+            if time >= longest || !rows.as_ref().is_err_and(|why| *why == Failure::silence(time)) {
+                return rows;
+            }
+            let store = &self.target.name;
+            tracing::warn!(store, "records were not read within {time:?}: they get more time");
+            time = (4 * time).min(longest);
+        }
+    }
+
+    /// Returns the error for a caller that has waited for [`OUTAGE_TIMEOUT`].
+    fn timed_out(&self) -> StoreError {
+        let silence = || self.target.away(format!("no answer within {OUTAGE_TIMEOUT:?}"));
+        self.health.trouble().unwrap_or_else(silence)
+    }
+
+    async fn connect(&self) -> Result<Connection, Failure> {
+        self.pool.connect(&self.target).await
+    }
+
+    /// Notes that the server is away, also if nobody writes, and that it is back.
+    fn note_read(&self, failure: Option<&Failure>) {
+        match failure {
+            Some(Failure::Lost(why)) => self.note_away(why),
+            Some(failure) if failure.is_about_rights() => self.note(Some(failure)),
+            Some(_) => {}
+            None => self.note_cured(Cure::Read),
+        }
+    }
+
+    /// Notes how a write has ended.
+    fn note(&self, failure: Option<&Failure>) {
+        let Some(failure) = failure else { return self.note_cured(Cure::Write) };
+        let mut cure = self.cure.lock();
+        *cure = if failure.is_about_rights() { Cure::Rights } else { Cure::Write };
+        self.health.note(Some(self.target.away(failure.why())));
+    }
+
+    /// Looks whether a right that was lacking is there by now.
+    async fn look_at_rights(&self) {
+        let is_lacking = *self.cure.lock() == Cure::Rights;
+        if is_lacking && self.rows(LACKING_RIGHTS, vec![]).await.is_ok_and(|it| it.is_empty()) {
+            self.note_cured(Cure::Rights);
+        }
+    }
+
+    /// Notes why a read has failed, unless the writer goes on trying, and says why itself.
+    fn note_away(&self, why: &str) {
+        let mut cure = self.cure.lock();
+        if *cure != Cure::Write {
+            *cure = Cure::Read;
+            self.health.note(Some(self.target.away(why)));
+        }
+    }
+
+    fn note_cured(&self, by: Cure) {
+        let mut cure = self.cure.lock();
+        if *cure == by || *cure == Cure::Read {
+            *cure = Cure::Read;
+            self.health.note(None);
+        }
+    }
+
+    async fn rows_once(&self, time: Duration, call: (&str, &[Arg])) -> Result<Vec<Row>, Failure> {
+        let idle = self.idle.lock().pop().filter(|link| !link.is_closed());
+        let link = match idle {
+            Some(link) => link,
+            None => self.connect().await.inspect_err(|it| self.note_away(it.why()))?,
+        };
+        let rows = link.rows_within(&self.target, time, call).await?;
+        if link.is_owned() {
+            self.idle.lock().push(link);
+        }
+        Ok(rows)
+    }
+
+    /// Has something done on the thread of the store, and waits for that: only on threads that may
+    /// block.
+    fn wait<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let (done, waits) = sync_channel(1);
+        self.runtime.spawn(async move { drop(done.send(work.await)) });
+        waits.recv().unwrap_or_else(|_| Err(writer::ended(self)))
+    }
+}
+
+/// Exponential backoff with jitter between attempts to reach the server.
+struct Backoff(Duration);
+
+impl Backoff {
+    const MIN: Duration = Duration::from_millis(50);
+    /// Short, so that a server that returns just before [`OUTAGE_TIMEOUT`] is still reached.
+    const MAX: Duration = Duration::from_secs(1);
+
+    fn new() -> Self {
+        Self(Self::MIN)
+    }
+
+    fn next(&mut self) -> Duration {
+        let delay = fastrand::u32(1..=8) * self.0 / 8;
+        self.0 = (2 * self.0).min(Self::MAX);
+        delay
+    }
+}
+
+impl fmt::Display for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.target.name)
+    }
+}
+
+const LACKING_RIGHTS: &str = "SELECT 1 FROM pg_class, \
+    unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) it \
+    WHERE relkind = 'r' AND relnamespace = 'tellwire'::regnamespace \
+    AND NOT (has_table_privilege(oid, it) AND has_schema_privilege(relnamespace, 'USAGE')) \
+    UNION ALL SELECT 1 FROM pg_proc \
+    WHERE pronamespace = 'tellwire'::regnamespace AND NOT has_function_privilege(oid, 'EXECUTE')";
+/// Connections that read at a time.
+const READERS: usize = 2;
+/// How long who closes the store waits for what is written then.
+const TO_CLOSE: Duration = Duration::from_secs(2);
+/// How long a read or a write waits for an unavailable server, counted from its request.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[cfg(all(test, feature = "testkit", unix))]
+mod tests;

@@ -1,0 +1,95 @@
+//! Retention policies of this process, and which journals to check in each round.
+//!
+//! A policy outlives the handles of its journal, and other nodes may still append to that journal.
+//! Each check costs a query, so closed journals take turns: a round checks a fixed number of them.
+
+use std::collections::{BTreeMap, HashSet};
+use std::mem;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use crate::store::Keep;
+
+/// The policies other than [`Keep::All`], by journal.
+#[derive(Default)]
+pub(super) struct Policies {
+    by_journal: BTreeMap<Arc<str>, Keep>,
+    /// Journals whose policy was set and has not been applied yet.
+    changed: HashSet<Arc<str>>,
+    /// Journals that were in use since the previous round began.
+    recent: HashSet<Arc<str>>,
+    /// The last closed journal that had its turn.
+    cursor: Arc<str>,
+}
+
+impl Policies {
+    pub(super) fn set(&mut self, journal: &Arc<str>, keep: Keep) {
+        if keep == Keep::All {
+            self.by_journal.remove(journal);
+        } else {
+            self.by_journal.insert(Arc::clone(journal), keep);
+            self.changed.insert(Arc::clone(journal));
+        }
+    }
+
+    /// Returns the policies that were set since the previous call.
+    pub(super) fn take_changed(&mut self) -> Vec<(Arc<str>, Keep)> {
+        let changed = mem::take(&mut self.changed);
+        self.recent.extend(changed.iter().cloned());
+        self.select(changed)
+    }
+
+    /// Returns the policies of the journals that are open or have just closed, and of the next
+    /// closed ones.
+    pub(super) fn next_round(&mut self, open: Vec<Arc<str>>) -> Vec<(Arc<str>, Keep)> {
+        let open: HashSet<_> = open.into_iter().collect();
+        let mut due = mem::replace(&mut self.recent, open.clone());
+        due.extend(open);
+        let after =
+            self.by_journal.range::<str, _>((Bound::Excluded(&*self.cursor), Bound::Unbounded));
+        let before =
+            self.by_journal.range::<str, _>((Bound::Unbounded, Bound::Included(&*self.cursor)));
+        let names = after.chain(before).map(|(journal, _)| journal);
+        let closed: Vec<_> =
+            names.filter(|name| !due.contains(*name)).take(CLOSED_PER_ROUND).cloned().collect();
+        if let Some(last) = closed.last() {
+            self.cursor = Arc::clone(last);
+        }
+        due.extend(closed);
+        self.select(due)
+    }
+
+    fn select(&self, journals: HashSet<Arc<str>>) -> Vec<(Arc<str>, Keep)> {
+        let with_policy =
+            |journal: Arc<str>| self.by_journal.get(&journal).map(|keep| (journal, *keep));
+        journals.into_iter().filter_map(with_policy).collect()
+    }
+}
+
+/// Closed journals that a round checks: about 20 kB of queries.
+const CLOSED_PER_ROUND: usize = 16;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn closed_journals_take_turns_and_open_ones_are_always_checked() {
+        let mut policies = Policies::default();
+        let names: Vec<Arc<str>> = (0..100).map(|key| format!("order-{key}").into()).collect();
+        for name in &names {
+            policies.set(name, Keep::UntilConfirmed);
+            assert_eq!(policies.take_changed(), [(Arc::clone(name), Keep::UntilConfirmed)]);
+        }
+        let open = || vec![Arc::clone(&names[0])];
+        assert_eq!(policies.next_round(open()).len(), 100, "all were in use recently");
+        let mut checked = HashSet::new();
+        for _ in 0..names.len().div_ceil(CLOSED_PER_ROUND) {
+            let round = policies.next_round(open());
+            assert_eq!(round.len(), 1 + CLOSED_PER_ROUND);
+            assert!(round.iter().any(|(name, _)| *name == names[0]));
+            checked.extend(round.into_iter().map(|(name, _)| name));
+        }
+        assert_eq!(checked.len(), names.len());
+    }
+}

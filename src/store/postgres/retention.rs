@@ -1,0 +1,168 @@
+//! Removing what is no longer kept: a part at a time, each in a transaction of its own.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+use super::Shared;
+use super::batch::text;
+use super::link::{Arg, number};
+use super::policies::Policies;
+use crate::store::position::{BESIDE_KEY, ROOM_OF_ACTOR, warn_of_forgotten};
+use crate::store::{Journals, Keep, StoreError};
+
+/// Which records journals keep, as this process has said.
+#[derive(Default)]
+pub(super) struct Keeping {
+    policies: Mutex<Policies>,
+    /// Whether actors may have more positions than room for them.
+    is_to_trim: AtomicBool,
+    changed: Notify,
+}
+
+impl Keeping {
+    pub(super) fn keep(&self, journal: &Arc<str>, keep: Keep) {
+        self.policies.lock().set(journal, keep);
+        self.changed.notify_one();
+    }
+
+    pub(super) fn trim_soon(&self) {
+        self.is_to_trim.store(true, Ordering::Relaxed);
+        self.changed.notify_one();
+    }
+}
+
+/// Returns the time until journals with these policies are checked again.
+fn pause(keeps: &[(Arc<str>, Keep)]) -> Duration {
+    let pause = |(_, keep): &(Arc<str>, Keep)| match keep {
+        Keep::For(time) => (*time).clamp(SHORTEST_PAUSE, PAUSE),
+        _ => PAUSE,
+    };
+    keeps.iter().map(pause).min().unwrap_or(PAUSE)
+}
+
+/// Removes what is no longer kept, until the store is closed.
+pub(super) async fn run(shared: Arc<Shared>, used: Weak<Journals>) {
+    let mut next_round = Instant::now();
+    loop {
+        let is_round = Instant::now() >= next_round;
+        let keeps = if is_round {
+            let open = used.upgrade().map_or_else(Vec::new, |used| used.opened());
+            let mut policies = shared.keeping.policies.lock();
+            // The round includes them.
+            policies.take_changed();
+            policies.next_round(open)
+        } else {
+            shared.keeping.policies.lock().take_changed()
+        };
+        let pause = pause(&keeps);
+        for (journal, keep) in keeps {
+            let holders = || used.upgrade().map_or_else(Vec::new, |used| used.holders(&journal));
+            // What is not removed now has its turn the next time.
+            while shared
+                .remove(&journal, keep, &holders())
+                .await
+                .is_ok_and(|count| count >= AT_A_TIME)
+            {}
+        }
+        if shared.keeping.is_to_trim.swap(false, Ordering::Relaxed) {
+            // If it fails, further journals ask for it again.
+            while shared.trim_positions().await.is_ok_and(|count| count >= AT_A_TIME) {}
+        }
+        if is_round {
+            drop(shared.rows(FORGET_BATCHES, vec![]).await);
+            shared.look_at_rights().await;
+            next_round = Instant::now() + pause;
+        }
+        next_round = next_round.min(Instant::now() + pause);
+        tokio::select! {
+            () = sleep_until(next_round) => {}
+            () = shared.keeping.changed.notified() => {}
+        }
+    }
+}
+
+impl Shared {
+    /// Removes some records, and returns how many.
+    async fn remove(
+        &self,
+        journal: &str,
+        keep: Keep,
+        holders: &[Arc<str>],
+    ) -> Result<u64, StoreError> {
+        let (condition, bound) = match keep {
+            Keep::All => return Ok(0),
+            Keep::UntilConfirmed => (UNTIL_CONFIRMED, 0),
+            Keep::For(time) => (FOR_TIME, u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
+            Keep::Bytes(bytes) => (BYTES, bytes),
+        };
+        // Those that are to go are the first ones, so no more than these have to be looked at.
+        let remove = format!(
+            "WITH ends AS (SELECT j.id, last.number, last.upto FROM tellwire.journals j, LATERAL \
+             (SELECT * FROM tellwire.records r WHERE r.journal = j.id ORDER BY number DESC LIMIT 1) \
+             last WHERE j.name = $1), old AS (SELECT r.journal, r.number FROM ends, LATERAL \
+             (SELECT journal, number, time, upto FROM tellwire.records WHERE journal = ends.id \
+             ORDER BY number LIMIT {AT_A_TIME}) r WHERE r.number < ends.number AND {condition}), \
+             gone AS (DELETE FROM tellwire.records r USING old WHERE r.journal = old.journal \
+             AND r.number = old.number RETURNING r.number) SELECT count(*), max(number) FROM gone"
+        );
+        let mut args = vec![Arg::text(text(journal)), Arg::number(bound)];
+        if keep == Keep::UntilConfirmed {
+            args.push(Arg::texts(holders.iter().map(|name| text(name)).collect()));
+        }
+        let rows = self.rows(&remove, args).await?;
+        let (count, last) = rows.first().map_or((0, 0), |row| (number(row, 0), number(row, 1)));
+        if count > 0 {
+            self.known.note_first(journal, last + 1);
+            let args = vec![Arg::text(text(journal)), Arg::number(last)];
+            // Else the next ones that go take them along.
+            drop(self.rows(FORGET_RUNS, args).await);
+        }
+        Ok(count)
+    }
+
+    /// Removes some of the positions for which their actors have no room, and returns how many. It
+    /// waits for no row, so no write can be its victim in a deadlock.
+    async fn trim_positions(&self) -> Result<u64, StoreError> {
+        // A key ends with the local path and the node, each behind a zero, which is `$1` here.
+        let trim = format!(
+            "WITH ranked AS (SELECT key, time, sum(octet_length(replace(key, $1, '0')) + {BESIDE_KEY}) OVER \
+             (PARTITION BY split_part(reverse(key), reverse($1), 1), \
+             split_part(reverse(key), reverse($1), 2) \
+             ORDER BY time > tellwire.now_2(), time DESC, key) AS taken \
+             FROM tellwire.handled WHERE exact IS NULL), old AS (SELECT it.key \
+             FROM tellwire.handled it JOIN ranked USING (key, time) WHERE taken > {ROOM_OF_ACTOR} \
+             AND it.exact IS NULL LIMIT {AT_A_TIME} FOR UPDATE OF it SKIP LOCKED), \
+             gone AS (DELETE FROM tellwire.handled it USING old WHERE it.key = old.key \
+             RETURNING 1) SELECT count(*) FROM gone"
+        );
+        let rows = self.rows(&trim, vec![Arg::text(text("\0"))]).await?;
+        let count = rows.first().map_or(0, |row| number(row, 0));
+        warn_of_forgotten(count);
+        Ok(count)
+    }
+}
+
+/// Each names both parameters, so that both have a use. All are kept if nobody follows, or one of
+/// those in `$3` is not known yet.
+const UNTIL_CONFIRMED: &str = "$2 = 0 AND r.number <= (SELECT min(c.number) FROM \
+    tellwire.confirmed c WHERE c.journal = ends.id) AND NOT EXISTS (SELECT FROM unnest($3) \
+    held (name) WHERE NOT EXISTS (SELECT FROM tellwire.confirmed c WHERE c.journal = ends.id \
+    AND c.follower = held.name))";
+const FOR_TIME: &str = "r.time < tellwire.now_2() - $2";
+const BYTES: &str = "r.upto <= ends.upto - $2";
+/// Nobody asks any more whose the records were.
+const FORGET_RUNS: &str = "DELETE FROM tellwire.runs it USING tellwire.journals j \
+    WHERE j.name = $1 AND it.journal = j.id AND it.last + it.shift <= $2";
+/// Whoever has lost an answer has asked again by then.
+const FORGET_BATCHES: &str = "DELETE FROM tellwire.batches WHERE time < now() - interval '10 min'";
+/// Records that are removed in one transaction.
+const AT_A_TIME: u64 = 10_000;
+/// The time between two looks.
+const PAUSE: Duration = Duration::from_secs(10);
+/// The same for journals whose records are kept for less.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(100);

@@ -1,0 +1,36 @@
+-- The migration `schema_hashes`: the schema hashes with which records, snapshots and entity states
+-- were written. `src/format.rs` describes the text. NULL means that nothing is compared.
+--
+-- The columns that released nodes read keep their meaning. The functions in `safe_writes.sql`
+-- maintain the new ones.
+
+-- A record refers to its format, so a wire name has one row for each set of hashes. Writers look a
+-- format up by its label, which for a released node is the wire name alone.
+ALTER TABLE tellwire.formats ADD IF NOT EXISTS hashes text;
+ALTER TABLE tellwire.formats
+    ADD IF NOT EXISTS label text GENERATED ALWAYS AS (name || coalesce(' ' || hashes, '')) STORED;
+CREATE UNIQUE INDEX IF NOT EXISTS formats_label_key ON tellwire.formats (label);
+ALTER TABLE tellwire.formats DROP CONSTRAINT IF EXISTS formats_name_key;
+
+ALTER TABLE tellwire.entities ADD IF NOT EXISTS hashes text;
+-- The wire names and hashes of the state and of the records.
+ALTER TABLE tellwire.snapshots ADD IF NOT EXISTS format text;
+
+-- Released nodes write only through the released functions, whose text is fixed. Patch them to find
+-- formats by label and to clear the hashes of a row that they overwrite, so that none is ever stale.
+DECLARE
+    definition text;
+BEGIN
+    FOR definition IN SELECT pg_get_functiondef(oid) FROM pg_proc
+        WHERE pronamespace = 'tellwire'::regnamespace
+            AND proname IN ('write_1', 'write_2', 'merge_2')
+            AND strpos(prosrc, 'JOIN tellwire.formats it ON it.name =') > 0 LOOP
+        definition := replace(definition, 'JOIN tellwire.formats it ON it.name =',
+            'JOIN tellwire.formats it ON it.label =');
+        definition := replace(definition, 'SET format = excluded.format, state',
+            'SET hashes = NULL, format = excluded.format, state');
+        definition := replace(definition, 'SET number = excluded.number, state',
+            'SET format = NULL, number = excluded.number, state');
+        EXECUTE definition;
+    END LOOP;
+END;

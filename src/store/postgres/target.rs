@@ -1,0 +1,176 @@
+//! The database that a connection string names, and how to connect to it.
+//!
+//! Strings, `PG*` variables and files mean what they mean to libpq, with safer defaults for a
+//! long-running service: a remote server must support TLS, the server must accept writes, and
+//! connecting has a timeout.
+
+mod connect;
+mod keywords;
+mod options;
+mod passfile;
+mod server;
+mod syntax;
+mod tls;
+mod verifier;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio_postgres::Config;
+use tokio_postgres::config::ChannelBinding;
+
+pub(super) use self::connect::Connector;
+use self::connect::Reached;
+use self::options::{Environment, Options, UserFile};
+use self::server::Server;
+use self::tls::{TlsFiles, TlsOptions};
+use crate::store::StoreError;
+
+/// A database and the user who connects to it.
+#[derive(Clone)]
+pub(super) struct Target {
+    settings: Arc<Settings>,
+    /// Identifies the database in errors and logs. It never contains the password.
+    pub(super) name: String,
+}
+
+struct Settings {
+    servers: Vec<Server>,
+    /// The options that are the same for all servers.
+    config: Config,
+    /// Where to look for the password, if no option provides one.
+    passfile: Option<PathBuf>,
+    /// The limit for each address.
+    connect_timeout: Option<Duration>,
+    /// Whether servers and addresses are tried in random order.
+    shuffles: bool,
+    tls: TlsOptions,
+    /// The last valid contents of the TLS files.
+    tls_files: Mutex<TlsFiles>,
+    reached: Mutex<Option<Reached>>,
+}
+
+impl Target {
+    /// Reads a connection string, and the variables and files that complete it.
+    ///
+    /// # Errors
+    /// [`StoreError::Away`] names the option that is invalid or unsupported.
+    pub(super) fn read(string: &str) -> Result<Self, StoreError> {
+        Self::read_in(string, &|name| std::env::var_os(name))
+    }
+
+    pub(super) fn away(&self, why: impl Into<String>) -> StoreError {
+        StoreError::Away { store: self.name.clone(), why: why.into() }
+    }
+
+    pub(super) fn user(&self) -> &str {
+        self.settings.config.get_user().unwrap_or_default()
+    }
+
+    fn read_in(string: &str, environment: Environment<'_>) -> Result<Self, StoreError> {
+        let invalid = |store: &str, reason: String| StoreError::Away {
+            store: store.to_owned(),
+            why: format!("invalid connection string: {reason}"),
+        };
+        let unnamed = |reason| invalid("postgres://…", reason);
+        let options = Options::read(string, environment).map_err(unnamed)?;
+        let servers = Server::list(&options).map_err(unnamed)?;
+        let name = name(&options, &servers);
+        let settings = Settings::new(&options, servers).map_err(|reason| invalid(&name, reason))?;
+        Ok(Self { settings: Arc::new(settings), name })
+    }
+}
+
+impl Settings {
+    fn new(options: &Options, servers: Vec<Server>) -> Result<Self, String> {
+        let tls = TlsOptions::read(options, &servers)?;
+        let mut config = session_config(options)?;
+        configure_socket(&mut config, options)?;
+        config.ssl_negotiation(tls.negotiation);
+        let passfile = options.path("passfile", UserFile::Passwords);
+        let timeout = options.number("connect_timeout")?;
+        let orders = [("disable", false), ("random", true)];
+        Ok(Self {
+            servers,
+            passfile: passfile.filter(|_| config.get_password().is_none()),
+            config,
+            connect_timeout: timeout.map_or(Some(CONNECT_TIMEOUT), |seconds| {
+                positive(seconds).map(Duration::from_secs)
+            }),
+            shuffles: options.choice("load_balance_hosts", &orders)?.unwrap_or(false),
+            tls_files: Mutex::new(tls.load()?),
+            tls,
+            reached: Mutex::default(),
+        })
+    }
+}
+
+fn name(options: &Options, servers: &[Server]) -> String {
+    let user = options.text("user").map(|user| format!("{user}@")).unwrap_or_default();
+    let servers: Vec<_> = servers.iter().map(Server::to_string).collect();
+    let database = options.text("dbname").or(options.text("user")).unwrap_or_default();
+    format!("postgres://{user}{}/{database}", servers.join(","))
+}
+
+fn session_config(options: &Options) -> Result<Config, String> {
+    let mut config = Config::new();
+    let user = options.text("user").map(str::to_owned).or_else(|| whoami::username().ok());
+    config.user(user.ok_or("`user` is not set, and this process has no user name")?);
+    let application =
+        options.text("application_name").or(options.text("fallback_application_name"));
+    config.application_name(application.unwrap_or("tellwire"));
+    if let Some(password) = options.bytes("password") {
+        config.password(password);
+    }
+    if let Some(database) = options.text("dbname") {
+        config.dbname(database);
+    }
+    if let Some(arguments) = options.text("options") {
+        config.options(arguments);
+    }
+    let bindings = [
+        ("disable", ChannelBinding::Disable),
+        ("prefer", ChannelBinding::Prefer),
+        ("require", ChannelBinding::Require),
+    ];
+    if let Some(binding) = options.choice("channel_binding", &bindings)? {
+        config.channel_binding(binding);
+    }
+    Ok(config)
+}
+
+fn configure_socket(config: &mut Config, options: &Options) -> Result<(), String> {
+    let millis = options.number("tcp_user_timeout")?;
+    let timeout =
+        millis.map_or(Some(TO_ANSWER), |millis| positive(millis).map(Duration::from_millis));
+    if let Some(timeout) = timeout {
+        config.tcp_user_timeout(timeout);
+    }
+    config.keepalives(options.number::<i64>("keepalives")? != Some(0));
+    if let Some(seconds) = options.number("keepalives_idle")?.and_then(positive) {
+        config.keepalives_idle(Duration::from_secs(seconds));
+    }
+    if let Some(seconds) = options.number("keepalives_interval")?.and_then(positive) {
+        config.keepalives_interval(Duration::from_secs(seconds));
+    }
+    let count = options.number("keepalives_count")?.or(options.number("keepalives_retries")?);
+    if let Some(count) = count.filter(|count| *count > 0) {
+        config.keepalives_retries(count);
+    }
+    Ok(())
+}
+
+/// In libpq, zero or a negative number turns a limit off or selects the system's default.
+fn positive(number: i64) -> Option<u64> {
+    u64::try_from(number).ok().filter(|number| *number > 0)
+}
+
+/// The default of `connect_timeout`. libpq has no limit, which would prevent failover.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an answer may take.
+pub(super) const TO_ANSWER: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests;

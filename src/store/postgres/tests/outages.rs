@@ -1,0 +1,47 @@
+//! A server that is down, or that grants too few connections.
+
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinSet;
+
+use super::super::Shared;
+use super::super::target::{TO_ANSWER, Target};
+use super::append;
+use crate::lease::Lease;
+use crate::store::{Outcome, Store};
+use crate::testkit::Postgres;
+
+#[tokio::test]
+async fn read_is_retried_until_its_deadline_however_many_wait() {
+    let folder = tempfile::tempdir().unwrap();
+    let host = folder.path().to_str().unwrap().replace('/', "%2F");
+    let target = Target::read(&format!("postgres://postgres@{host}/absent")).unwrap();
+    let shared = std::sync::Arc::new(Shared::new(target, 0));
+    let deadline = Instant::now() + Duration::from_secs(1);
+    let mut reads = JoinSet::new();
+    for _ in 0..20 {
+        let shared = std::sync::Arc::clone(&shared);
+        reads.spawn(async move {
+            shared.rows_until(deadline, TO_ANSWER, "SELECT 1", &[]).await.unwrap_err();
+            Instant::now()
+        });
+    }
+    assert!(reads.join_all().await.iter().all(|failed| *failed >= deadline));
+}
+
+#[tokio::test]
+async fn store_works_on_a_single_connection() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let run = |sql| server.run(&server.url("postgres", "postgres"), sql).unwrap();
+    run("CREATE ROLE app LOGIN CONNECTION LIMIT 1; GRANT CREATE ON DATABASE postgres TO app");
+    let store = Store::connect(&server.url("app", "postgres")).await.unwrap();
+    let leases = store.leases();
+    for number in 1..=3 {
+        // After the first round, a reader gets the connection before the writer does.
+        let read = store.tables().shared().unwrap().entity("carts".into(), "ada".into());
+        assert_eq!(read.await, Ok(None));
+        assert_eq!(store.write(vec![append("numbers")]).await, Ok(Outcome::Written(number)));
+        leases.take("leader", "ada", Duration::from_secs(1)).await.unwrap();
+        run("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'");
+    }
+}

@@ -1,0 +1,191 @@
+//! Server settings, planner statistics, privileges and migrations.
+#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
+use std::fs;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::append;
+use crate::lease::Lease;
+use crate::store::{Outcome, Step, Store, StoreError, Version};
+use crate::testkit::Postgres;
+
+/// Restores a database that a released version wrote, as the role `user`.
+fn restore_released(server: &Postgres, user: &str, database: &str) {
+    let dump = fs::read_to_string("tests/golden/postgres-2.sql").unwrap();
+    server.run(&server.url(user, database), &dump).unwrap();
+}
+
+async fn follow(store: &Store, journal: &'static str) -> Result<u64, StoreError> {
+    let store = store.clone();
+    spawn_blocking(move || store.tables().shared().unwrap().begin(journal, "ada")).await.unwrap()
+}
+
+#[tokio::test]
+async fn synchronous_commit_is_raised_to_on_and_never_lowered() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let url = server.database().unwrap();
+    Store::connect(&url).await.unwrap();
+    for level in ["off", "local", "remote_write", "on", "remote_apply"] {
+        let call = format!(
+            "SET synchronous_commit = {level}; \
+             SELECT current_setting('synchronous_commit') FROM tellwire.careful_2('1s')"
+        );
+        let expected = if level == "remote_apply" { level } else { "on" };
+        assert_eq!(server.run(&url, &call).unwrap(), expected, "{level}");
+    }
+}
+
+#[tokio::test]
+async fn writes_use_indexes_although_the_tables_were_small_at_the_last_vacuum() {
+    const ROWS: u64 = 2_000;
+    let Some(server) = Postgres::start_with(&["autovacuum=off"]).unwrap() else { return };
+    let url = server.database().unwrap();
+    let run = |sql: &str| server.run(&url, sql).unwrap();
+    let store = Store::connect(&url).await.unwrap();
+    let write_to_all_tables = async |round: u16| {
+        let name = format!("name {round}");
+        let (kind, key) = ("carts".into(), name.as_str().into());
+        store.begin_stay(&kind, (round, 1)).await.unwrap();
+        let state = Some((String::new(), vec![1]));
+        store.keep_entity(&kind, (round, 1), &key, Version::NONE, state).await.unwrap();
+        let gaps = Vec::new();
+        let handled = Step::Handled { key, time: 1, number: 1, gaps, is_first: true, behind: 0 };
+        store.write(vec![append(&name), handled]).await.unwrap();
+        store.leases().take(&name, "ada", Duration::from_secs(1)).await.unwrap();
+    };
+    write_to_all_tables(0).await;
+    run("VACUUM ANALYZE");
+    write_to_all_tables(1).await;
+    // The tables grow, while the store's connections keep their plans.
+    let series = format!("FROM generate_series(1000, 999 + {ROWS}) n");
+    run(&format!(
+        "INSERT INTO tellwire.batches SELECT 'other', n, NULL, now() {series}; \
+         INSERT INTO tellwire.journals (name) SELECT n {series}; \
+         INSERT INTO tellwire.parts SELECT n, '', 0, 0 {series}; \
+         INSERT INTO tellwire.records SELECT 0, n, 0, 0, 0, 0, '' {series}; \
+         INSERT INTO tellwire.handled SELECT n, 0, 0 {series}; \
+         INSERT INTO tellwire.shards SELECT 'carts', n, 0 {series}; \
+         INSERT INTO tellwire.entities SELECT 'carts', n, '', '', '' {series}; \
+         INSERT INTO tellwire.leases SELECT n, '', 0, now() {series}"
+    ));
+    for round in 2..32 {
+        write_to_all_tables(round).await;
+    }
+    // A connection reports its statistics when it ends.
+    drop(store);
+    while run("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'tellwire'") != "0" {
+        sleep(Duration::from_millis(20)).await;
+    }
+    // Periodic cleanup may scan `batches` a few times.
+    let scanned = run(&format!(
+        "SELECT relname FROM pg_stat_user_tables tables WHERE seq_tup_read + (SELECT \
+         sum(idx_tup_read) FROM pg_stat_user_indexes WHERE relid = tables.relid) > 10 * {ROWS}"
+    ));
+    assert_eq!(scanned, "");
+}
+
+#[tokio::test]
+async fn migration_needs_the_owner_once_and_keeps_the_grants_of_other_roles() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let run = |sql: &str| server.run(&server.url("postgres", "postgres"), sql).unwrap();
+    run("CREATE ROLE keeper LOGIN; CREATE ROLE app LOGIN; \
+         GRANT CREATE ON DATABASE postgres TO keeper; \
+         ALTER DEFAULT PRIVILEGES FOR ROLE keeper REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC");
+    restore_released(&server, "keeper", "postgres");
+    run("GRANT USAGE ON SCHEMA tellwire TO app; \
+         GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA tellwire TO app; \
+         GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA tellwire TO app");
+    let app = server.url("app", "postgres");
+    let refused = Store::connect(&app).await.unwrap_err().to_string();
+    assert!(refused.contains("GRANT keeper TO app"), "{refused}");
+
+    // Two nodes migrate at once, one of them as a superuser.
+    let (keeper, superuser) =
+        (server.url("keeper", "postgres"), server.url("postgres", "postgres"));
+    tokio::try_join!(Store::connect(&superuser), Store::connect(&keeper)).unwrap();
+    let owners = "SELECT DISTINCT proowner::regrole FROM pg_proc \
+        WHERE pronamespace = 'tellwire'::regnamespace";
+    assert_eq!(run(owners), "keeper");
+    let store = Store::connect(&app).await.unwrap();
+    assert_eq!(store.write(vec![append("new")]).await, Ok(Outcome::Written(1)));
+
+    // A released node claims a shard, through its overload of the function.
+    let claim = format!(
+        "SELECT tellwire.write_2('released', 1, 1, '{{carts}}', {} '{{1}}', '{{stay}}', '{{1}}', \
+         '{{\"\"}}', '{{5}}', '{{3}}', '{{0}}', '{{0}}', '{{\"\"}}', '{{NULL}}')",
+        "'{}', ".repeat(13)
+    );
+    assert_eq!(server.run(&app, &claim).unwrap(), "{0}");
+    assert_eq!(
+        store.begin_stay(&"carts".into(), (3, 4)).await,
+        Err(StoreError::Refused { highest: 5 })
+    );
+}
+
+#[tokio::test]
+async fn migration_that_a_failover_lost_is_applied_again() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let url = server.url("postgres", "postgres");
+    restore_released(&server, "postgres", "postgres");
+    let store = Store::connect(&url).await.unwrap();
+    server.run(&url, "DROP SCHEMA tellwire CASCADE").unwrap();
+    restore_released(&server, "postgres", "postgres");
+    server.crash().unwrap();
+    server.start_again().unwrap();
+    assert_eq!(store.write(vec![append("new")]).await, Ok(Outcome::Written(1)));
+}
+
+#[tokio::test]
+async fn journals_are_created_although_logical_replication_left_the_sequence_behind() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let url = server.database().unwrap();
+    let store = Store::connect(&url).await.unwrap();
+    let reset = || server.run(&url, "ALTER TABLE tellwire.journals ALTER id RESTART").unwrap();
+    for journal in ["a", "b", "c"] {
+        assert_eq!(store.write(vec![append(journal)]).await, Ok(Outcome::Written(1)));
+        reset();
+    }
+    assert_eq!(follow(&store, "d").await, Ok(0));
+}
+
+/// In FIPS mode `md5()` raises an error, as it does here for lack of the privilege.
+#[tokio::test]
+async fn store_works_without_md5() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let setup = "CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE postgres TO app; \
+        REVOKE EXECUTE ON FUNCTION md5(text), md5(bytea) FROM PUBLIC";
+    server.run(&server.url("postgres", "postgres"), setup).unwrap();
+    let store = Store::connect(&server.url("app", "postgres")).await.unwrap();
+    assert_eq!(store.write(vec![append("numbers")]).await, Ok(Outcome::Written(1)));
+}
+
+#[tokio::test]
+async fn new_store_needs_an_encoding_for_every_key_and_an_existing_one_stays_usable() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let create = |name: &str, encoding: &str| {
+        let create = format!("CREATE DATABASE {name} TEMPLATE template0 ENCODING '{encoding}'");
+        server.run(&server.url("postgres", "postgres"), &create).unwrap();
+        server.url("postgres", name)
+    };
+    for (name, encoding) in [("latin", "LATIN1"), ("windows", "WIN1252"), ("japanese", "EUC_JP")] {
+        let refused = Store::connect(&create(name, encoding)).await.unwrap_err().to_string();
+        assert!(refused.contains("server_encoding") && refused.contains(encoding), "{refused}");
+    }
+    let store = Store::connect(&create("bytes", "SQL_ASCII")).await.unwrap();
+    let (kind, key) = ("carts".into(), "Łukasz".into());
+    store.keep_entity(&kind, (0, 0), &key, Version::NONE, Some(Default::default())).await.unwrap();
+    let keys = store.tables().shared().unwrap().keys(kind, 0..=u16::MAX, "".into(), 9).await;
+    assert_eq!(keys, Ok(vec![key]));
+
+    let latin = server.url("postgres", "latin");
+    let released = [include_str!("../tables.sql"), include_str!("../functions.sql")].concat();
+    server.run(&latin, &format!("CREATE SCHEMA tellwire; {released}")).unwrap();
+    let store = Store::connect(&latin).await.unwrap();
+    let read = |key: &str| store.tables().shared().unwrap().entity("carts".into(), key.into());
+    // The key that cannot be represented does not fail the reads that share its query.
+    let (before, bad, after) = tokio::join!(read("ada"), read("Łukasz"), read("René"));
+    assert_eq!((before, bad.is_err(), after), (Ok(None), true, Ok(None)));
+}

@@ -1,0 +1,164 @@
+//! Nothing is acknowledged before the synchronous standby has it.
+#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::process::Command;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use super::{append, merge};
+use crate::lease::Lease;
+use crate::store::{Outcome, Step, Store, Version, part_of};
+use crate::testkit::Postgres;
+
+/// A primary and its synchronous standby.
+struct Pair {
+    primary: Postgres,
+    standby: Postgres,
+}
+
+impl Pair {
+    fn start() -> Option<Self> {
+        let pair =
+            Self { primary: Postgres::start().unwrap()?, standby: Postgres::start().unwrap()? };
+        let data = folder(&pair.standby).join("data");
+        pair.standby.crash().unwrap();
+        fs::rename(&data, folder(&pair.standby).join("unused")).unwrap();
+        let rules = "local all all trust\nlocal replication all trust\n";
+        fs::write(folder(&pair.primary).join("data/pg_hba.conf"), rules).unwrap();
+        sql(&pair.primary, "SELECT pg_reload_conf()");
+        let programs = sql(&pair.primary, "SELECT setting FROM pg_config WHERE name = 'BINDIR'");
+        let owner = fs::metadata(folder(&pair.standby)).unwrap();
+        let mut backup = Command::new(Path::new(&programs).join("pg_basebackup"));
+        backup.uid(owner.uid()).gid(owner.gid()).current_dir(folder(&pair.standby));
+        backup.args(["-R", "-N", "-c", "fast", "-d", &url(&pair.primary), "-D", "data"]);
+        let output = backup.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        pair.standby.start_again().unwrap();
+        sql(&pair.primary, "ALTER SYSTEM SET synchronous_standby_names = '*'");
+        sql(&pair.primary, "SELECT pg_reload_conf()");
+        Some(pair)
+    }
+
+    /// Runs `call` while the standby is down, and interrupts the wait of its commit with the SQL
+    /// function `interrupt`. The call must not finish before the standby is back.
+    async fn interrupted<T>(
+        &self,
+        name: &str,
+        interrupt: &str,
+        call: impl Future<Output = T>,
+    ) -> T {
+        let standbys = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'";
+        self.until(standbys, |count| count == "1").await;
+        self.standby.crash().unwrap();
+        self.until(standbys, |count| count == "0").await;
+        let retry_waits = async {
+            let waiting = "SELECT backend_xid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+            let first = self.until(waiting, |xid| !xid.is_empty()).await;
+            sql(&self.primary, &waiting.replace("backend_xid", &format!("{interrupt}(pid)")));
+            self.until(waiting, |xid| !xid.is_empty() && xid != first).await;
+        };
+        let mut call = pin!(call);
+        tokio::select! {
+            _ = &mut call => panic!("{name} was acknowledged without the standby"),
+            () = retry_waits => {}
+        }
+        self.standby.start_again().unwrap();
+        call.await
+    }
+
+    async fn until(&self, query: &str, is_done: impl Fn(&str) -> bool) -> String {
+        let poll = async {
+            loop {
+                sleep(Duration::from_millis(20)).await;
+                let result = sql(&self.primary, query);
+                if is_done(&result) {
+                    return result;
+                }
+            }
+        };
+        timeout(Duration::from_secs(60), poll).await.expect(query)
+    }
+
+    /// Replaces the primary with the standby, and returns the result of `query` there.
+    fn promote(&self, query: &str) -> String {
+        self.primary.crash().unwrap();
+        assert_eq!(sql(&self.standby, "SELECT pg_promote()"), "t");
+        sql(&self.standby, query)
+    }
+}
+
+fn folder(server: &Postgres) -> PathBuf {
+    server.socket().parent().unwrap().to_owned()
+}
+
+fn url(server: &Postgres) -> String {
+    server.url("postgres", "postgres")
+}
+
+fn sql(server: &Postgres, sql: &str) -> String {
+    server.run(&url(server), sql).unwrap()
+}
+
+async fn every_call_waits_for_the_standby_after(interrupt: &str) {
+    let Some(pair) = Pair::start() else { return };
+    // Without the store's override, no commit would wait at all.
+    sql(&pair.primary, "ALTER ROLE postgres SET synchronous_commit = local");
+    let store = Store::connect(&url(&pair.primary)).await.unwrap();
+    store.write(vec![append("numbers")]).await.unwrap();
+
+    let appended = pair.interrupted("append", interrupt, store.write(vec![append("numbers")]));
+    assert_eq!(appended.await, Ok(Outcome::Written(2)));
+
+    let (kind, key) = ("carts".into(), "ada".into());
+    pair.interrupted("claim", interrupt, store.begin_stay(&kind, (3, 7))).await.unwrap();
+    let state = Some(("bincode:cart".to_owned(), vec![9]));
+    let write = store.keep_entity(&kind, (3, 7), &key, Version::NONE, state);
+    let version = Version::of("bincode:cart", &[9]);
+    assert_eq!(pair.interrupted("state", interrupt, write).await, Ok(Some(version)));
+
+    let part = 7 << 100;
+    let merged =
+        pair.interrupted("merge", interrupt, merge(&store, part, &[(0, 0), (1, 10), (2, 20)]));
+    assert_eq!(merged.await, Outcome::Merged { new: 2, differs: false });
+    let split = Step::Split { journal: "numbers".into(), part, after: 1, new: part_of(2, 20) };
+    pair.interrupted("split", interrupt, store.write(vec![split])).await.unwrap();
+
+    let clone = store.clone();
+    let follow = move || clone.tables().shared().unwrap().begin("numbers", "ada");
+    let follow = async { spawn_blocking(follow).await.unwrap() };
+    assert_eq!(pair.interrupted("follow", interrupt, follow).await, Ok(0));
+
+    // The users of a lease retry by themselves.
+    let leases = store.leases();
+    let hour = Duration::from_secs(3_600);
+    leases.take("released", "ada", hour).await.unwrap();
+    let take = async { while leases.take("held", "ada", hour).await.is_err() {} };
+    pair.interrupted("take", interrupt, take).await;
+    let release = async { while leases.give_back("released", "ada").await.is_err() {} };
+    pair.interrupted("release", interrupt, release).await;
+
+    let promoted = pair.promote(
+        "SELECT (SELECT count(*) FROM tellwire.records), (SELECT number FROM tellwire.shards), \
+         (SELECT encode(state, 'hex') FROM tellwire.entities), (SELECT count(*) FROM tellwire.parts), \
+         (SELECT follower FROM tellwire.confirmed), \
+         (SELECT string_agg(name, ',') FROM tellwire.leases WHERE holder = 'ada')",
+    );
+    assert_eq!(promoted, "4|7|09|3|ada|held");
+}
+
+#[tokio::test]
+async fn retry_of_a_terminated_commit_waits_for_the_standby() {
+    every_call_waits_for_the_standby_after("pg_terminate_backend").await;
+}
+
+#[tokio::test]
+async fn commit_whose_wait_was_cancelled_is_retried_until_the_standby_has_it() {
+    every_call_waits_for_the_standby_after("pg_cancel_backend").await;
+}

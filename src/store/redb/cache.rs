@@ -1,0 +1,267 @@
+//! What a store says without a look at its file, so that nobody waits for the disk to hear it.
+
+use std::collections::HashMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use redb::{ReadTransaction, ReadableTable};
+
+use super::aside::optional;
+use super::exact::EXACT;
+use super::gaps::GAPS;
+use super::schema::{
+    ABOUT, CHANGES, CONFIRMED, FORMATS, Failure, HANDLED, Head, JOURNALS, RECORDS, Tables,
+    number_of,
+};
+use super::schema_hashes::read_format;
+use crate::store::{Behind, Position, Step, snapshot_follower};
+
+/// What the tables had when the file was opened, and what was written since.
+#[derive(Debug, Default)]
+pub(super) struct Known(RwLock<Contents>);
+
+#[derive(Debug, Default)]
+pub(super) struct Contents {
+    pub(super) journals: HashMap<Arc<str>, Journal>,
+    pub(super) formats: HashMap<u16, Arc<str>>,
+    /// What actors here have handled of what they follow.
+    pub(super) handled: HashMap<Arc<str>, Position>,
+    /// Whether these say all, where that is known.
+    pub(super) exact: HashMap<Arc<str>, bool>,
+    /// How many [changes](CHANGES) there were.
+    pub(super) changes: u64,
+}
+
+/// A journal that has records.
+#[derive(Debug)]
+pub(super) struct Journal {
+    /// The first record that is there.
+    pub(super) first: u64,
+    pub(super) last: u64,
+    /// The time of that one, which tells it from another one with its number.
+    time: u64,
+    /// That of its first record.
+    pub(super) format: Arc<str>,
+    /// The last record that each follower has confirmed.
+    pub(super) confirmed: HashMap<Arc<str>, u64>,
+}
+
+impl Known {
+    pub(super) fn contents(&self) -> RwLockReadGuard<'_, Contents> {
+        self.0.read()
+    }
+
+    pub(super) fn contents_mut(&self) -> RwLockWriteGuard<'_, Contents> {
+        self.0.write()
+    }
+}
+
+impl Tables {
+    /// Returns the number of the last record; 0 if there is none.
+    pub(crate) fn last(&self, journal: &str) -> u64 {
+        self.known.contents().journals.get(journal).map_or(0, |journal| journal.last)
+    }
+
+    /// Returns the records that are there, by their numbers.
+    pub(crate) fn there(&self, journal: &str) -> RangeInclusive<u64> {
+        let there = |journal: &Journal| journal.first.min(journal.last + 1)..=journal.last;
+        self.known.contents().journals.get(journal).map_or(RangeInclusive::new(1, 0), there)
+    }
+
+    /// Returns the format of the first record, `codec:manifest`; none if there is none.
+    pub(crate) fn first_format(&self, journal: &str) -> Option<Arc<str>> {
+        Some(Arc::clone(&self.known.contents().journals.get(journal)?.format))
+    }
+
+    /// Returns the last record that a follower has confirmed; none if it never has.
+    pub(crate) fn confirmed(&self, journal: &str, follower: &str) -> Option<u64> {
+        self.known.contents().journals.get(journal)?.confirmed.get(follower).copied()
+    }
+
+    /// Returns the followers for which records of a journal are kept.
+    #[cfg(feature = "admin")]
+    pub(in crate::store) fn followers(&self, journal: &str) -> Vec<String> {
+        let contents = self.known.contents();
+        let followers =
+            contents.journals.get(journal).into_iter().flat_map(|it| it.confirmed.keys());
+        followers.map(ToString::to_string).collect()
+    }
+
+    /// Returns the followers of a journal for which records wait.
+    pub(in crate::store) fn behind(&self, name: &Arc<str>) -> Vec<Behind> {
+        let contents = self.known.contents();
+        let Some(journal) = contents.journals.get(name) else { return Vec::new() };
+        let behind = journal.confirmed.iter().filter(|(_, confirmed)| **confirmed < journal.last);
+        let whose = |(follower, confirmed): (&Arc<str>, &u64)| Behind {
+            journal: Arc::clone(name),
+            follower: Arc::clone(follower),
+            confirmed: *confirmed,
+        };
+        behind.map(whose).collect()
+    }
+
+    /// Returns what actors here have handled of journals that they follow, by key.
+    pub(crate) fn handled(&self) -> HashMap<Arc<str>, Position> {
+        self.known.contents().handled.clone()
+    }
+
+    /// Notes what was written, where `last` gives number and time of a journal's last record.
+    pub(super) fn note(&self, steps: &[Step], last: impl Fn(&str) -> Option<(u64, u64)>) {
+        for step in steps {
+            match step {
+                Step::Append { journal, .. } | Step::Merge { journal, .. } => {
+                    last(journal).into_iter().for_each(|last| self.note_last(journal, last));
+                }
+                Step::Confirm { journal, follower, number, .. } => {
+                    self.note_confirmed(journal, follower, Some(*number));
+                }
+                Step::GoBack { journal, follower, number } => {
+                    self.note_confirmed(journal, follower, Some(*number));
+                }
+                Step::Forget { journal, follower } => self.note_confirmed(journal, follower, None),
+                Step::Snapshot { journal, name, number, .. } => {
+                    self.note_confirmed(journal, &snapshot_follower(name).into(), Some(*number));
+                }
+                Step::Handled { key, time, number, gaps, is_first, .. } => {
+                    let more = Position { last: (*time, *number), gaps: gaps.clone() };
+                    self.known.contents_mut().note_handled(key, &more, *is_first);
+                }
+                Step::TryAgain { .. } => {
+                    self.asked_times.fetch_add(1, Ordering::Release);
+                }
+                Step::Expect { .. }
+                | Step::Stay { .. }
+                | Step::Entity { .. }
+                | Step::Keep { .. }
+                | Step::Probe
+                | Step::Trim
+                | Step::Split { .. }
+                | Step::SetAside { .. }
+                | Step::Discard { .. }
+                | Step::Done { .. } => {}
+            }
+        }
+    }
+
+    /// Notes what is the first record of journals that have lost some.
+    pub(super) fn note_first(&self, journals: impl IntoIterator<Item = (Arc<str>, u64)>) {
+        let mut contents = self.known.contents_mut();
+        for (name, first) in journals {
+            contents.journals.get_mut(&name).into_iter().for_each(|journal| journal.first = first);
+        }
+    }
+
+    /// Notes which positions were removed.
+    pub(super) fn note_forgotten(&self, keys: impl IntoIterator<Item = String>) {
+        for key in keys {
+            let mut contents = self.known.contents_mut();
+            contents.handled.remove(&*key);
+            contents.exact.remove(&*key);
+        }
+    }
+
+    fn note_last(&self, name: &Arc<str>, last: (u64, u64)) {
+        if let Some(journal) = self.known.contents_mut().journals.get_mut(name) {
+            (journal.last, journal.time) = last;
+            return;
+        }
+        let journal = self.with(|database| Journal::find(&database.begin_read()?, name));
+        // If it cannot be read, all of it will be when the file is opened again.
+        if let Ok(Some(journal)) = journal {
+            self.known.contents_mut().journals.insert(Arc::clone(name), journal);
+        }
+    }
+
+    fn note_confirmed(&self, journal: &str, follower: &Arc<str>, number: Option<u64>) {
+        let mut contents = self.known.contents_mut();
+        let Some(journal) = contents.journals.get_mut(journal) else { return };
+        match number {
+            Some(number) => journal.confirmed.insert(Arc::clone(follower), number),
+            None => journal.confirmed.remove(follower),
+        };
+    }
+}
+
+impl Contents {
+    /// Returns whether no journal lacks its last records here, as `read` shows them, and no other
+    /// change is missing. A copy that has gone on by itself has other records in their place.
+    pub(super) fn has_all_of(
+        &self,
+        before: &Self,
+        read: &ReadTransaction,
+    ) -> Result<bool, Failure> {
+        let records = read.open_table(RECORDS)?;
+        for (name, Journal { last, time, .. }) in &before.journals {
+            let Some(number) = number_of(read, name)? else { return Ok(false) };
+            let is_other =
+                records.get((number, *last))?.is_some_and(|it| time_of(it.value()) != *time);
+            if is_other || self.journals.get(name).is_none_or(|journal| journal.last < *last) {
+                return Ok(false);
+            }
+        }
+        Ok(self.changes >= before.changes)
+    }
+
+    pub(super) fn read(read: &ReadTransaction) -> Result<Self, Failure> {
+        let changes = read.open_table(ABOUT)?.get(CHANGES)?;
+        let changes = changes.and_then(|it| it.value().try_into().ok());
+        let mut contents =
+            Self { changes: changes.map_or(0, u64::from_le_bytes), ..Self::default() };
+        for entry in read.open_table(JOURNALS)?.iter()? {
+            let (name, about) = entry?;
+            contents.journals.insert(name.value().into(), Journal::read(read, about.value())?);
+        }
+        for entry in read.open_table(FORMATS)?.iter()? {
+            let number = entry?.0.value();
+            contents
+                .formats
+                .extend(read_format(read, number)?.map(|format| (number, format.into())));
+        }
+        for entry in read.open_table(HANDLED)?.iter()? {
+            let (key, position) = entry?;
+            contents.handled.insert(key.value().into(), Position::at(position.value()));
+        }
+        if let Some(table) = optional(read, GAPS)? {
+            for entry in table.iter()? {
+                let (key, gaps) = entry?;
+                let position = contents.handled.get_mut(key.value());
+                position.into_iter().for_each(|position| position.gaps = gaps.value());
+            }
+        }
+        if let Some(exact) = optional(read, EXACT)? {
+            for entry in exact.iter()? {
+                let (key, is_exact) = entry?;
+                contents.exact.insert(key.value().into(), is_exact.value());
+            }
+        }
+        Ok(contents)
+    }
+}
+
+impl Journal {
+    fn find(read: &ReadTransaction, name: &str) -> Result<Option<Self>, Failure> {
+        let about = read.open_table(JOURNALS)?.get(name)?;
+        about.map(|about| Self::read(read, about.value())).transpose()
+    }
+
+    fn read(read: &ReadTransaction, (number, format): (u32, &str)) -> Result<Self, Failure> {
+        let records = read.open_table(RECORDS)?;
+        let mut there = records.range((number, 0)..=(number, u64::MAX))?;
+        let first = there.next().transpose()?.map(|(key, _)| key.value().1);
+        let last = there.next_back().transpose()?.map(|(key, _)| key.value().1);
+        let (first, last) = (first.unwrap_or(1), last.or(first).unwrap_or(0));
+        let mut confirmed = HashMap::new();
+        for entry in read.open_table(CONFIRMED)?.range((number, "")..(number + 1, ""))? {
+            let (key, number) = entry?;
+            confirmed.insert(key.value().1.into(), number.value());
+        }
+        let time = records.get((number, last))?.map_or(0, |record| time_of(record.value()));
+        Ok(Self { first, last, time, format: format.into(), confirmed })
+    }
+}
+
+fn time_of(record: &[u8]) -> u64 {
+    Head::of(record).map_or(0, |(head, _)| head.time)
+}

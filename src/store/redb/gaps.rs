@@ -1,0 +1,47 @@
+//! The records that actors here have gone past without handling them.
+//!
+//! | table | key | value |
+//! |---|---|---|
+//! | `gaps` | as in `handled` | the first and the last number of each row of such records |
+//!
+//! The table is made when it is needed. Earlier versions of the library leave it alone.
+
+use std::sync::Arc;
+
+use redb::{ReadableTable, Table, TableDefinition};
+
+use super::cache::Contents;
+use super::schema::Failure;
+use super::writer::Open;
+use crate::store::{Gaps, Position};
+
+pub(super) const GAPS: TableDefinition<'_, &str, Gaps> = TableDefinition::new("gaps");
+
+impl<'a> Open<'a> {
+    /// Returns how far an actor has come; none if it has handled nothing.
+    pub(super) fn position(&mut self, key: &str) -> Result<Option<Position>, Failure> {
+        let Some(last) = self.handled.get(key)?.map(|it| it.value()) else { return Ok(None) };
+        let gaps = self.gaps()?.get(key)?.map(|it| it.value()).unwrap_or_default();
+        Ok(Some(Position { last, gaps }))
+    }
+
+    pub(super) fn gaps(&mut self) -> Result<&mut Table<'a, &'static str, Gaps>, Failure> {
+        let table = match self.gaps.take() {
+            Some(table) => table,
+            None => self.transaction.open_table(GAPS)?,
+        };
+        Ok(self.gaps.insert(table))
+    }
+}
+
+impl Contents {
+    /// Adds to what an actor has handled.
+    pub(super) fn note_handled(&mut self, key: &Arc<str>, more: &Position, by_transaction: bool) {
+        let position = self.handled.entry(Arc::clone(key)).or_default();
+        let before = position.last;
+        position.join(more);
+        if position.last != before {
+            self.note_exact(key, by_transaction);
+        }
+    }
+}

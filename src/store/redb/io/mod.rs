@@ -1,0 +1,6 @@
+//! File access below the database: disk failures, checksums and the state of the page cache.
+
+pub(super) mod disk;
+pub(super) mod guard;
+pub(super) mod mount;
+mod verified;

@@ -1,0 +1,117 @@
+//! Schema hashes in a file. The tables that earlier releases read hold only wire names.
+//!
+//! | table | key | value |
+//! |---|---|---|
+//! | `about` | `schema <number of a format>` | the hashes of the records in that format |
+//! | `state schemas` | kind, key | a digest of the state, and its hashes |
+//! | `snapshot schemas` | journal, name | a digest of the snapshot, and its whole format |
+//!
+//! The file stays in format 2, so that a rollback can open it. An earlier release overwrites states
+//! and snapshots without updating these tables; the digest then differs and the entry is ignored.
+//! Its backups and compactions omit the two tables, which leaves the data readable but unchecked.
+
+use std::io;
+
+use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
+
+use super::aside::optional;
+use super::schema::{ABOUT, FORMATS, Failure, Head};
+use super::writer::Open;
+use crate::format;
+use crate::hash;
+
+/// A table that annotates values which are overwritten in place.
+type Annotations = TableDefinition<'static, (&'static str, &'static str), (u64, &'static str)>;
+
+pub(super) const STATE_SCHEMAS: Annotations = TableDefinition::new("state schemas");
+pub(super) const SNAPSHOT_SCHEMAS: Annotations = TableDefinition::new("snapshot schemas");
+
+/// Identifies one version of a value.
+#[derive(Clone, Copy)]
+pub(super) struct Value<'a> {
+    pub(super) key: (&'a str, &'a str),
+    /// What the row holds beside the bytes.
+    pub(super) header: &'a [u8],
+    pub(super) bytes: &'a [u8],
+}
+
+impl Value<'_> {
+    /// Stores the annotation of this version, or removes that of the previous one.
+    pub(super) fn annotate(
+        self,
+        write: &WriteTransaction,
+        table: Annotations,
+        annotation: Option<&str>,
+    ) -> Result<(), Failure> {
+        let mut table = write.open_table(table)?;
+        match annotation {
+            Some(annotation) => table.insert(self.key, (self.digest(), annotation))?,
+            None => table.remove(self.key)?,
+        };
+        Ok(())
+    }
+
+    /// Returns the annotation, unless it was stored for another version.
+    pub(super) fn annotation(
+        self,
+        read: &ReadTransaction,
+        table: Annotations,
+    ) -> Result<Option<String>, Failure> {
+        let Some(table) = optional(read, table)? else { return Ok(None) };
+        let entry = table.get(self.key)?.filter(|entry| entry.value().0 == self.digest());
+        Ok(entry.map(|entry| entry.value().1.to_owned()))
+    }
+
+    fn digest(self) -> u64 {
+        hash::add(hash::add(hash::EMPTY, self.header), self.bytes)
+    }
+}
+
+impl Open<'_> {
+    /// Returns the number of a record format, and assigns one to a new format.
+    pub(super) fn format_number(&mut self, format: &str) -> Result<u16, Failure> {
+        let (wire_name, hashes) = format::split(format);
+        if hashes.is_some() {
+            // Earlier releases write with the lowest number of a wire name, so that one has no
+            // hash.
+            self.format_number(wire_name)?;
+        }
+        let mut about = self.transaction.open_table(ABOUT)?;
+        let mut new = 0;
+        for entry in self.formats.iter()? {
+            let (number, name) = entry?;
+            let number = number.value();
+            if name.value() == wire_name && hashes_of(&about, number)?.as_deref() == hashes {
+                return Ok(number);
+            }
+            new = number + 1;
+        }
+        if new >= Head::MOST_FORMATS {
+            return Err(io::Error::other("it has too many formats").into());
+        }
+        self.formats.insert(new, wire_name)?;
+        if let Some(hashes) = hashes {
+            about.insert(&*key_of(new), hashes.as_bytes())?;
+        }
+        Ok(new)
+    }
+}
+
+/// Returns a record format with its hashes.
+pub(super) fn read_format(read: &ReadTransaction, number: u16) -> Result<Option<String>, Failure> {
+    let hashes = hashes_of(&read.open_table(ABOUT)?, number)?;
+    let wire_name = read.open_table(FORMATS)?.get(number)?;
+    Ok(wire_name.map(|wire_name| format::join(wire_name.value(), hashes.as_deref())))
+}
+
+fn hashes_of(
+    about: &impl ReadableTable<&'static str, &'static [u8]>,
+    number: u16,
+) -> Result<Option<String>, Failure> {
+    let hashes = about.get(&*key_of(number))?;
+    Ok(hashes.map(|hashes| String::from_utf8_lossy(hashes.value()).into_owned()))
+}
+
+fn key_of(number: u16) -> String {
+    format!("schema {number}")
+}

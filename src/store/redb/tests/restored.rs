@@ -1,0 +1,109 @@
+//! Journals that went back to a backup, and what their followers make of that.
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tracing_subscriber::layer::SubscriberExt;
+
+use crate::Node;
+use crate::node::{Context, RemoteRef};
+use crate::store::clock::testing::set_ahead;
+use crate::store::health::tests::Levels;
+use crate::store::redb::schema::Tables;
+use crate::store::redb::writer::Writer;
+use crate::store::{Step, Store, StoreError, Write};
+
+/// Opens a file as soon as a former run has closed it.
+async fn when_closed<T>(open: impl Fn() -> Result<T, StoreError>) -> T {
+    loop {
+        match open() {
+            Err(StoreError::InUse { .. }) => tokio::time::sleep(Duration::from_millis(5)).await,
+            opened => return opened.unwrap(),
+        }
+    }
+}
+
+/// Appends messages as a process does whose clock is so many seconds ahead.
+async fn append(file: &Path, seconds: i64, messages: RangeInclusive<u8>) {
+    set_ahead(seconds);
+    let (tables, mut writer) = (when_closed(|| Tables::open(file)).await, Writer::default());
+    let format = ("bincode", "tellwire.v1.u64");
+    let step = |it| Step::Append { journal: "numbers".into(), format, message: vec![it] };
+    let steps = messages.map(step).collect();
+    writer.write_all(&tables, &mut vec![Write { steps, done: None }]);
+}
+
+/// Has an actor follow until it has handled a record, and closes the file then.
+async fn follow(node: &Node, file: &Path, actor: &RemoteRef, last: u64, is_forgotten: bool) {
+    let store = when_closed(|| Store::open(file)).await;
+    let numbers = node.journal::<u64>("numbers", &store).unwrap();
+    if is_forgotten {
+        assert!(numbers.forget(&actor.path().to_string()).await.unwrap());
+    }
+    let follower = numbers.follow(actor).start().unwrap();
+    assert!(follower.when_confirmed(last).await);
+    assert!(store.journals().stop(&"numbers".into(), follower.name()).await);
+    drop((store, numbers));
+    drop(when_closed(|| Tables::open(file)).await);
+}
+
+#[tokio::test]
+async fn what_a_restored_journal_appends_is_new_also_if_its_clock_is_behind_what_was_lost() {
+    let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
+    let (heard, mut inbox) = mpsc::unbounded_channel();
+    let pass_on = async |heard: &mut mpsc::UnboundedSender<u64>, number: u64, _: &mut Context| {
+        heard.send(number)
+    };
+    node.spawn_with("/user/listener", heard, pass_on).unwrap();
+    let actor = node.resolve("/user/listener").unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let (file, backup) = (folder.path().join("store"), folder.path().join("backup"));
+
+    append(&file, 0, 1..=3).await;
+    follow(&node, &file, &actor, 3, false).await;
+    std::fs::copy(&file, &backup).unwrap();
+    append(&file, 20, 11..=19).await;
+    follow(&node, &file, &actor, 12, false).await;
+    std::fs::rename(&backup, &file).unwrap();
+    append(&file, 10, 21..=23).await;
+    follow(&node, &file, &actor, 6, false).await;
+    // To whom the journal has forgotten, it gives all that it has.
+    follow(&node, &file, &actor, 6, true).await;
+    let mut all = Vec::new();
+    while let Ok(number) = inbox.try_recv() {
+        all.push(number);
+    }
+    let again = (1..=3).chain(21..=23);
+    assert_eq!(all, (1..=3).chain(11..=19).chain(21..=23).chain(again).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_clock_that_is_set_back_under_a_running_program_is_one_line_in_the_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let (tables, mut writer) = (Tables::open(&folder.path().join("a")).unwrap(), Writer::default());
+    let levels = Levels::default();
+    let _guard =
+        tracing::subscriber::set_default(tracing_subscriber::registry().with(levels.clone()));
+    for ahead in [0, 3_600, 0, 0] {
+        set_ahead(ahead);
+        let format = ("bincode", "tellwire.v1.u64");
+        let steps = vec![Step::Append { journal: "numbers".into(), format, message: vec![1] }];
+        writer.write_all(&tables, &mut vec![Write { steps, done: None }]);
+    }
+    assert_eq!(levels.0.lock().iter().filter(|it| **it == tracing::Level::WARN).count(), 1);
+}
+
+#[tokio::test]
+async fn restarts_under_a_clock_that_is_behind_do_not_drive_the_times_far_ahead() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("store");
+    append(&file, 3_600, 1..=1).await;
+    for message in 2..=11 {
+        append(&file, 0, message..=message).await;
+    }
+    let records = Tables::open(&file).unwrap().read("numbers", 0, (20, 1_000)).unwrap();
+    let ahead = Duration::from_micros(records[10].time - records[0].time);
+    assert!(ahead <= Duration::from_secs(10), "{ahead:?}");
+}

@@ -1,0 +1,242 @@
+//! The version vector of a journal: how far a store has the records of each writer, so that two
+//! stores can tell each other what the other one lacks.
+//!
+//! Each store appends to a part of its own. A record has a number there too, which is the same in
+//! every store that has it.
+//!
+//! | table | key | value |
+//! |---|---|---|
+//! | `parts` | journal, index | id, last number, its time, and for the own part the record up to which `runs` tell whose they are |
+//! | `runs` | journal, index, last number | first number, the record that is the first one, time of the last |
+//!
+//! All records behind those in `runs` are the store's own, so that an append has nothing to note.
+
+use std::collections::BTreeMap;
+
+use redb::{Database, ReadOnlyTable, ReadableTable, TableDefinition};
+
+use super::schema::{Failure, Head, RECORDS, Tables, number_of};
+use crate::store::delta::RecordId;
+use crate::store::{Progress, StoreError};
+
+/// What `parts` says of a part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Part {
+    pub(super) id: u128,
+    pub(super) last: RecordId,
+    /// Of the own part alone.
+    pub(super) covered: u64,
+}
+
+/// Records of one part that follow each other in the journal too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Run {
+    pub(super) first: u64,
+    pub(super) last: u64,
+    /// The number in the journal of the first one.
+    pub(super) at: u64,
+    /// The time of the last one.
+    pub(super) time: u64,
+}
+
+/// A journal as one read sees it.
+pub(super) struct View {
+    pub(super) journal: u32,
+    parts: BTreeMap<u32, Part>,
+    /// The own records that `runs` does not have.
+    tail: Option<Run>,
+    runs: ReadOnlyTable<(u32, u32, u64), (u64, u64, u64)>,
+    pub(super) records: ReadOnlyTable<(u32, u64), &'static [u8]>,
+}
+
+pub(super) const PARTS: TableDefinition<'_, (u32, u32), (u128, u64, u64, u64)> =
+    TableDefinition::new("parts");
+pub(super) const RUNS: TableDefinition<'_, (u32, u32, u64), (u64, u64, u64)> =
+    TableDefinition::new("runs");
+
+impl Tables {
+    /// Returns how far the store has the part of each writer.
+    pub(crate) fn progress(&self, journal: &str) -> Result<Vec<Progress>, StoreError> {
+        self.view(journal, Vec::new(), |view| {
+            Ok(view.progress().map(|(_, progress)| progress).collect())
+        })
+    }
+
+    /// Returns how many parts there are.
+    pub(crate) fn writers(&self, journal: &str) -> Result<usize, StoreError> {
+        self.view(journal, 0, |view| Ok(view.parts.len()))
+    }
+
+    /// Returns the time of a record by its number in its part; 0 if it is not there.
+    pub(crate) fn time_of(
+        &self,
+        journal: &str,
+        part: u128,
+        number: u64,
+    ) -> Result<u64, StoreError> {
+        self.view(journal, 0, |view| {
+            let index = view.parts.iter().find(|(_, it)| it.id == part).map(|(index, _)| *index);
+            index.map_or(Ok(0), |index| view.time_of(index, number))
+        })
+    }
+
+    pub(super) fn view<T>(
+        &self,
+        journal: &str,
+        without: T,
+        act: impl Fn(&View) -> Result<T, Failure>,
+    ) -> Result<T, StoreError> {
+        let view = |database: &Database| {
+            View::of(database, journal, self.id)?.map(|view| act(&view)).transpose()
+        };
+        Ok(self.with(view)?.unwrap_or(without))
+    }
+}
+
+impl View {
+    /// Returns none if the journal has no records.
+    fn of(database: &Database, journal: &str, store: u128) -> Result<Option<Self>, Failure> {
+        let read = database.begin_read()?;
+        let Some(journal) = number_of(&read, journal)? else { return Ok(None) };
+        let parts = parts(&read.open_table(PARTS)?, journal, store)?;
+        let (runs, records) = (read.open_table(RUNS)?, read.open_table(RECORDS)?);
+        let last = records.range((journal, 0)..=(journal, u64::MAX))?.next_back().transpose()?;
+        let last = last.and_then(|(key, value)| Some((key.value().1, Head::of(value.value())?.0)));
+        let tail = last.and_then(|(last, head)| parts.get(&OWN)?.tail(last, head.written));
+        Ok(Some(Self { journal, parts, tail, runs, records }))
+    }
+
+    pub(super) fn progress(&self) -> impl Iterator<Item = (u32, Progress)> {
+        let progress = |(index, part): (&u32, &Part)| {
+            let end = self.tail.filter(|_| *index == OWN).map(|tail| tail.last_id());
+            let RecordId { number, time } = end.unwrap_or(part.last);
+            (*index, Progress { part: part.id, last: number, time })
+        };
+        self.parts.iter().map(progress).filter(|(_, progress)| progress.last > 0)
+    }
+
+    /// Returns the run that has a record of a part, or else the next one.
+    pub(super) fn run(&self, part: u32, number: u64) -> Result<Option<Run>, Failure> {
+        let runs = (self.journal, part, number)..=(self.journal, part, u64::MAX);
+        let run = self.runs.range(runs)?.next().transpose()?;
+        let run = run.map(|(key, value)| Run::of(key.value().2, value.value()));
+        Ok(run.or(self.tail.filter(|tail| part == OWN && tail.last >= number)))
+    }
+
+    pub(super) fn time_of(&self, part: u32, number: u64) -> Result<u64, Failure> {
+        match self.tail.filter(|tail| part == OWN && tail.first <= number && number <= tail.last) {
+            Some(tail) => tail.time_of(&self.records, self.journal, number),
+            None => time_of(&self.runs, &self.records, (self.journal, part), number),
+        }
+    }
+}
+
+impl Part {
+    /// Returns the own records behind those in `runs`, if the journal ends with `last`.
+    pub(super) fn tail(&self, last: u64, time: u64) -> Option<Run> {
+        let own = last.checked_sub(self.covered).filter(|own| *own > 0)?;
+        let before = self.last.number;
+        Some(Run { first: before + 1, last: before + own, at: self.covered + 1, time })
+    }
+}
+
+impl Run {
+    pub(super) fn of(last: u64, (first, at, time): (u64, u64, u64)) -> Self {
+        Self { first, last, at, time }
+    }
+
+    pub(super) fn last_id(&self) -> RecordId {
+        RecordId { number: self.last, time: self.time }
+    }
+
+    /// Returns what of it is up to a record; none if it begins later.
+    pub(super) fn up_to(&self, last: RecordId) -> Option<Self> {
+        match last.number {
+            number if number >= self.last => Some(*self),
+            number if number >= self.first => Some(Self { last: number, time: last.time, ..*self }),
+            _ => None,
+        }
+    }
+
+    /// Returns what of it is behind a record; none if it ends there, or before.
+    pub(super) fn behind(&self, number: u64) -> Option<Self> {
+        let first = self.first.max(number.saturating_add(1));
+        let rest = || Self { first, at: self.at + (first - self.first), ..*self };
+        (first <= self.last).then(rest)
+    }
+
+    /// Returns where in the journal the last record is.
+    pub(super) fn end(&self) -> u64 {
+        self.at + (self.last - self.first)
+    }
+
+    /// Returns the number in its part of a record of the journal.
+    pub(super) fn number(&self, at: u64) -> u64 {
+        self.first + (at - self.at)
+    }
+
+    /// Returns the time of a record in it; 0 if it is gone.
+    fn time_of(
+        &self,
+        records: &impl ReadableTable<(u32, u64), &'static [u8]>,
+        journal: u32,
+        number: u64,
+    ) -> Result<u64, Failure> {
+        if self.last == number {
+            return Ok(self.time);
+        }
+        let record = records.get((journal, self.at + (number - self.first)))?;
+        Ok(record.and_then(|it| Some(Head::of(it.value())?.0.written)).unwrap_or(0))
+    }
+}
+
+/// Returns the time of a record of a part by its number there; 0 if it is gone.
+pub(super) fn time_of(
+    runs: &impl ReadableTable<(u32, u32, u64), (u64, u64, u64)>,
+    records: &impl ReadableTable<(u32, u64), &'static [u8]>,
+    (journal, part): (u32, u32),
+    number: u64,
+) -> Result<u64, Failure> {
+    let run =
+        runs.range((journal, part, number)..=(journal, part, u64::MAX))?.next().transpose()?;
+    let run = run.map(|(key, value)| Run::of(key.value().2, value.value()));
+    match run.filter(|run| run.first <= number) {
+        Some(run) => run.time_of(records, journal, number),
+        None => Ok(0),
+    }
+}
+
+/// Reads the parts of a journal; the own one is among them also before it is noted.
+pub(super) fn parts(
+    table: &impl ReadableTable<(u32, u32), (u128, u64, u64, u64)>,
+    journal: u32,
+    store: u128,
+) -> Result<BTreeMap<u32, Part>, Failure> {
+    let mut parts = BTreeMap::from([(OWN, Part { id: store, last: RecordId::NONE, covered: 0 })]);
+    for part in table.range((journal, 0)..=(journal, u32::MAX))? {
+        let (key, value) = part?;
+        let (id, number, time, covered) = value.value();
+        parts.insert(key.value().1, Part { id, last: RecordId { number, time }, covered });
+    }
+    Ok(parts)
+}
+
+/// The index of the part that the store itself appends to.
+pub(super) const OWN: u32 = 0;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_can_be_cut_behind_any_record() {
+        let whole = Run { first: 3, last: 5, at: 10, time: 9 };
+        let cut = |number| (whole.up_to(RecordId { number, time: 7 }), whole.behind(number));
+        let kept = Run { first: 3, last: 4, at: 10, time: 7 };
+        let rest = Run { first: 5, last: 5, at: 12, time: 9 };
+        assert_eq!(cut(2), (None, Some(whole)));
+        assert_eq!(cut(4), (Some(kept), Some(rest)));
+        assert_eq!(cut(5), (Some(whole), None));
+        assert_eq!(cut(u64::MAX), (Some(whole), None));
+    }
+}
