@@ -1,11 +1,9 @@
-//! Where the tables of a store are: the seam behind [`Store`](super::Store).
+//! The storage traits that a backend implements.
 //!
-//! ```text
-//! Store ─┬─ writes ─▶ whoever writes the tables, which answers each of them
-//!        └─ what it says of them: `Backend`
-//! ```
-//! What nobody should have to wait for, it knows by heart. All else may block, and is asked on
-//! threads that may.
+//! The traits only read. Changes go to the backend's writer thread as [`Write`](super::Write)s.
+//!
+//! The methods of [`JournalCache`], and those documented as cached, read from memory and never
+//! block. All other methods may perform I/O and must run on a blocking thread.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -14,119 +12,53 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use parking_lot::MappedRwLockReadGuard;
 
-use super::Position;
-use super::Record;
-use super::Tables;
 use super::health::Health;
-use super::{Aside, KeptState, Passed, Progress, Snapshot, StoreError, Stored, Term};
+use super::{
+    Aside, KeptState, Passed, Position, Progress, Record, Snapshot, StoreError, Stored, Tables,
+    Term,
+};
 use crate::lease::Lease;
 
-/// A follower for which records wait.
+/// A follower that has not confirmed the last record of its journal.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Behind {
     pub(crate) journal: Arc<str>,
     pub(crate) follower: Arc<str>,
-    /// The last record that it has confirmed.
+    /// The last record that the follower has confirmed.
     pub(crate) confirmed: u64,
 }
 
-/// What a store says of its tables. It writes them by the [`Write`](super::Write)s that it gets.
-pub(crate) trait Backend: fmt::Display + Send + Sync + 'static {
-    // Known by heart.
+/// The cached metadata of a journal.
+#[derive(Debug, Default)]
+pub(crate) struct JournalInfo {
+    /// The first record that retention has not removed, or 0 if it is unknown.
+    pub(super) first: u64,
+    pub(super) last: u64,
+    /// The time of the last record, by which the file backend detects a replaced file.
+    pub(super) time: u64,
+    /// The format of the first record, if it is known.
+    pub(super) format: Option<Arc<str>>,
+    /// The last record that each follower has confirmed.
+    pub(super) confirmed: HashMap<Arc<str>, u64>,
+}
 
-    /// Returns the random number that was drawn when the store was made.
+/// A complete backend.
+pub(crate) trait Backend:
+    LogStorage + OffsetStorage + SyncStorage + fmt::Display + Send + Sync + 'static
+{
+    /// Returns the random ID that was chosen when the store was created. Cached.
     fn id(&self) -> u128;
-    /// Returns what keeps it from being written.
+    /// Returns the status of the most recent write. Cached.
     #[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "for the operator"))]
     fn health(&self) -> &Health;
-    /// Says that it does not do what it should.
+    /// Creates an error that names this store.
     fn error_of(&self, why: &str) -> StoreError;
-    /// Returns the number of the last record; 0 if there is none.
-    fn last(&self, journal: &str) -> u64;
-    /// Returns the records that are there, by their numbers.
-    fn there(&self, journal: &str) -> RangeInclusive<u64>;
-    /// Returns the format of the first record, `codec:manifest`; none if there is none.
-    fn first_format(&self, journal: &str) -> Option<Arc<str>>;
-    /// Returns the last record that a follower has confirmed; none if it never has.
-    fn confirmed(&self, journal: &str, follower: &str) -> Option<u64>;
-    /// Returns the followers for which records of a journal are kept.
-    #[cfg(feature = "admin")]
-    fn followers(&self, journal: &str) -> Vec<String>;
-    /// Returns what actors here have handled of journals that they follow, by key.
-    fn handled(&self) -> HashMap<Arc<str>, Position>;
-    /// Returns the last record that each actor here has handled, by what it follows in any term;
-    /// only where that is exact.
-    fn exact(&self) -> HashMap<String, u64>;
-    /// Returns a number that grows whenever something is to be tried again.
-    fn asked_times(&self) -> u64;
+    /// Copies the store into a new file. Gives up as soon as `is_wanted` returns `false`.
+    fn back_up(&self, to: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(), StoreError>;
 
-    // Read.
-
-    /// Reads records behind `after`, up to a number of them and of bytes, but one at least.
-    fn read(
-        &self,
-        journal: &str,
-        after: u64,
-        most: (usize, usize),
-    ) -> Result<Vec<Stored>, StoreError>;
-    /// Returns the number of the first record that is there; 1 if there is none.
-    fn first(&self, journal: &str) -> Result<u64, StoreError>;
-    /// Returns a [format](crate::format) with its hashes; without blocking, if records of
-    /// it were read.
-    fn format(&self, number: u16) -> Result<Arc<str>, StoreError>;
-    /// Returns a state that was folded, and the last record that it has; none if it was never kept.
-    fn snapshot(&self, journal: &str, name: &str) -> Result<Option<Snapshot>, StoreError>;
-    /// Returns the term of a record.
-    fn term(&self, journal: &str, number: u64) -> Result<Term, StoreError>;
-    /// Returns the last record that a follower has handled before it went on without some, and the
-    /// last one of these; 0 if there were none.
-    fn skipped(&self, journal: &str, follower: &str) -> Result<(u64, u64), StoreError>;
-    /// Returns the first records that were set aside, for one follower or for all, up to a number
-    /// of them and of bytes, but one at least.
-    fn aside(
-        &self,
-        journal: &str,
-        follower: Option<&str>,
-        most: (usize, usize),
-    ) -> Result<Vec<Aside>, StoreError>;
-    /// Counts the records that were set aside for a follower, but no more than `most`.
-    #[cfg(feature = "admin")]
-    fn count_aside(&self, journal: &str, follower: &str, most: usize) -> Result<usize, StoreError>;
-    /// Returns the next record that a follower is to try again, but for some.
-    fn asked(
-        &self,
-        journal: &str,
-        follower: &str,
-        but: &[u64],
-    ) -> Result<Option<Record>, StoreError>;
-    /// Counts the records that a follower is to try again.
-    fn count_asked(&self, journal: &str, follower: &str) -> Result<u64, StoreError>;
-    /// Returns the followers of some journals for which records wait, but for those that another
-    /// process feeds. It blocks only where nodes share the store.
-    fn behind(&self, journals: &[Arc<str>]) -> Result<Vec<Behind>, StoreError>;
-    /// Returns the record up to which a receiver has all, and those that it lacks all the same.
-    fn done(&self, journal: &str, receiver: &str) -> Result<(u64, Vec<u64>), StoreError>;
-
-    // For a sync.
-
-    /// Returns how far the store has the part of each writer.
-    fn progress(&self, journal: &str) -> Result<Vec<Progress>, StoreError>;
-    /// Returns how many parts there are.
-    fn writers(&self, journal: &str) -> Result<usize, StoreError>;
-    /// Returns the time of a record by its number in its part; 0 if it is not there.
-    fn time_of(&self, journal: &str, part: u128, number: u64) -> Result<u64, StoreError>;
-    /// Returns what is behind some numbers, in the order of this journal, up to so many bytes, but
-    /// one record at least, and up to the numbers in `until`.
-    fn lacking(
-        &self,
-        journal: &str,
-        behind: &HashMap<u128, u64>,
-        until: &HashMap<u128, u64>,
-        most: usize,
-    ) -> Result<Vec<Passed>, StoreError>;
-
-    /// Returns what only a store has that many nodes share.
+    /// Returns the additional operations of a store that several nodes share.
     fn shared(&self) -> Option<&dyn SharedBackend> {
         None
     }
@@ -136,19 +68,139 @@ pub(crate) trait Backend: fmt::Display + Send + Sync + 'static {
     fn local(&self) -> Option<&Tables> {
         None
     }
-
-    /// Writes a copy into a new file, as long as somebody wants it.
-    fn back_up(&self, to: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(), StoreError>;
 }
 
-/// What a store can do that many nodes share. All methods may block, except `leases` and the async
-/// ones.
+/// The metadata of journals, in memory. In a shared store, the server may have newer values.
+pub(crate) trait JournalCache {
+    /// Returns the metadata of a journal. The guard blocks the writer, so drop it promptly.
+    fn journal(&self, name: &str) -> Option<MappedRwLockReadGuard<'_, JournalInfo>>;
+
+    /// Returns the number of the last record, or 0 if there is none.
+    fn last(&self, journal: &str) -> u64 {
+        self.journal(journal).map_or(0, |info| info.last)
+    }
+
+    /// Returns the numbers of the records that retention has not removed.
+    fn there(&self, journal: &str) -> RangeInclusive<u64> {
+        let range =
+            self.journal(journal).map(|info| info.first.clamp(1, info.last + 1)..=info.last);
+        range.unwrap_or(RangeInclusive::new(1, 0))
+    }
+
+    /// Returns the format of the first record as `codec:manifest`, if there is a record.
+    fn first_format(&self, journal: &str) -> Option<Arc<str>> {
+        self.journal(journal)?.format.clone()
+    }
+
+    /// Returns the last record that a follower has confirmed, or `None` for an unknown follower.
+    fn confirmed(&self, journal: &str, follower: &str) -> Option<u64> {
+        self.journal(journal)?.confirmed.get(follower).copied()
+    }
+
+    /// Returns the followers for which the journal retains records.
+    #[cfg(feature = "admin")]
+    fn followers(&self, journal: &str) -> Vec<String> {
+        let Some(info) = self.journal(journal) else { return Vec::new() };
+        info.confirmed.keys().map(ToString::to_string).collect()
+    }
+}
+
+impl<T: JournalCache> JournalCache for Arc<T> {
+    fn journal(&self, name: &str) -> Option<MappedRwLockReadGuard<'_, JournalInfo>> {
+        T::journal(self, name)
+    }
+}
+
+/// The records of journals, and the snapshots that were folded from them.
+pub(crate) trait LogStorage: JournalCache {
+    /// Reads the records after `after`. `most` limits their count and their total bytes, but the
+    /// first record is always returned.
+    fn read(
+        &self,
+        journal: &str,
+        after: u64,
+        most: (usize, usize),
+    ) -> Result<Vec<Stored>, StoreError>;
+    /// Returns the number of the first retained record, or 1 if there is none.
+    fn first(&self, journal: &str) -> Result<u64, StoreError>;
+    /// Returns a [format](crate::format) with its hashes. Cached once a record in that format has
+    /// been read.
+    fn format(&self, number: u16) -> Result<Arc<str>, StoreError>;
+    /// Returns the snapshot of a fold, if one was written.
+    fn snapshot(&self, journal: &str, name: &str) -> Result<Option<Snapshot>, StoreError>;
+    /// Returns the term that contains a record.
+    fn term(&self, journal: &str, number: u64) -> Result<Term, StoreError>;
+}
+
+/// The offsets and parked records of followers, and the positions of local actors.
+pub(crate) trait OffsetStorage {
+    /// Returns the positions of local actors in the journals that they follow, by key. Cached.
+    fn handled(&self) -> HashMap<Arc<str>, Position>;
+    /// Returns the last handled record of each position that is known to be exact, by its [key
+    /// without the term](super::of_any_term). Cached.
+    fn exact(&self) -> HashMap<String, u64>;
+    /// Returns a counter that increases whenever a retry of parked records is requested. Cached.
+    fn asked_times(&self) -> u64;
+    /// Describes a follower's latest run of consecutive parked records: returns the last record
+    /// handled before the run and the last record of the run, or zeros if there is none.
+    fn skipped(&self, journal: &str, follower: &str) -> Result<(u64, u64), StoreError>;
+    /// Returns the first parked records of one follower, or of all followers. `most` limits their
+    /// count and their total bytes, but the first record is always returned.
+    fn aside(
+        &self,
+        journal: &str,
+        follower: Option<&str>,
+        most: (usize, usize),
+    ) -> Result<Vec<Aside>, StoreError>;
+    /// Counts the parked records of a follower, up to `most`.
+    #[cfg(feature = "admin")]
+    fn count_aside(&self, journal: &str, follower: &str, most: usize) -> Result<usize, StoreError>;
+    /// Returns the next parked record whose retry was requested, except for the numbers in `but`.
+    fn asked(
+        &self,
+        journal: &str,
+        follower: &str,
+        but: &[u64],
+    ) -> Result<Option<Record>, StoreError>;
+    /// Counts the parked records of a follower whose retry was requested.
+    fn count_asked(&self, journal: &str, follower: &str) -> Result<u64, StoreError>;
+    /// Returns the lagging followers of some journals, except for those that another process
+    /// serves. Blocks only in a shared store.
+    fn behind(&self, journals: &[Arc<str>]) -> Result<Vec<Behind>, StoreError>;
+    /// Returns the record that a receiver has reached, and the earlier records that it still lacks.
+    fn done(&self, journal: &str, receiver: &str) -> Result<(u64, Vec<u64>), StoreError>;
+}
+
+/// The reads that synchronize a journal with another store.
+pub(crate) trait SyncStorage {
+    /// Returns the version vector of a journal.
+    fn progress(&self, journal: &str) -> Result<Vec<Progress>, StoreError>;
+    /// Returns the number of parts of a journal.
+    fn writers(&self, journal: &str) -> Result<usize, StoreError>;
+    /// Returns the time of a record by its number within its part, or 0 if it does not exist.
+    fn time_of(&self, journal: &str, part: u128, number: u64) -> Result<u64, StoreError>;
+    /// Returns the records of each part after `behind` and up to `until`, in the order of this
+    /// journal. Returns at most `most` bytes, but at least one record.
+    ///
+    /// The result ends before the first record beyond `until`, because the writers of later records
+    /// may have seen that record.
+    fn lacking(
+        &self,
+        journal: &str,
+        behind: &HashMap<u128, u64>,
+        until: &HashMap<u128, u64>,
+        most: usize,
+    ) -> Result<Vec<Passed>, StoreError>;
+}
+
+/// The additional operations of a database that several nodes share. All methods may block, except
+/// `leases` and the async ones.
 #[async_trait]
 pub(crate) trait SharedBackend: Send + Sync {
     /// Returns the stored state of an entity, if it has one.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
     async fn entity(&self, kind: Arc<str>, key: Arc<str>) -> Result<Option<KeptState>, StoreError>;
-    /// Lists entity keys as [`Store::keys`](super::Store::keys) does.
+    /// Lists entity keys as `Store::keys` does.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
     async fn keys(
         &self,
@@ -157,170 +209,28 @@ pub(crate) trait SharedBackend: Send + Sync {
         after: Arc<str>,
         limit: usize,
     ) -> Result<Vec<Arc<str>>, StoreError>;
-    /// Returns leases that all who use the store can ask for.
+    /// Returns the leases that all users of the store share.
     fn leases(&self) -> Arc<dyn Lease>;
-    /// Returns the format of the first record, `codec:manifest`; none if there is none.
+    /// Like [`JournalCache::first_format`], but asks the server.
     fn read_first_format(&self, journal: &str) -> Result<Option<Arc<str>>, StoreError>;
-    /// Returns the number of the last record; 0 if there is none.
+    /// Like [`JournalCache::last`], but asks the server.
     fn read_last(&self, journal: &str) -> Result<u64, StoreError>;
-    /// Notes that somebody follows, and returns the last record that is confirmed.
+    /// Registers a follower, and returns the last record that it has confirmed.
     fn begin(&self, journal: &str, follower: &str) -> Result<u64, StoreError>;
-    /// Returns the last record that a follower has confirmed; none if it was forgotten.
+    /// Returns the last record that a follower has confirmed, or `None` if it was forgotten.
     fn read_confirmed(&self, journal: &str, follower: &str) -> Result<Option<u64>, StoreError>;
-    /// Returns the last record up to a number that is no later than a time, which a failover has
-    /// left; 0 if there is none. A time of 0 is any.
+    /// Returns the last record that has survived a failover and is not after the number and the
+    /// time in `at`, or 0 if there is none. A time of 0 matches every record.
     fn read_left(&self, journal: &str, at: (u64, u64)) -> Result<u64, StoreError>;
-    /// Reads as [`Backend::read`]; none if the record behind which it is to read is not the one of
-    /// that time any more, since a failover has lost it. A time of 0 is any.
+    /// Like [`LogStorage::read`], but returns `None` if a failover has lost the record with the
+    /// number and the time in `after`. A time of 0 matches every record.
     fn read_behind(
         &self,
         journal: &str,
         after: (u64, u64),
         most: (usize, usize),
     ) -> Result<Option<Vec<Stored>>, StoreError>;
-    /// Returns time and number of the last record that an actor has handled, by its key; and the
-    /// number of the last one in any term, if that is exact.
+    /// Returns the time and the number of the last record that an actor has handled under `key`,
+    /// and the number of the last one in any term if that position is exact.
     fn position(&self, key: &str) -> Result<((u64, u64), Option<u64>), StoreError>;
-}
-
-/// A file, or memory.
-impl Backend for Tables {
-    fn id(&self) -> u128 {
-        self.id
-    }
-
-    fn health(&self) -> &Health {
-        &self.health
-    }
-
-    fn error_of(&self, why: &str) -> StoreError {
-        Tables::error_of(self, why)
-    }
-
-    fn last(&self, journal: &str) -> u64 {
-        Tables::last(self, journal)
-    }
-
-    fn there(&self, journal: &str) -> RangeInclusive<u64> {
-        Tables::there(self, journal)
-    }
-
-    fn first_format(&self, journal: &str) -> Option<Arc<str>> {
-        Tables::first_format(self, journal)
-    }
-
-    fn confirmed(&self, journal: &str, follower: &str) -> Option<u64> {
-        Tables::confirmed(self, journal, follower)
-    }
-
-    #[cfg(feature = "admin")]
-    fn followers(&self, journal: &str) -> Vec<String> {
-        Tables::followers(self, journal)
-    }
-
-    fn handled(&self) -> HashMap<Arc<str>, Position> {
-        Tables::handled(self)
-    }
-
-    fn exact(&self) -> HashMap<String, u64> {
-        Tables::exact(self)
-    }
-
-    fn asked_times(&self) -> u64 {
-        Tables::asked_times(self)
-    }
-
-    fn read(
-        &self,
-        journal: &str,
-        after: u64,
-        most: (usize, usize),
-    ) -> Result<Vec<Stored>, StoreError> {
-        Tables::read(self, journal, after, most)
-    }
-
-    fn first(&self, journal: &str) -> Result<u64, StoreError> {
-        Tables::first(self, journal)
-    }
-
-    fn format(&self, number: u16) -> Result<Arc<str>, StoreError> {
-        Tables::format(self, number)
-    }
-
-    fn snapshot(&self, journal: &str, name: &str) -> Result<Option<Snapshot>, StoreError> {
-        Tables::snapshot(self, journal, name)
-    }
-
-    fn term(&self, journal: &str, number: u64) -> Result<Term, StoreError> {
-        Tables::term(self, journal, number)
-    }
-
-    fn skipped(&self, journal: &str, follower: &str) -> Result<(u64, u64), StoreError> {
-        Tables::skipped(self, journal, follower)
-    }
-
-    fn aside(
-        &self,
-        journal: &str,
-        follower: Option<&str>,
-        most: (usize, usize),
-    ) -> Result<Vec<Aside>, StoreError> {
-        Tables::aside(self, journal, follower, most)
-    }
-
-    #[cfg(feature = "admin")]
-    fn count_aside(&self, journal: &str, follower: &str, most: usize) -> Result<usize, StoreError> {
-        Tables::count_aside(self, journal, follower, most)
-    }
-
-    fn asked(
-        &self,
-        journal: &str,
-        follower: &str,
-        but: &[u64],
-    ) -> Result<Option<Record>, StoreError> {
-        Tables::asked(self, journal, follower, but)
-    }
-
-    fn done(&self, journal: &str, receiver: &str) -> Result<(u64, Vec<u64>), StoreError> {
-        Tables::done(self, journal, receiver)
-    }
-
-    fn count_asked(&self, journal: &str, follower: &str) -> Result<u64, StoreError> {
-        Tables::count_asked(self, journal, follower)
-    }
-
-    fn behind(&self, journals: &[Arc<str>]) -> Result<Vec<Behind>, StoreError> {
-        Ok(journals.iter().flat_map(|journal| Tables::behind(self, journal)).collect())
-    }
-
-    fn local(&self) -> Option<&Tables> {
-        Some(self)
-    }
-
-    fn progress(&self, journal: &str) -> Result<Vec<Progress>, StoreError> {
-        Tables::progress(self, journal)
-    }
-
-    fn writers(&self, journal: &str) -> Result<usize, StoreError> {
-        Tables::writers(self, journal)
-    }
-
-    fn time_of(&self, journal: &str, part: u128, number: u64) -> Result<u64, StoreError> {
-        Tables::time_of(self, journal, part, number)
-    }
-
-    fn lacking(
-        &self,
-        journal: &str,
-        behind: &HashMap<u128, u64>,
-        until: &HashMap<u128, u64>,
-        most: usize,
-    ) -> Result<Vec<Passed>, StoreError> {
-        Tables::lacking(self, journal, behind, until, most)
-    }
-
-    fn back_up(&self, to: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(), StoreError> {
-        Tables::back_up(self, to, is_wanted)
-    }
 }

@@ -1,10 +1,12 @@
 //! What this node has seen of the journals that it uses. The server may know more.
 
 use std::collections::HashMap;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
+
+use super::Shared;
+use crate::store::backend::{JournalCache, JournalInfo};
 
 /// What the server has said last.
 #[derive(Default)]
@@ -12,45 +14,19 @@ pub(super) struct Known(RwLock<Contents>);
 
 #[derive(Default)]
 struct Contents {
-    journals: HashMap<Arc<str>, Journal>,
+    journals: HashMap<Arc<str>, JournalInfo>,
     formats: HashMap<u16, Arc<str>>,
     /// When something was to be tried again last, as the server counts that, for all journals.
     asked: u64,
 }
 
-#[derive(Default)]
-struct Journal {
-    first: u64,
-    last: u64,
-    format: Option<Arc<str>>,
-    confirmed: HashMap<Arc<str>, u64>,
+impl JournalCache for Shared {
+    fn journal(&self, name: &str) -> Option<MappedRwLockReadGuard<'_, JournalInfo>> {
+        RwLockReadGuard::try_map(self.known.0.read(), |contents| contents.journals.get(name)).ok()
+    }
 }
 
 impl Known {
-    pub(super) fn last(&self, journal: &str) -> u64 {
-        self.0.read().journals.get(journal).map_or(0, |journal| journal.last)
-    }
-
-    pub(super) fn there(&self, journal: &str) -> RangeInclusive<u64> {
-        let there = |journal: &Journal| journal.first.clamp(1, journal.last + 1)..=journal.last;
-        self.0.read().journals.get(journal).map_or(RangeInclusive::new(1, 0), there)
-    }
-
-    pub(super) fn first_format(&self, journal: &str) -> Option<Arc<str>> {
-        self.0.read().journals.get(journal)?.format.clone()
-    }
-
-    pub(super) fn confirmed(&self, journal: &str, follower: &str) -> Option<u64> {
-        self.0.read().journals.get(journal)?.confirmed.get(follower).copied()
-    }
-
-    #[cfg(feature = "admin")]
-    pub(super) fn followers(&self, journal: &str) -> Vec<String> {
-        let contents = self.0.read();
-        let journal = contents.journals.get(journal);
-        journal.into_iter().flat_map(|it| it.confirmed.keys().map(ToString::to_string)).collect()
-    }
-
     pub(super) fn format(&self, number: u16) -> Option<Arc<str>> {
         self.0.read().formats.get(&number).cloned()
     }
@@ -120,7 +96,7 @@ impl Known {
         });
     }
 
-    fn change<T>(&self, journal: &str, change: impl FnOnce(&mut Journal) -> T) -> T {
+    fn change<T>(&self, journal: &str, change: impl FnOnce(&mut JournalInfo) -> T) -> T {
         let mut contents = self.0.write();
         match contents.journals.get_mut(journal) {
             Some(journal) => change(journal),

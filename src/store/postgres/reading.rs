@@ -17,11 +17,10 @@ use super::watching::names;
 use super::{OUTAGE_TIMEOUT, Shared};
 use crate::codec::Bytes;
 use crate::lease::Lease;
-use crate::store::backend::{Backend, SharedBackend};
+use crate::store::backend::{Backend, LogStorage, OffsetStorage, SharedBackend};
 use crate::store::health::Health;
 use crate::store::{
-    Aside, Behind, KeptState, Passed, Position, Progress, Record, Snapshot, StoreError, Stored,
-    Term, blocking,
+    Aside, Behind, KeptState, Position, Record, Snapshot, StoreError, Stored, Term, blocking,
 };
 
 impl Shared {
@@ -61,7 +60,7 @@ impl Shared {
         })
     }
 
-    /// Reads as [`Backend::read`] from a record on, which comes without its message.
+    /// Reads as [`LogStorage::read`] from a record on, which comes without its message.
     fn read_from(
         self: &Arc<Self>,
         journal: &str,
@@ -119,40 +118,16 @@ impl Backend for Arc<Shared> {
         self.target.away(why)
     }
 
-    fn last(&self, journal: &str) -> u64 {
-        self.known.last(journal)
+    fn shared(&self) -> Option<&dyn SharedBackend> {
+        Some(self)
     }
 
-    fn there(&self, journal: &str) -> RangeInclusive<u64> {
-        self.known.there(journal)
+    fn back_up(&self, _: &Path, _: &dyn Fn() -> bool) -> Result<(), StoreError> {
+        Err(self.target.away("it is for `pg_dump` or `pg_basebackup` to back it up"))
     }
+}
 
-    fn first_format(&self, journal: &str) -> Option<Arc<str>> {
-        self.known.first_format(journal)
-    }
-
-    fn confirmed(&self, journal: &str, follower: &str) -> Option<u64> {
-        self.known.confirmed(journal, follower)
-    }
-
-    #[cfg(feature = "admin")]
-    fn followers(&self, journal: &str) -> Vec<String> {
-        self.known.followers(journal)
-    }
-
-    fn handled(&self) -> HashMap<Arc<str>, Position> {
-        // Read one by one, when an actor gets its first records.
-        HashMap::new()
-    }
-
-    fn exact(&self) -> HashMap<String, u64> {
-        HashMap::new()
-    }
-
-    fn asked_times(&self) -> u64 {
-        self.known.asked()
-    }
-
+impl LogStorage for Arc<Shared> {
     fn read(
         &self,
         journal: &str,
@@ -193,6 +168,21 @@ impl Backend for Arc<Shared> {
     fn term(&self, _: &str, _: u64) -> Result<Term, StoreError> {
         // All who append do so in the same store, whose times tell records apart.
         Ok(Term { id: self.id, ..Term::default() })
+    }
+}
+
+impl OffsetStorage for Arc<Shared> {
+    fn handled(&self) -> HashMap<Arc<str>, Position> {
+        // Read one by one, when an actor gets its first records.
+        HashMap::new()
+    }
+
+    fn exact(&self) -> HashMap<String, u64> {
+        HashMap::new()
+    }
+
+    fn asked_times(&self) -> u64 {
+        self.known.asked()
     }
 
     fn skipped(&self, journal: &str, follower: &str) -> Result<(u64, u64), StoreError> {
@@ -239,15 +229,6 @@ impl Backend for Arc<Shared> {
         Ok(record)
     }
 
-    fn done(&self, journal: &str, receiver: &str) -> Result<(u64, Vec<u64>), StoreError> {
-        let args = vec![Arg::text(text(journal)), Arg::text(text(receiver))];
-        let done = |row: &Row| {
-            let lacks: Vec<i64> = row.get(1);
-            (number(row, 0), lacks.into_iter().map(i64::unsigned_abs).collect())
-        };
-        Ok(self.ask(DONE, args)?.first().map(done).unwrap_or_default())
-    }
-
     fn count_asked(&self, journal: &str, follower: &str) -> Result<u64, StoreError> {
         let args = vec![Arg::text(text(journal)), Arg::text(text(follower))];
         Ok(self.ask(COUNT_ASKED, args)?.first().map_or(0, |row| number(row, 0)))
@@ -263,34 +244,13 @@ impl Backend for Arc<Shared> {
         Ok(self.glance(BEHIND, vec![names(journals)])?.into_iter().map(behind).collect())
     }
 
-    fn progress(&self, journal: &str) -> Result<Vec<Progress>, StoreError> {
-        self.read_progress(journal)
-    }
-
-    fn writers(&self, journal: &str) -> Result<usize, StoreError> {
-        Ok(self.read_progress(journal)?.len())
-    }
-
-    fn time_of(&self, journal: &str, part: u128, number: u64) -> Result<u64, StoreError> {
-        self.read_time_of(journal, part, number)
-    }
-
-    fn lacking(
-        &self,
-        journal: &str,
-        behind: &HashMap<u128, u64>,
-        until: &HashMap<u128, u64>,
-        most: usize,
-    ) -> Result<Vec<Passed>, StoreError> {
-        self.read_lacking(journal, (behind, until), most)
-    }
-
-    fn shared(&self) -> Option<&dyn SharedBackend> {
-        Some(self)
-    }
-
-    fn back_up(&self, _: &Path, _: &dyn Fn() -> bool) -> Result<(), StoreError> {
-        Err(self.target.away("it is for `pg_dump` or `pg_basebackup` to back it up"))
+    fn done(&self, journal: &str, receiver: &str) -> Result<(u64, Vec<u64>), StoreError> {
+        let args = vec![Arg::text(text(journal)), Arg::text(text(receiver))];
+        let done = |row: &Row| {
+            let lacks: Vec<i64> = row.get(1);
+            (number(row, 0), lacks.into_iter().map(i64::unsigned_abs).collect())
+        };
+        Ok(self.ask(DONE, args)?.first().map(done).unwrap_or_default())
     }
 }
 

@@ -10,15 +10,13 @@ use super::Shared;
 use super::batch::text;
 use super::link::{Arg, number};
 use crate::codec::Bytes;
+use crate::store::backend::SyncStorage;
 use crate::store::delta::PassedRecord;
 use crate::store::delta::{MOST_NUMBER, RecordId};
 use crate::store::{Passed, Progress, StoreError};
 
-impl Shared {
-    pub(super) fn read_progress(
-        self: &Arc<Self>,
-        journal: &str,
-    ) -> Result<Vec<Progress>, StoreError> {
+impl SyncStorage for Arc<Shared> {
+    fn progress(&self, journal: &str) -> Result<Vec<Progress>, StoreError> {
         let rows = self.ask(PROGRESS, vec![Arg::text(text(journal))])?;
         let progress = |row: &Row| {
             let (last, time) = (number(row, 1), number(row, 2));
@@ -27,20 +25,20 @@ impl Shared {
         Ok(rows.iter().map(progress).collect())
     }
 
-    pub(super) fn read_time_of(
-        self: &Arc<Self>,
-        journal: &str,
-        part: u128,
-        at: u64,
-    ) -> Result<u64, StoreError> {
+    fn writers(&self, journal: &str) -> Result<usize, StoreError> {
+        Ok(self.progress(journal)?.len())
+    }
+
+    fn time_of(&self, journal: &str, part: u128, at: u64) -> Result<u64, StoreError> {
         let args = vec![Arg::text(text(journal)), Arg::text(name_of(part)), Arg::number(at)];
         Ok(self.ask(TIME_OF, args)?.first().map_or(0, |row| number(row, 0)))
     }
 
-    pub(super) fn read_lacking(
-        self: &Arc<Self>,
+    fn lacking(
+        &self,
         journal: &str,
-        (behind, until): (&HashMap<u128, u64>, &HashMap<u128, u64>),
+        behind: &HashMap<u128, u64>,
+        until: &HashMap<u128, u64>,
         most: usize,
     ) -> Result<Vec<Passed>, StoreError> {
         let behind = |part| behind.get(part).copied().unwrap_or(0);

@@ -12,6 +12,7 @@ use super::batch::text;
 use super::link::{Arg, number};
 use super::reading::plain;
 use crate::store::Journals;
+use crate::store::backend::JournalCache;
 
 /// Wakes followers when others have written, until the store is closed.
 pub(super) async fn run(
@@ -47,7 +48,7 @@ impl Shared {
     /// has lost some: others may be in their places.
     async fn look_for_records(&self, journals: &[Arc<str>]) -> bool {
         let before: HashMap<_, _> =
-            journals.iter().map(|journal| (&**journal, self.known.last(journal))).collect();
+            journals.iter().map(|journal| (&**journal, self.last(journal))).collect();
         // Whoever reads or writes says what is wrong.
         let rows = self.rows(LASTS, vec![names(journals)]).await.unwrap_or_default();
         let mut is_new = false;

@@ -5,17 +5,16 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use redb::{
     Key, ReadOnlyTable, ReadTransaction, ReadableTable, TableDefinition, TableError, Value,
 };
 
-use super::schema::{Failure, Tables, number_of};
+use super::schema::Failure;
 use super::writer::{Open, Writer};
 use crate::codec::Bytes;
 use crate::store::clock::present;
-use crate::store::{Aside, Record, Step, StoreError};
+use crate::store::{Record, Step};
 
 /// Journal, follower and number of a record.
 type Place = (u32, &'static str, u64);
@@ -119,114 +118,6 @@ impl Writer {
             None => table.remove(key)?,
         };
         Ok(())
-    }
-}
-
-impl Tables {
-    /// Returns the first records of a journal that were set aside, for one follower or for all, up
-    /// to a number of them and of bytes, but one at least.
-    pub(crate) fn aside(
-        &self,
-        journal: &str,
-        follower: Option<&str>,
-        most: (usize, usize),
-    ) -> Result<Vec<Aside>, StoreError> {
-        let all: Vec<Aside> = self.with(|database| {
-            let read = database.begin_read()?;
-            let (journal, table) = (number_of(&read, journal)?, optional(&read, ASIDE)?);
-            let Some((journal, table)) = journal.zip(table) else { return Ok(Vec::new()) };
-            let (mut all, mut bytes) = (Vec::new(), 0);
-            let first = (journal, follower.unwrap_or_default(), 0);
-            for entry in table.range(first..(journal + 1, "", 0))? {
-                let (place, value) = entry?;
-                let ((_, whose, number), (at, why, format, time, message)) =
-                    (place.value(), value.value());
-                bytes += message.len();
-                let is_others = follower.is_some_and(|it| it != whose);
-                if is_others || all.len() >= most.0 || (!all.is_empty() && bytes > most.1) {
-                    break;
-                }
-                let record = Record { number, time, format, message: Bytes(message.to_vec()) };
-                let (follower, why) = (whose.to_owned(), why.to_owned());
-                all.push(Aside { follower, at, why, record });
-            }
-            Ok(all)
-        })?;
-        // Who shows them asks for the names, and may not wait then.
-        all.iter().for_each(|aside| drop(self.format(aside.record.format)));
-        Ok(all)
-    }
-
-    /// Counts the records that were set aside for a follower, but no more than `most`.
-    #[cfg(feature = "admin")]
-    pub(crate) fn count_aside(
-        &self,
-        journal: &str,
-        follower: &str,
-        most: usize,
-    ) -> Result<usize, StoreError> {
-        self.with(|database| {
-            let read = database.begin_read()?;
-            let (journal, table) = (number_of(&read, journal)?, optional(&read, ASIDE)?);
-            let Some((journal, table)) = journal.zip(table) else { return Ok(0) };
-            let places = (journal, follower, 0)..=(journal, follower, u64::MAX);
-            Ok(table.range(places)?.take(most).count())
-        })
-    }
-
-    /// Returns the next record that a follower is to try again.
-    pub(crate) fn asked(
-        &self,
-        journal: &str,
-        follower: &str,
-        but: &[u64],
-    ) -> Result<Option<Record>, StoreError> {
-        let record = self.with(|database| {
-            let read = database.begin_read()?;
-            let Some(journal) = number_of(&read, journal)? else { return Ok(None) };
-            let (aside, asked) = (optional(&read, ASIDE)?, optional(&read, ASKED)?);
-            let Some((aside, asked)) = aside.zip(asked) else { return Ok(None) };
-            let places = (journal, follower, 0)..=(journal, follower, u64::MAX);
-            let mut numbers = asked.range(places)?.map(|place| place.map(|it| it.0.value().2));
-            let next = numbers.find(|number| !number.as_ref().is_ok_and(|it| but.contains(it)));
-            let Some(number) = next.transpose()? else { return Ok(None) };
-            Ok(aside.get((journal, follower, number))?.map(|value| {
-                let (_, _, format, time, message) = value.value();
-                Record { number, time, format, message: Bytes(message.to_vec()) }
-            }))
-        })?;
-        // Who gets it asks for the name, and may not wait then.
-        record.iter().for_each(|record| drop(self.format(record.format)));
-        Ok(record)
-    }
-
-    /// Counts the records that a follower is to try again.
-    pub(crate) fn count_asked(&self, journal: &str, follower: &str) -> Result<u64, StoreError> {
-        self.with(|database| {
-            let read = database.begin_read()?;
-            let (journal, table) = (number_of(&read, journal)?, optional(&read, ASKED)?);
-            let Some((journal, table)) = journal.zip(table) else { return Ok(0) };
-            Ok(table.range((journal, follower, 0)..=(journal, follower, u64::MAX))?.count() as u64)
-        })
-    }
-
-    /// Returns a number that grows whenever something is to be tried again.
-    pub(crate) fn asked_times(&self) -> u64 {
-        self.asked_times.load(Ordering::Acquire)
-    }
-
-    /// Returns the record up to which a receiver has all, and those that it lacks all the same.
-    pub(crate) fn done(
-        &self,
-        journal: &str,
-        receiver: &str,
-    ) -> Result<(u64, Vec<u64>), StoreError> {
-        self.with(|database| {
-            let read = database.begin_read()?;
-            let (journal, table) = (number_of(&read, journal)?, optional(&read, DONE)?);
-            let Some((journal, table)) = journal.zip(table) else { return Ok((0, Vec::new())) };
-            Ok(table.get((journal, receiver))?.map(|done| done.value()).unwrap_or_default())
-        })
     }
 }
 

@@ -49,7 +49,7 @@ impl Store {
 
 impl Tables {
     /// Writes a copy into a new file, as long as somebody wants it.
-    pub(in crate::store) fn back_up(
+    pub(super) fn write_backup(
         &self,
         to: &Path,
         is_wanted: &dyn Fn() -> bool,

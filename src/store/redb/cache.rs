@@ -1,11 +1,10 @@
 //! What a store says without a look at its file, so that nobody waits for the disk to hear it.
 
 use std::collections::HashMap;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{ReadTransaction, ReadableTable};
 
 use super::aside::optional;
@@ -16,7 +15,8 @@ use super::schema::{
     number_of,
 };
 use super::schema_hashes::read_format;
-use crate::store::{Behind, Position, Step, snapshot_follower};
+use crate::store::backend::{JournalCache, JournalInfo};
+use crate::store::{Position, Step, snapshot_follower};
 
 /// What the tables had when the file was opened, and what was written since.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ pub(super) struct Known(RwLock<Contents>);
 
 #[derive(Debug, Default)]
 pub(super) struct Contents {
-    pub(super) journals: HashMap<Arc<str>, Journal>,
+    pub(super) journals: HashMap<Arc<str>, JournalInfo>,
     pub(super) formats: HashMap<u16, Arc<str>>,
     /// What actors here have handled of what they follow.
     pub(super) handled: HashMap<Arc<str>, Position>,
@@ -32,20 +32,6 @@ pub(super) struct Contents {
     pub(super) exact: HashMap<Arc<str>, bool>,
     /// How many [changes](CHANGES) there were.
     pub(super) changes: u64,
-}
-
-/// A journal that has records.
-#[derive(Debug)]
-pub(super) struct Journal {
-    /// The first record that is there.
-    pub(super) first: u64,
-    pub(super) last: u64,
-    /// The time of that one, which tells it from another one with its number.
-    time: u64,
-    /// That of its first record.
-    pub(super) format: Arc<str>,
-    /// The last record that each follower has confirmed.
-    pub(super) confirmed: HashMap<Arc<str>, u64>,
 }
 
 impl Known {
@@ -58,55 +44,13 @@ impl Known {
     }
 }
 
+impl JournalCache for Tables {
+    fn journal(&self, name: &str) -> Option<MappedRwLockReadGuard<'_, JournalInfo>> {
+        RwLockReadGuard::try_map(self.known.contents(), |contents| contents.journals.get(name)).ok()
+    }
+}
+
 impl Tables {
-    /// Returns the number of the last record; 0 if there is none.
-    pub(crate) fn last(&self, journal: &str) -> u64 {
-        self.known.contents().journals.get(journal).map_or(0, |journal| journal.last)
-    }
-
-    /// Returns the records that are there, by their numbers.
-    pub(crate) fn there(&self, journal: &str) -> RangeInclusive<u64> {
-        let there = |journal: &Journal| journal.first.min(journal.last + 1)..=journal.last;
-        self.known.contents().journals.get(journal).map_or(RangeInclusive::new(1, 0), there)
-    }
-
-    /// Returns the format of the first record, `codec:manifest`; none if there is none.
-    pub(crate) fn first_format(&self, journal: &str) -> Option<Arc<str>> {
-        Some(Arc::clone(&self.known.contents().journals.get(journal)?.format))
-    }
-
-    /// Returns the last record that a follower has confirmed; none if it never has.
-    pub(crate) fn confirmed(&self, journal: &str, follower: &str) -> Option<u64> {
-        self.known.contents().journals.get(journal)?.confirmed.get(follower).copied()
-    }
-
-    /// Returns the followers for which records of a journal are kept.
-    #[cfg(feature = "admin")]
-    pub(in crate::store) fn followers(&self, journal: &str) -> Vec<String> {
-        let contents = self.known.contents();
-        let followers =
-            contents.journals.get(journal).into_iter().flat_map(|it| it.confirmed.keys());
-        followers.map(ToString::to_string).collect()
-    }
-
-    /// Returns the followers of a journal for which records wait.
-    pub(in crate::store) fn behind(&self, name: &Arc<str>) -> Vec<Behind> {
-        let contents = self.known.contents();
-        let Some(journal) = contents.journals.get(name) else { return Vec::new() };
-        let behind = journal.confirmed.iter().filter(|(_, confirmed)| **confirmed < journal.last);
-        let whose = |(follower, confirmed): (&Arc<str>, &u64)| Behind {
-            journal: Arc::clone(name),
-            follower: Arc::clone(follower),
-            confirmed: *confirmed,
-        };
-        behind.map(whose).collect()
-    }
-
-    /// Returns what actors here have handled of journals that they follow, by key.
-    pub(crate) fn handled(&self) -> HashMap<Arc<str>, Position> {
-        self.known.contents().handled.clone()
-    }
-
     /// Notes what was written, where `last` gives number and time of a journal's last record.
     pub(super) fn note(&self, steps: &[Step], last: impl Fn(&str) -> Option<(u64, u64)>) {
         for step in steps {
@@ -167,7 +111,7 @@ impl Tables {
             (journal.last, journal.time) = last;
             return;
         }
-        let journal = self.with(|database| Journal::find(&database.begin_read()?, name));
+        let journal = self.with(|database| JournalInfo::find(&database.begin_read()?, name));
         // If it cannot be read, all of it will be when the file is opened again.
         if let Ok(Some(journal)) = journal {
             self.known.contents_mut().journals.insert(Arc::clone(name), journal);
@@ -193,7 +137,7 @@ impl Contents {
         read: &ReadTransaction,
     ) -> Result<bool, Failure> {
         let records = read.open_table(RECORDS)?;
-        for (name, Journal { last, time, .. }) in &before.journals {
+        for (name, JournalInfo { last, time, .. }) in &before.journals {
             let Some(number) = number_of(read, name)? else { return Ok(false) };
             let is_other =
                 records.get((number, *last))?.is_some_and(|it| time_of(it.value()) != *time);
@@ -211,7 +155,7 @@ impl Contents {
             Self { changes: changes.map_or(0, u64::from_le_bytes), ..Self::default() };
         for entry in read.open_table(JOURNALS)?.iter()? {
             let (name, about) = entry?;
-            contents.journals.insert(name.value().into(), Journal::read(read, about.value())?);
+            contents.journals.insert(name.value().into(), JournalInfo::read(read, about.value())?);
         }
         for entry in read.open_table(FORMATS)?.iter()? {
             let number = entry?.0.value();
@@ -240,7 +184,7 @@ impl Contents {
     }
 }
 
-impl Journal {
+impl JournalInfo {
     fn find(read: &ReadTransaction, name: &str) -> Result<Option<Self>, Failure> {
         let about = read.open_table(JOURNALS)?.get(name)?;
         about.map(|about| Self::read(read, about.value())).transpose()
@@ -258,7 +202,7 @@ impl Journal {
             confirmed.insert(key.value().1.into(), number.value());
         }
         let time = records.get((number, last))?.map_or(0, |record| time_of(record.value()));
-        Ok(Self { first, last, time, format: format.into(), confirmed })
+        Ok(Self { first, last, time, format: Some(format.into()), confirmed })
     }
 }
 

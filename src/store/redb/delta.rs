@@ -13,17 +13,17 @@ use std::collections::{BinaryHeap, HashMap};
 
 use redb::Range;
 
-use super::schema::{Failure, Head, Tables, check_next, corrupted};
+use super::schema::{Failure, Head, check_next, corrupted};
 use super::version_vector::{Run, View};
 use crate::codec::Bytes;
 use crate::store::delta::{PassedRecord, RecordId};
-use crate::store::{Passed, Progress, StoreError};
+use crate::store::{Passed, Progress};
 
 /// What another store is to get: of each part, the records behind one number and up to another.
 #[derive(Clone, Copy)]
-struct Wanted<'a> {
-    behind: &'a HashMap<u128, u64>,
-    until: &'a HashMap<u128, u64>,
+pub(super) struct Wanted<'a> {
+    pub(super) behind: &'a HashMap<u128, u64>,
+    pub(super) until: &'a HashMap<u128, u64>,
 }
 
 /// The records that are wanted, in the order of this journal, up to the first one that is not.
@@ -51,23 +51,8 @@ struct PartCursor {
     reached: RecordId,
 }
 
-impl Tables {
-    /// Returns what is behind some numbers, in the order of this journal, up to so many bytes, but
-    /// one record at least, and up to the numbers in `until`. Nothing that comes after a record
-    /// beyond them is returned, since its writer may have seen that one.
-    pub(crate) fn lacking(
-        &self,
-        journal: &str,
-        behind: &HashMap<u128, u64>,
-        until: &HashMap<u128, u64>,
-        most: usize,
-    ) -> Result<Vec<Passed>, StoreError> {
-        self.view(journal, Vec::new(), |view| view.lacking(Wanted { behind, until }, most))
-    }
-}
-
 impl View {
-    fn lacking(&self, wanted: Wanted<'_>, most: usize) -> Result<Vec<Passed>, Failure> {
+    pub(super) fn lacking(&self, wanted: Wanted<'_>, most: usize) -> Result<Vec<Passed>, Failure> {
         // Of a part that was split since, nobody knows what is lacking, and who has seen that.
         if self.progress().any(|(_, it)| wanted.has(it.part, it.last + 1)) {
             return Ok(Vec::new());

@@ -9,7 +9,6 @@
 //! from time to time, so a crash leaves some that are not exact. In a backup that is put back all
 //! are: what was done since is gone.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use redb::{Database, ReadableTable, Table, TableDefinition};
@@ -17,26 +16,11 @@ use redb::{Database, ReadableTable, Table, TableDefinition};
 use super::cache::Contents;
 use super::schema::{ABOUT, Failure, HANDLED, Tables};
 use super::writer::Open;
-use crate::store::{Position, StoreError, of_any_term};
+use crate::store::StoreError;
 
 pub(super) const EXACT: TableDefinition<'_, &str, bool> = TableDefinition::new("exact");
 
 impl Tables {
-    /// Returns the last record that each actor here has handled, by what it follows [in any
-    /// term](of_any_term); only where that is exact.
-    pub(crate) fn exact(&self) -> HashMap<String, u64> {
-        let contents = self.known.contents();
-        let mut latest = HashMap::<String, (u64, &Arc<str>, u64)>::new();
-        for (key, Position { last: (time, number), .. }) in &contents.handled {
-            let Some(place) = of_any_term(key) else { continue };
-            let last = latest.entry(place).or_insert((*time, key, *number));
-            *last = (*last).max((*time, key, *number));
-        }
-        let is_exact = |key: &Arc<str>| contents.exact.get(key) == Some(&true);
-        let exact = latest.into_iter().filter(|(_, (_, key, _))| is_exact(key));
-        exact.map(|(place, (_, _, number))| (place, number)).collect()
-    }
-
     /// Has the next one who opens this store know that it is a backup which was put back.
     pub(super) fn mark_as_backup(&self) -> Result<(), StoreError> {
         self.write(|database| {
@@ -112,6 +96,7 @@ mod tests {
     use super::super::copying::add;
     use super::super::writer::Writer;
     use super::*;
+    use crate::store::backend::OffsetStorage;
     use crate::store::{Step, Write};
 
     #[test]

@@ -62,6 +62,7 @@ pub(super) mod tests {
     use super::super::cache::Contents;
     use super::super::schema::Tables;
     use super::*;
+    use crate::store::backend::OffsetStorage;
     use crate::store::{Step, Write};
 
     /// How many positions [`too_many`] has beyond the room of their actor.

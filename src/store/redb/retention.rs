@@ -169,6 +169,7 @@ const TIDY_EVERY: (u64, u64) = (1_024, 1 << 20);
 mod tests {
     use super::super::schema::Tables;
     use super::*;
+    use crate::store::backend::LogStorage;
 
     #[test]
     fn a_quiet_journal_loses_what_is_no_longer_kept() {

@@ -26,7 +26,7 @@
 
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -37,9 +37,9 @@ use super::cache::Known;
 use super::io::disk::{Disk, is_full};
 use super::io::mount::Mount;
 use super::recovery::State;
-use super::schema_hashes::{SNAPSHOT_SCHEMAS, Value, read_format};
+use crate::store::StoreError;
+use crate::store::backend::Backend;
 use crate::store::health::Health;
-use crate::store::{Snapshot, StoreError, Stored};
 
 /// The tables of an open store.
 pub(crate) struct Tables {
@@ -91,94 +91,6 @@ pub(super) const SNAPSHOTS: TableDefinition<'_, (u32, &str), (u64, &[u8])> =
     TableDefinition::new("snapshots");
 
 impl Tables {
-    /// Reads records behind `after`, up to a number of them and of bytes, but one at least.
-    pub(crate) fn read(
-        &self,
-        journal: &str,
-        after: u64,
-        most: (usize, usize),
-    ) -> Result<Vec<Stored>, StoreError> {
-        // Before the read begins, so that it has this one.
-        let last = self.last(journal);
-        let records = self.with(|database| {
-            let read = database.begin_read()?;
-            let Some(journal) = number_of(&read, journal)? else { return Ok(Vec::new()) };
-            let table = read.open_table(RECORDS)?;
-            let (mut records, mut bytes, mut before) = (Vec::new(), 0, after);
-            for record in table.range((journal, after.saturating_add(1))..=(journal, u64::MAX))? {
-                let (key, value) = record?;
-                let (_, number) = key.value();
-                check_next(&table, (journal, before), number)?;
-                before = number;
-                let Some((head, message)) = Head::of(value.value()) else {
-                    return Err(corrupted(format!("record {number} is too short")));
-                };
-                bytes += message.len();
-                if !records.is_empty() && bytes > most.1 {
-                    return Ok(records);
-                }
-                records.push(Stored {
-                    number,
-                    time: head.time,
-                    written: head.written,
-                    format: head.format,
-                    message: message.to_vec(),
-                });
-                if records.len() >= most.0 {
-                    return Ok(records);
-                }
-            }
-            if before < last { Err(missing(before)) } else { Ok(records) }
-        })?;
-        for records in records.chunk_by(|one, next| one.format == next.format) {
-            // Who gets them asks for the names, and may not wait then. An error comes again there.
-            drop(self.format(records[0].format));
-        }
-        Ok(records)
-    }
-
-    /// Returns the number of the first record that is there; 1 if there is none.
-    pub(crate) fn first(&self, journal: &str) -> Result<u64, StoreError> {
-        self.with(|database| {
-            let read = database.begin_read()?;
-            let Some(journal) = number_of(&read, journal)? else { return Ok(1) };
-            let records = read.open_table(RECORDS)?;
-            let first = records.range((journal, 0)..=(journal, u64::MAX))?.next().transpose()?;
-            Ok(first.map_or(1, |(key, _)| key.value().1))
-        })
-    }
-
-    /// Returns the name of a format, `codec:manifest`; without a look at the disk, if records of it
-    /// were read.
-    pub(crate) fn format(&self, number: u16) -> Result<Arc<str>, StoreError> {
-        if let Some(name) = self.known.contents().formats.get(&number) {
-            return Ok(Arc::clone(name));
-        }
-        let name: Arc<str> = self.with(|database| {
-            let missing = || corrupted(format!("there is no format {number}"));
-            Ok(read_format(&database.begin_read()?, number)?.ok_or_else(missing)?.into())
-        })?;
-        self.known.contents_mut().formats.insert(number, Arc::clone(&name));
-        Ok(name)
-    }
-
-    /// Returns a state that was folded, and the last record that it has; none if it was never kept.
-    pub(crate) fn snapshot(
-        &self,
-        journal: &str,
-        name: &str,
-    ) -> Result<Option<Snapshot>, StoreError> {
-        self.with(|database| {
-            let read = database.begin_read()?;
-            let Some(id) = number_of(&read, journal)? else { return Ok(None) };
-            let Some(entry) = read.open_table(SNAPSHOTS)?.get((id, name))? else { return Ok(None) };
-            let (number, bytes) = entry.value();
-            let value = Value { key: (journal, name), header: &number.to_le_bytes(), bytes };
-            let format = value.annotation(&read, SNAPSHOT_SCHEMAS)?.unwrap_or_default();
-            Ok(Some(Snapshot { number, format, state: bytes.to_vec() }))
-        })
-    }
-
     /// Says what the database has reported.
     pub(super) fn error(&self, error: impl Into<Failure>) -> StoreError {
         match *error.into().0 {
@@ -207,12 +119,34 @@ impl Tables {
         StoreError::Damaged { path: self.path(), why: why.to_owned() }
     }
 
-    pub(in crate::store) fn error_of(&self, why: &str) -> StoreError {
+    pub(super) fn error_of(&self, why: &str) -> StoreError {
         StoreError::File { path: self.path(), why: why.to_owned() }
     }
 
     pub(super) fn path(&self) -> PathBuf {
         self.path.clone().unwrap_or_default()
+    }
+}
+
+impl Backend for Tables {
+    fn id(&self) -> u128 {
+        self.id
+    }
+
+    fn health(&self) -> &Health {
+        &self.health
+    }
+
+    fn error_of(&self, why: &str) -> StoreError {
+        Tables::error_of(self, why)
+    }
+
+    fn back_up(&self, to: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(), StoreError> {
+        self.write_backup(to, is_wanted)
+    }
+
+    fn local(&self) -> Option<&Tables> {
+        Some(self)
     }
 }
 
@@ -277,7 +211,7 @@ pub(super) fn check_next(
     if is_in_order { Ok(()) } else { Err(missing(before)) }
 }
 
-fn missing(before: u64) -> Failure {
+pub(super) fn missing(before: u64) -> Failure {
     corrupted(format!("the record behind {before} is missing"))
 }
 

@@ -12,10 +12,8 @@ use std::sync::Arc;
 
 use redb::{ReadableTable, TableDefinition};
 
-use super::aside::optional;
-use super::schema::{Failure, Tables, number_of};
+use super::schema::Failure;
 use super::writer::{Open, Writer};
-use crate::store::StoreError;
 
 pub(super) const SKIPPED: TableDefinition<'_, (u32, &str), (u64, u64)> =
     TableDefinition::new("skipped");
@@ -53,18 +51,5 @@ impl Writer {
         let next = open.records.range(behind)?.next().transpose()?;
         let next = next.map_or(u64::MAX, |(key, _)| key.value().1);
         self.discard(open, (journal, follower), &(next..=u64::MAX)).map(drop)
-    }
-}
-
-impl Tables {
-    /// Returns the last record that a follower has handled before it went on without some, and the
-    /// last one of these; 0 if there were none.
-    pub(crate) fn skipped(&self, journal: &str, follower: &str) -> Result<(u64, u64), StoreError> {
-        self.with(|database| {
-            let read = database.begin_read()?;
-            let (journal, table) = (number_of(&read, journal)?, optional(&read, SKIPPED)?);
-            let Some((journal, table)) = journal.zip(table) else { return Ok((0, 0)) };
-            Ok(table.get((journal, follower))?.map(|it| it.value()).unwrap_or_default())
-        })
     }
 }

@@ -14,28 +14,10 @@ use std::io;
 
 use redb::{ReadableTable, TableDefinition};
 
-use super::aside::optional;
-use super::schema::{Failure, Tables, number_of};
+use super::schema::Failure;
 use super::writer::{Open, Tail, Writer};
-use crate::store::{StoreError, Term};
 
 pub(super) const TERMS: TableDefinition<'_, (u32, u64), u128> = TableDefinition::new("terms");
-
-impl Tables {
-    /// Returns the term of a record.
-    pub(crate) fn term(&self, journal: &str, number: u64) -> Result<Term, StoreError> {
-        self.with(|database| {
-            let before = Term { id: self.id, ..Term::default() };
-            let read = database.begin_read()?;
-            let Some(journal) = number_of(&read, journal)? else { return Ok(before) };
-            let Some(terms) = optional(&read, TERMS)? else { return Ok(before) };
-            let own = terms.range((journal, 0)..=(journal, number))?.next_back().transpose()?;
-            let next = terms.range((journal, number + 1)..=(journal, u64::MAX))?.next();
-            let (first, id) = own.map_or((0, self.id), |(key, id)| (key.value().1, id.value()));
-            Ok(Term { id, first, until: next.transpose()?.map(|(key, _)| key.value().1) })
-        })
-    }
-}
 
 impl Writer {
     /// Notes that all records behind the last one are of this run.

@@ -11,13 +11,15 @@
 //!
 //! All records behind those in `runs` are the store's own, so that an append has nothing to note.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use redb::{Database, ReadOnlyTable, ReadableTable, TableDefinition};
 
+use super::delta::Wanted;
 use super::schema::{Failure, Head, RECORDS, Tables, number_of};
+use crate::store::backend::SyncStorage;
 use crate::store::delta::RecordId;
-use crate::store::{Progress, StoreError};
+use crate::store::{Passed, Progress, StoreError};
 
 /// What `parts` says of a part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,33 +56,37 @@ pub(super) const PARTS: TableDefinition<'_, (u32, u32), (u128, u64, u64, u64)> =
 pub(super) const RUNS: TableDefinition<'_, (u32, u32, u64), (u64, u64, u64)> =
     TableDefinition::new("runs");
 
-impl Tables {
-    /// Returns how far the store has the part of each writer.
-    pub(crate) fn progress(&self, journal: &str) -> Result<Vec<Progress>, StoreError> {
+impl SyncStorage for Tables {
+    fn progress(&self, journal: &str) -> Result<Vec<Progress>, StoreError> {
         self.view(journal, Vec::new(), |view| {
             Ok(view.progress().map(|(_, progress)| progress).collect())
         })
     }
 
-    /// Returns how many parts there are.
-    pub(crate) fn writers(&self, journal: &str) -> Result<usize, StoreError> {
+    fn writers(&self, journal: &str) -> Result<usize, StoreError> {
         self.view(journal, 0, |view| Ok(view.parts.len()))
     }
 
-    /// Returns the time of a record by its number in its part; 0 if it is not there.
-    pub(crate) fn time_of(
-        &self,
-        journal: &str,
-        part: u128,
-        number: u64,
-    ) -> Result<u64, StoreError> {
+    fn time_of(&self, journal: &str, part: u128, number: u64) -> Result<u64, StoreError> {
         self.view(journal, 0, |view| {
             let index = view.parts.iter().find(|(_, it)| it.id == part).map(|(index, _)| *index);
             index.map_or(Ok(0), |index| view.time_of(index, number))
         })
     }
 
-    pub(super) fn view<T>(
+    fn lacking(
+        &self,
+        journal: &str,
+        behind: &HashMap<u128, u64>,
+        until: &HashMap<u128, u64>,
+        most: usize,
+    ) -> Result<Vec<Passed>, StoreError> {
+        self.view(journal, Vec::new(), |view| view.lacking(Wanted { behind, until }, most))
+    }
+}
+
+impl Tables {
+    fn view<T>(
         &self,
         journal: &str,
         without: T,

@@ -7,6 +7,7 @@ use std::{fs, thread};
 
 use super::{Desk, Double};
 use crate::codec::Bytes;
+use crate::store::backend::{Backend, JournalCache};
 use crate::store::redb::checking::Image;
 use crate::store::redb::copying::{add, lacking};
 use crate::store::redb::schema::Tables;

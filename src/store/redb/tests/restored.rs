@@ -9,6 +9,7 @@ use tracing_subscriber::layer::SubscriberExt;
 
 use crate::Node;
 use crate::node::{Context, RemoteRef};
+use crate::store::backend::LogStorage;
 use crate::store::clock::testing::set_ahead;
 use crate::store::health::tests::Levels;
 use crate::store::redb::schema::Tables;
