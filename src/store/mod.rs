@@ -171,18 +171,7 @@ impl Store {
             .name("tellwire-store".to_owned())
             .spawn(move || self::redb::run_writer(&at, used, gathered, commits));
         // Without a thread, each write is refused like one to a closed store.
-        let (writes, writer) = (Some(writes), writer.ok());
-        let readers = Arc::new(Semaphore::new(MAX_THREADS));
-        Self(Arc::new(Inner {
-            tables,
-            writes,
-            writer,
-            committed,
-            journals,
-            readers,
-            #[cfg(feature = "testkit")]
-            simulation: None,
-        }))
+        Self(Arc::new(Inner::new(tables, Some(writes), writer.ok(), committed, journals)))
     }
 
     /// Returns leases that all nodes can ask for which use the same database, for
@@ -332,6 +321,27 @@ impl WeakStore {
     /// Returns whether it is open, and another one.
     pub(crate) fn is_other(&self, store: &Store) -> bool {
         self.0.strong_count() > 0 && !self.0.ptr_eq(&Arc::downgrade(&store.0))
+    }
+}
+
+impl Inner {
+    fn new(
+        tables: Arc<dyn Backend>,
+        writes: Option<mpsc::Sender<Write>>,
+        writer: Option<JoinHandle<()>>,
+        committed: watch::Receiver<u64>,
+        journals: Arc<Journals>,
+    ) -> Self {
+        Self {
+            tables,
+            writes,
+            writer,
+            committed,
+            journals,
+            readers: Arc::new(Semaphore::new(MAX_THREADS)),
+            #[cfg(feature = "testkit")]
+            simulation: None,
+        }
     }
 }
 

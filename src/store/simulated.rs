@@ -24,15 +24,16 @@ pub(super) struct Simulation {
 impl Store {
     /// Returns a store with the same contents, which is reached through `link`.
     pub(crate) fn behind(&self, link: Arc<dyn SimulatedLink>) -> Self {
-        Self(Arc::new(Inner {
-            tables: Arc::clone(&self.0.tables),
-            writes: self.0.writes.clone(),
-            writer: None,
-            committed: self.0.committed.clone(),
-            journals: Arc::clone(&self.0.journals),
-            readers: Arc::new(tokio::sync::Semaphore::new(super::MAX_THREADS)),
-            simulation: Some(Simulation { link, _server: self.clone() }),
-        }))
+        let Inner { tables, writes, committed, journals, .. } = &*self.0;
+        let mut inner = Inner::new(
+            Arc::clone(tables),
+            writes.clone(),
+            None,
+            committed.clone(),
+            Arc::clone(journals),
+        );
+        inner.simulation = Some(Simulation { link, _server: self.clone() });
+        Self(Arc::new(inner))
     }
 
     /// Crosses the simulated link, if there is one.

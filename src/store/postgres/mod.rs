@@ -140,18 +140,7 @@ impl Store {
             tracing::warn!(store = failed.name, "{warning}");
         }
         let tables = Arc::new(shared);
-        let (writes, writer) = (Some(writes), Some(writer));
-        let readers = Arc::new(Semaphore::new(super::MAX_THREADS));
-        Ok(Self(Arc::new(Inner {
-            tables,
-            writes,
-            writer,
-            committed,
-            journals,
-            readers,
-            #[cfg(feature = "testkit")]
-            simulation: None,
-        })))
+        Ok(Self(Arc::new(Inner::new(tables, Some(writes), Some(writer), committed, journals))))
     }
 }
 
