@@ -6,6 +6,7 @@
 use std::hint::spin_loop;
 use std::sync::Arc;
 use std::time::Instant;
+use std::{io, thread};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -31,6 +32,24 @@ impl Store {
         let permit = Arc::clone(&self.0.readers).acquire_owned().await.ok()?;
         Some(ReadPermit { requested, _permit: permit })
     }
+
+    /// Runs `work` on a new thread, so that the caller needs no node. The second argument of `work`
+    /// returns whether the caller is still waiting. Returns `None` if `work` panics.
+    pub(crate) async fn on_own_thread<T: Send + 'static>(
+        &self,
+        name: &str,
+        work: impl FnOnce(&Store, &dyn Fn() -> bool) -> T + Send + 'static,
+    ) -> io::Result<Option<T>> {
+        let (done, result) = oneshot::channel();
+        let store = self.clone();
+        thread::Builder::new().name(name.to_owned()).spawn(move || {
+            let output = work(&store, &|| !done.is_closed());
+            // The caller may close the store and open it again as soon as it has the result.
+            drop(store);
+            drop(done.send(output));
+        })?;
+        Ok(from_thread(result).await)
+    }
 }
 
 impl ReadPermit {
@@ -51,7 +70,7 @@ pub(super) fn requested() -> Instant {
 ///
 /// When tokio's clock is paused, it jumps to the next timer as soon as the runtime is idle. A
 /// blocking task prevents that jump, so in that case the wait runs in one.
-pub(crate) async fn from_thread<T: Send + 'static>(sent: oneshot::Receiver<T>) -> Option<T> {
+pub(super) async fn from_thread<T: Send + 'static>(sent: oneshot::Receiver<T>) -> Option<T> {
     if !is_paused() {
         return sent.await.ok();
     }

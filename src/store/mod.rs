@@ -36,8 +36,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use self::backend::Backend;
 pub(crate) use self::backend::Behind;
-use self::blocking::MAX_THREADS;
-pub(crate) use self::blocking::from_thread;
+use self::blocking::{MAX_THREADS, from_thread};
 pub(crate) use self::delta::{Passed, Progress, begin_of, part_of};
 pub(crate) use self::entities::{KeptState, Version, slot_of};
 pub(crate) use self::journals::{Feeding, Hold, Journals, OpenJournal};
@@ -172,6 +171,28 @@ impl Store {
             .spawn(move || self::redb::run_writer(&at, used, gathered, commits));
         // Without a thread, each write is refused like one to a closed store.
         Self(Arc::new(Inner::new(tables, Some(writes), writer.ok(), committed, journals)))
+    }
+
+    /// Writes a copy of the store into a new file, while the store is in use: a backup.
+    ///
+    /// It has all that was acknowledged before the call, and is a store like any other. Only its
+    /// owner can read it. The name is there as soon as all of the copy is on its disk. If the
+    /// future is dropped before, there is none.
+    ///
+    /// # Errors
+    /// [`StoreError`] says why there is no copy: [`Damaged`](StoreError::Damaged) if the store is,
+    /// which is checked first. A file that is there already stays as it is.
+    #[doc(alias = "backup")]
+    #[doc(alias = "copy")]
+    pub async fn back_up(&self, to: impl AsRef<Path>) -> Result<(), StoreError> {
+        let to = to.as_ref().to_owned();
+        let path = to.clone();
+        let copied = self.on_own_thread("tellwire-backup", move |store, is_wanted| {
+            store.tables().back_up(&path, is_wanted)
+        });
+        let failed = |why: &str| StoreError::File { path: to.clone(), why: why.to_owned() };
+        let copied = copied.await.map_err(|error| failed(&error.to_string()))?;
+        copied.unwrap_or_else(|| Err(failed("the thread that writes it has ended")))
     }
 
     /// Returns leases that all nodes can ask for which use the same database, for

@@ -1,14 +1,11 @@
 //! Inspecting, replacing and deleting the stored state of an entity, for operators.
 
 use std::sync::Arc;
-use std::thread;
-
-use tokio::sync::oneshot;
 
 use super::JournalError;
 use crate::codec::{RemoteMessage, encode};
 use crate::format;
-use crate::store::{KeptState, Store, StoreError, Version, from_thread};
+use crate::store::{KeptState, Store, StoreError, Version};
 
 /// The stored state of one entity, as [`Store::entity_state`] read it.
 ///
@@ -70,19 +67,12 @@ impl Store {
         kind: Arc<str>,
         key: Arc<str>,
     ) -> Result<Option<KeptState>, StoreError> {
-        let (done, result) = oneshot::channel();
-        let store = self.clone();
-        let read = move || {
-            let state =
-                store.tables().local().map_or(Ok(None), |tables| tables.entity(&kind, &key));
-            // The caller may close the store and open it again as soon as it has the result.
-            drop(store);
-            drop(done.send(state));
-        };
+        let read = self.on_own_thread("tellwire-read", move |store, _| {
+            store.tables().local().map_or(Ok(None), |tables| tables.entity(&kind, &key))
+        });
         let failed = |reason: &str| self.tables().error_of(reason);
-        let thread = thread::Builder::new().name("tellwire-read".to_owned()).spawn(read);
-        thread.map_err(|error| failed(&error.to_string()))?;
-        from_thread(result).await.unwrap_or_else(|| Err(failed("the read was interrupted")))
+        let state = read.await.map_err(|error| failed(&error.to_string()))?;
+        state.unwrap_or_else(|| Err(failed("the read was interrupted")))
     }
 }
 

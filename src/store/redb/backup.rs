@@ -4,48 +4,16 @@ use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, mem, thread};
+use std::{fs, mem};
 
 use redb::{DatabaseError, ReadTransaction};
-use tokio::sync::oneshot;
 
 use super::copying::{add, lacking};
 use super::io::disk::{Disk, keep_name, with_end};
 use super::recovery::State;
 use super::schema::Tables;
 use crate::files::private;
-use crate::store::{Store, StoreError, from_thread};
-
-impl Store {
-    /// Writes a copy of the store into a new file, while the store is in use: a backup.
-    ///
-    /// It has all that was acknowledged before the call, and is a store like any other. Only its
-    /// owner can read it. The name is there as soon as all of the copy is on its disk. If the
-    /// future is dropped before, there is none.
-    ///
-    /// # Errors
-    /// [`StoreError`] says why there is no copy: [`Damaged`](StoreError::Damaged) if the store is,
-    /// which is checked first. A file that is there already stays as it is.
-    #[doc(alias = "backup")]
-    #[doc(alias = "copy")]
-    pub async fn back_up(&self, to: impl AsRef<Path>) -> Result<(), StoreError> {
-        let to = to.as_ref().to_owned();
-        let (done, ended) = oneshot::channel();
-        let (store, path) = (self.clone(), to.clone());
-        let copy = move || {
-            let copied = store.tables().back_up(&path, &|| !done.is_closed());
-            // Who is told may want to open the store again.
-            drop(store);
-            drop(done.send(copied));
-        };
-        let thread = thread::Builder::new().name("tellwire-backup".to_owned()).spawn(copy);
-        let failed = |why: &str| StoreError::File { path: to.clone(), why: why.to_owned() };
-        thread.map_err(|error| failed(&error.to_string()))?;
-        from_thread(ended)
-            .await
-            .unwrap_or_else(|| Err(failed("the thread that writes it has ended")))
-    }
-}
+use crate::store::StoreError;
 
 impl Tables {
     /// Writes a copy into a new file, as long as somebody wants it.
