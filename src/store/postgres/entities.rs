@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tokio_postgres::Row;
 
 use super::batch::text;
-use super::link::{Arg, Failure};
+use super::link::Arg;
 use super::reading::plain;
 use super::target::TO_ANSWER;
 use super::{OUTAGE_TIMEOUT, Shared};
@@ -96,7 +96,7 @@ pub(super) async fn run<R: Request>(shared: Arc<Shared>) {
                 limit = (2 * limit).min(R::MAX_BATCH);
             }
             // Each caller has its own timeout.
-            Err(Failure::Lost(_)) => {}
+            Err(failure) if failure.is_transient() => {}
             // The server may object to a single request, such as a key that its encoding cannot
             // represent. Halve the batch until that request fails alone.
             Err(_) if batch.len() > 1 => limit = batch.len() / 2,

@@ -21,13 +21,17 @@ pub(super) struct Link {
     tls: Connector,
 }
 
-/// Why a call has failed.
+/// Why a call has failed. The strings are displayed, and never inspected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// It may be done all the same, and the same call may succeed later.
+    /// The call may have taken effect anyway, and a retry may succeed.
     Lost(String),
-    /// The server will not do it.
+    /// Like [`Self::Lost`], because the answer was not complete within this time.
+    TimedOut(Duration),
+    /// The server has rejected the call, and would reject a retry.
     Refused(String),
+    /// Like [`Self::Refused`], because the user lacks a privilege that other calls may not need.
+    Denied(String),
 }
 
 /// A parameter with its type, so that the server need not be asked for that.
@@ -68,6 +72,8 @@ fn classify(code: &SqlState, reason: String) -> Failure {
     let transient = ["08", "25", "40", "53", "55", "57"];
     if transient.iter().any(|class| code.code().starts_with(class)) {
         Failure::Lost(reason)
+    } else if *code == SqlState::INSUFFICIENT_PRIVILEGE {
+        Failure::Denied(reason)
     } else {
         Failure::Refused(reason)
     }
@@ -152,7 +158,7 @@ impl Link {
         call: (&str, &[Arg]),
     ) -> Result<Vec<Row>, Failure> {
         let rows = self.commit_within(target, time, call).await;
-        if rows.as_ref().is_err_and(|why| *why == Failure::silence(time)) {
+        if rows.as_ref().is_err_and(|why| *why == Failure::TimedOut(time)) {
             let token = self.client.cancel_token();
             drop(timeout(TO_CANCEL, token.cancel_query(self.tls.clone())).await);
         }
@@ -170,7 +176,7 @@ impl Link {
         let args: Vec<_> = args.iter().map(|Arg(value, of)| (&**value as _, of.clone())).collect();
         match timeout(time, self.client.query_typed(sql, &args)).await {
             Ok(rows) => self.notices.check().and(rows.map_err(|error| target.failure(&error))),
-            Err(_) => Err(Failure::silence(time)),
+            Err(_) => Err(Failure::TimedOut(time)),
         }
     }
 
@@ -178,7 +184,7 @@ impl Link {
     pub(super) async fn run(&self, target: &Target, sql: &str) -> Result<(), Failure> {
         match timeout(TO_ANSWER, self.client.batch_execute(sql)).await {
             Ok(done) => done.map_err(|error| target.failure(&error)),
-            Err(_) => Err(Failure::silence(TO_ANSWER)),
+            Err(_) => Err(Failure::TimedOut(TO_ANSWER)),
         }
     }
 }
@@ -191,19 +197,15 @@ impl Drop for Link {
 }
 
 impl Failure {
-    /// Returns whether the user lacks a right, which other calls may not need.
-    pub(super) fn is_about_rights(&self) -> bool {
-        matches!(self, Self::Refused(why) if why.contains("needs `GRANT"))
+    /// Returns whether a retry of the same call may succeed.
+    pub(super) fn is_transient(&self) -> bool {
+        matches!(self, Self::Lost(_) | Self::TimedOut(_))
     }
 
-    /// The server has not answered, or not to the end, within this time.
-    pub(super) fn silence(time: Duration) -> Self {
-        Self::Lost(format!("no answer within {time:?}"))
-    }
-
-    pub(super) fn why(&self) -> &str {
+    pub(super) fn why(&self) -> String {
         match self {
-            Self::Lost(why) | Self::Refused(why) => why,
+            Self::Lost(why) | Self::Refused(why) | Self::Denied(why) => why.clone(),
+            Self::TimedOut(time) => format!("no answer within {time:?}"),
         }
     }
 }

@@ -222,7 +222,7 @@ impl Shared {
             self.note_read(rows.as_ref().err());
             let left = deadline.saturating_duration_since(Instant::now());
             match rows {
-                Err(lost @ Failure::Lost(_)) if !left.is_zero() => failure = lost,
+                Err(lost) if lost.is_transient() && !left.is_zero() => failure = lost,
                 rows => return rows,
             }
             sleep(backoff.next().min(left)).await;
@@ -241,7 +241,7 @@ impl Shared {
         let mut time = TO_ANSWER;
         loop {
             let rows = self.rows_once(time, (sql, args)).await;
-            if time >= longest || !rows.as_ref().is_err_and(|why| *why == Failure::silence(time)) {
+            if time >= longest || !rows.as_ref().is_err_and(|why| *why == Failure::TimedOut(time)) {
                 return rows;
             }
             let store = &self.target.name;
@@ -263,8 +263,8 @@ impl Shared {
     /// Notes that the server is away, also if nobody writes, and that it is back.
     fn note_read(&self, failure: Option<&Failure>) {
         match failure {
-            Some(Failure::Lost(why)) => self.note_away(why),
-            Some(failure) if failure.is_about_rights() => self.note(Some(failure)),
+            Some(failure) if failure.is_transient() => self.note_away(failure.why()),
+            Some(failure @ Failure::Denied(_)) => self.note(Some(failure)),
             Some(_) => {}
             None => self.note_cured(Cure::Read),
         }
@@ -274,7 +274,7 @@ impl Shared {
     fn note(&self, failure: Option<&Failure>) {
         let Some(failure) = failure else { return self.note_cured(Cure::Write) };
         let mut cure = self.cure.lock();
-        *cure = if failure.is_about_rights() { Cure::Rights } else { Cure::Write };
+        *cure = if matches!(failure, Failure::Denied(_)) { Cure::Rights } else { Cure::Write };
         self.health.note(Some(self.target.away(failure.why())));
     }
 
@@ -287,7 +287,7 @@ impl Shared {
     }
 
     /// Notes why a read has failed, unless the writer goes on trying, and says why itself.
-    fn note_away(&self, why: &str) {
+    fn note_away(&self, why: String) {
         let mut cure = self.cure.lock();
         if *cure != Cure::Write {
             *cure = Cure::Read;

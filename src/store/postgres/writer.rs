@@ -157,7 +157,7 @@ impl Writer {
             };
             let error = self.shared.target.away(failure.why());
             self.shared.note(Some(&failure));
-            let is_refused = matches!(failure, Failure::Refused(_));
+            let is_refused = !failure.is_transient();
             may_be_done |= !is_refused;
             let error = if may_be_done { in_doubt(error) } else { error };
             let now = Instant::now();

@@ -250,8 +250,11 @@ fn combine(mut failures: Vec<(String, Failure)>) -> Failure {
     failures.sort_by(|one, other| one.0.cmp(&other.0));
     let reasons = failures.iter().map(|(label, failure)| format!("{label}: {}", failure.why()));
     let reason = reasons.collect::<Vec<_>>().join("; ");
-    let is_transient = failures.iter().any(|(_, failure)| matches!(failure, Failure::Lost(_)));
-    if is_transient { Failure::Lost(reason) } else { Failure::Refused(reason) }
+    if failures.iter().any(|(_, failure)| failure.is_transient()) {
+        return Failure::Lost(reason);
+    }
+    let is_denied = failures.iter().any(|(_, failure)| matches!(failure, Failure::Denied(_)));
+    if is_denied { Failure::Denied(reason) } else { Failure::Refused(reason) }
 }
 
 fn lost(reason: impl fmt::Display) -> Failure {
