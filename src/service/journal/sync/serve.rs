@@ -77,22 +77,15 @@ impl Opened {
         by_name.insert(Arc::clone(name), journal);
     }
 
-    /// Returns a journal that is open to a node, or why not: for the log alone, as the caller is
-    /// not to learn which journals there are.
-    fn find(&self, core: &Core, name: &str, from: &Address) -> Result<Journal, &'static str> {
-        let journal = self.by_name.lock().get(name).cloned();
-        let journal = journal.ok_or(NONE_OPEN)?;
-        core.is_among(&journal.peers, from).then_some(journal).ok_or(NOT_OPEN)
-    }
-
     fn take(self: &Arc<Self>, pdu: SyncPdu, from: &Address, asker: ReplyTo) {
         let Some(core) = self.core.upgrade() else { return };
-        let journal = match self.find(&core, &pdu.journal, from) {
-            Ok(journal) => journal,
-            Err(why) => {
-                log_refusal(&core, &pdu.journal, &asker, (REFUSED, why));
-                return reply(asker, SyncAnswer::Refused(Refusal::Closed));
-            }
+        let journal = self.by_name.lock().get(&*pdu.journal).cloned();
+        let exists = journal.is_some();
+        let Some(journal) = journal.filter(|journal| core.is_among(&journal.peers, from)) else {
+            // A peer can make up any number of names, so all unknown names share one throttle key.
+            let (key, why) = if exists { (&*pdu.journal, NOT_OPEN) } else { ("", NONE_OPEN) };
+            log_refusal(&core, key, &pdu.journal, &asker, (REFUSED, why));
+            return reply(asker, SyncAnswer::Refused(Refusal::Closed));
         };
         let size = pdu.request.size();
         if self.waiting.fetch_add(size, Ordering::Relaxed) >= MOST_WAITING {
@@ -105,7 +98,7 @@ impl Opened {
             opened.waiting.fetch_sub(size, Ordering::Relaxed);
             let answer = journal.answer(&at, &from, pdu.request).await;
             if let Some(words) = answer.as_ref().err().and_then(words) {
-                log_refusal(&at, &journal.name, &asker, words);
+                log_refusal(&at, &journal.name, &journal.name, &asker, words);
             }
             drop(turn);
             reply(asker, answer.unwrap_or_else(SyncAnswer::Refused));
@@ -126,12 +119,11 @@ fn words(refusal: &Refusal) -> Option<(&str, &str)> {
     }
 }
 
-/// Says why a sync does not go on: its caller may be one who tries to read what it may not.
-fn log_refusal(core: &Core, journal: &str, asker: &ReplyTo, (what, why): (&str, &str)) {
+/// Logs a refused sync, which may be an attempt at unauthorized access. The log is throttled by
+/// `key`, the caller and the reason.
+fn log_refusal(core: &Core, key: &str, journal: &str, asker: &ReplyTo, (what, why): (&str, &str)) {
     let (journal, by) = (String::from_iter(journal.chars().take(MAX_NAME)), asker.who());
-    // A peer can make up any number of names.
-    let known = if why == NONE_OPEN { "" } else { &journal };
-    if let Some(held_back) = core.log.admit_once(&format!("sync {known} {by} {why}")) {
+    if let Some(held_back) = core.log.admit_once(&format!("sync {key} {by} {why}")) {
         tracing::warn!(journal, by, why, held_back, "{what}");
     }
 }
