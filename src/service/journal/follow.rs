@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use super::outflows::{Outflow, Passing};
 use super::pdu::{Batch, Handled, Trouble};
 use super::reach::{is_up, reach, unreached};
+use super::retry::{Crashes, Verdict};
 use super::share::Shared;
 use super::source::{Feed, Source};
 use crate::address::UniqueAddress;
@@ -95,8 +96,8 @@ struct Single {
     doubts: u32,
     /// That it has said so, until it is known which ones: it does not say that for ever.
     lack: Option<Handled>,
-    /// The last record of those with which the actor's process has ended, and how often it has.
-    crashes: (u64, u32),
+    /// The last record of the batch that the actor's process has crashed with, and the crash count.
+    crashes: (u64, Crashes),
     /// The last [beginning](Source::begun) after which it has got records.
     begun: Option<u64>,
     pause: Duration,
@@ -135,7 +136,7 @@ impl Follow {
             size: FIRST,
             given: 0,
             failed: (0, 0),
-            crashes: (0, 0),
+            crashes: (0, Crashes::default()),
             doubts: 0,
             lack: None,
             begun: None,
@@ -204,7 +205,7 @@ impl Feed for Single {
                 }
                 self.give_again(source, record).await;
             }
-            let is_suspect = source.confirmed() < self.crashes.0 && self.crashes.1 >= ALONE_AFTER;
+            let is_suspect = source.confirmed() < self.crashes.0 && self.crashes.1.is_suspect();
             let read =
                 source.read(source.confirmed(), if is_suspect { 1 } else { self.size }).await;
             match read.map(|records| source.of_one_term(records)) {
@@ -417,33 +418,30 @@ impl Single {
         if self.service.peer().view().peer == node {
             return;
         }
-        let before = if first.number <= self.crashes.0 { self.crashes } else { (last, 0) };
-        self.crashes = (before.0, before.1.saturating_add(1));
-        if before.1 >= ALONE_AFTER {
+        if first.number > self.crashes.0 {
+            self.crashes = (last, Crashes::default());
+        }
+        self.crashes.1.count_one();
+        if self.crashes.1.is_to_blame() {
             self.failed(source, first, &Trouble::fatal()).await;
         }
     }
 
-    /// Tries a record again later, or sets it aside if its actor has failed with it too often.
+    /// Backs off before the next attempt of a record, or moves past the record if it was parked.
     async fn failed(&mut self, source: &mut Source, record: &Record, trouble: &Trouble) {
         self.given = 0;
-        let mut why = source.why(record, trouble);
-        if trouble.is_its_fault() {
-            let before = if self.failed.0 == record.number { self.failed.1 } else { 0 };
-            self.failed = (record.number, before + 1);
-            if before + 1 >= source.tries {
-                match source.set_aside(self.actor.path(), record, trouble).await {
-                    Ok(()) => {
-                        self.pause = SHORTEST_PAUSE;
-                        source.confirm(record.number);
-                        // Or it would come again after a crash, though it is set aside.
-                        return source.save();
-                    }
-                    Err(error) => why = not_set_aside(&why, &error),
-                }
-            }
+        if trouble.is_its_fault() && self.failed.0 != record.number {
+            self.failed = (record.number, 0);
         }
-        self.rest(source, record.number, why).await;
+        match source.on_failure(self.actor.path(), record, trouble, &mut self.failed.1).await {
+            Verdict::Parked => {
+                self.pause = SHORTEST_PAUSE;
+                source.confirm(record.number);
+                // Otherwise the parked record would be delivered again after a crash.
+                source.save();
+            }
+            Verdict::Retry(why) => self.rest(source, record.number, why).await,
+        }
     }
 
     /// Says what is wrong with a record, and waits longer each time.
@@ -490,11 +488,6 @@ pub(super) fn outcome(answer: Result<Handled, AskError>) -> Handled {
     })
 }
 
-/// Says why a record that has failed too often is in the way all the same.
-pub(super) fn not_set_aside(why: &str, error: &StoreError) -> String {
-    format!("{why}; it is not set aside, as {error}")
-}
-
 /// Says why a node does not know the service.
 pub(super) fn why_unanswered(error: &AskError) -> Option<&'static str> {
     let is_unknown = matches!(
@@ -533,9 +526,6 @@ debug_by!(Follow, |it| journal: it.journal.name);
 
 /// The path of this service on each node.
 pub(super) const SERVICE_PATH: &str = "/system/journal";
-/// How often a process may end with a record before that comes alone. Each later time counts as a
-/// try of it; one crash says nothing of the records.
-pub(super) const ALONE_AFTER: u32 = 2;
 const LINK_LOST: &str = "the link to its node has ended";
 /// How often a follower may say in a row that it lacks records, before it is given a pause.
 const MOST_DOUBTS: u32 = 8;

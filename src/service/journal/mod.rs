@@ -23,6 +23,7 @@ mod records;
 #[cfg(feature = "entities")]
 mod repair;
 mod restored;
+mod retry;
 mod share;
 mod source;
 mod subscriptions;

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::follow::{ALONE_AFTER, LONGEST_PAUSE, SHORTEST_PAUSE};
+use super::follow::{LONGEST_PAUSE, SHORTEST_PAUSE};
+use super::retry::{Crashes, RetryPolicy};
 use super::source::MOST_BYTES;
 use crate::store::Record;
 
@@ -33,18 +34,13 @@ pub(super) struct Tries {
     /// The bits of these members.
     pub(super) by: u64,
     /// How often the link to a member has ended while that had it.
-    pub(super) crashes: u32,
+    pub(super) crashes: Crashes,
 }
 
 impl Tries {
     /// Returns whether the record comes alone, in the time that repeated ones have.
     pub(super) fn is_repeated(self) -> bool {
-        self.count > 0 || self.is_suspect()
-    }
-
-    /// Returns whether it may be what ends processes.
-    pub(super) fn is_suspect(self) -> bool {
-        self.crashes >= ALONE_AFTER
+        self.count > 0 || self.crashes.is_suspect()
     }
 }
 
@@ -62,15 +58,16 @@ pub(super) struct Taker {
     pub(super) has_suspect: bool,
     /// Whether its failures are too many to be the fault of the records.
     pub(super) fails_with_all: bool,
-    /// The number of the last try of a record, if the member has just failed with something.
-    pub(super) last_try: Option<u32>,
+    /// Identifies the last attempt of a record. Set only if the member has just failed.
+    pub(super) last_try: Option<RetryPolicy>,
 }
 
 impl Taker {
     fn may_repeat(self, tries: Tries) -> bool {
-        let is_last = self.last_try.is_some_and(|last| tries.count + 1 >= last);
+        let is_last = self.last_try.is_some_and(|policy| policy.is_last_attempt(tries.count));
         let before = if tries.by & self.bit == 0 { self.better } else { self.all };
-        (!is_last || tries.by & before == before) && !(self.has_suspect && tries.is_suspect())
+        (!is_last || tries.by & before == before)
+            && !(self.has_suspect && tries.crashes.is_suspect())
     }
 }
 
@@ -90,7 +87,7 @@ impl Queue {
     pub(super) fn add_failed(&mut self, record: Record, tries: Tries) {
         let pause =
             SHORTEST_PAUSE * 2_u32.saturating_pow(tries.count.saturating_sub(1).min(MOST_DOUBLED));
-        let pause = if tries.crashes > ALONE_AFTER { LONGEST_PAUSE } else { pause };
+        let pause = if tries.crashes.is_to_blame() { LONGEST_PAUSE } else { pause };
         let rests_until = Some(Instant::now() + pause.min(LONGEST_PAUSE));
         self.put(Waiting { record, tries, rests_until });
     }

@@ -14,14 +14,12 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::follow::{
-    ALONE_AFTER, LONGEST_PAUSE, PATIENCE, SERVICE_PATH, SHORTEST_PAUSE, SLOW, not_set_aside,
-    outcome, paced,
-};
+use super::follow::{LONGEST_PAUSE, PATIENCE, SERVICE_PATH, SHORTEST_PAUSE, SLOW, outcome, paced};
 use super::outflows::Passing;
 use super::pdu::{Handled, Trouble};
 use super::queue::{MOST_WAITING, Queue, Taker, Tries};
 use super::reach::reach;
+use super::retry::Verdict;
 use super::source::{Feed, NOBODY, Source};
 use crate::node::clock::sleep_until;
 use crate::node::{AskError, RemoteRef};
@@ -229,7 +227,7 @@ impl Shared {
                 better: all & if member.fails_with_all() { able } else { sound },
                 has_suspect: suspects.iter().any(|it| it.address() == path.address()),
                 fails_with_all: member.fails_with_all(),
-                last_try: member.rests_until.map(|_| source.tries),
+                last_try: member.rests_until.map(|_| source.retry),
             };
             let repeats = self.queue.repeats_next(self.again.is_some(), who.fails_with_all);
             let again =
@@ -362,8 +360,8 @@ impl Shared {
         if !trouble.is_link_lost() {
             return trouble;
         }
-        has.iter_mut().for_each(|(_, tries)| tries.crashes = tries.crashes.saturating_add(1));
-        if !matches!(has, [(_, tries)] if tries.crashes > ALONE_AFTER) {
+        has.iter_mut().for_each(|(_, tries)| tries.crashes.count_one());
+        if !matches!(has, [(_, tries)] if tries.crashes.is_to_blame()) {
             return trouble;
         }
         self.queue.spent(true, RESTART);
@@ -413,31 +411,26 @@ impl Shared {
         under_way.chain(self.queue.numbers()).collect()
     }
 
-    /// Has a record wait for another try, or sets it aside if members have failed with it too
-    /// often.
+    /// Queues a record for its next attempt, unless the retry policy parks it.
     async fn failed(
         &mut self,
         source: &mut Source,
         (path, bit): (&ActorPath, u64),
-        (record, tries): (Record, Tries),
+        (record, mut tries): (Record, Tries),
         trouble: &Trouble,
     ) {
-        let mut why = source.why(&record, trouble);
-        if trouble.is_its_fault() && tries.count + 1 >= source.tries {
-            match source.set_aside(path, &record, trouble).await {
-                Ok(()) => return drop(self.failures.remove(&record.number)),
-                Err(error) => why = not_set_aside(&why, &error),
-            }
-        }
-        let why = format!("{why} ({path})");
+        let why = match source.on_failure(path, &record, trouble, &mut tries.count).await {
+            Verdict::Parked => return drop(self.failures.remove(&record.number)),
+            Verdict::Retry(why) => format!("{why} ({path})"),
+        };
         if trouble.may_have_ended_it() {
             self.fatal = Some((record.number, why.clone()));
         }
         self.failures.insert(record.number, why);
-        let one_more = Tries { count: tries.count + 1, by: tries.by | bit, ..tries };
-        match trouble.is_its_fault() {
-            true => self.queue.add_failed(record, one_more),
-            false => self.queue.add(record, tries),
+        if trouble.is_its_fault() {
+            self.queue.add_failed(record, Tries { by: tries.by | bit, ..tries });
+        } else {
+            self.queue.add(record, tries);
         }
     }
 }
@@ -481,7 +474,7 @@ impl Member {
     }
 
     fn has_suspect(&self) -> bool {
-        self.has.first().is_some_and(|(_, tries)| tries.is_suspect())
+        self.has.first().is_some_and(|(_, tries)| tries.crashes.is_suspect())
     }
 
     /// Returns whether what it has was tried before.

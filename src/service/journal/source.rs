@@ -25,6 +25,7 @@ use super::pdu::{Batch, Bytes, Trouble};
 use super::reach::is_silent;
 use super::receive::Followed;
 use super::records::Formats;
+use super::retry::RetryPolicy;
 use super::turn::Turn;
 use crate::event::Reason;
 use crate::format;
@@ -44,8 +45,7 @@ pub(super) struct Source {
     pub(super) journal: Arc<str>,
     /// The name by which the store knows how far the follower has come.
     pub(super) follower: Arc<str>,
-    /// How often a record is tried.
-    pub(super) tries: u32,
+    pub(super) retry: RetryPolicy,
     formats: Formats,
     /// That of the first record which was read last.
     pub(super) term: Term,
@@ -132,7 +132,7 @@ impl Source {
             store,
             journal,
             follower,
-            tries,
+            retry: RetryPolicy { max_attempts: tries },
             formats: Formats::default(),
             term: Term::default(),
             missed: Missed::default(),

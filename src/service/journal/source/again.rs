@@ -40,7 +40,7 @@ impl Source {
         record: &Record,
         trouble: &Trouble,
     ) -> Result<(), StoreError> {
-        let (number, tries) = (record.number, self.tries);
+        let (number, tries) = (record.number, self.retry.max_attempts);
         self.keep_aside(record.clone(), trouble).await?;
         let manifest = self.formats.name(&self.store, record.format).ok();
         self.core.observers.dead_letter(trouble.reason, 1, || {
