@@ -35,7 +35,7 @@ use async_trait::async_trait;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use self::backend::Backend;
-pub(crate) use self::backend::Behind;
+pub(crate) use self::backend::{Behind, SharedBackend};
 use self::blocking::{MAX_THREADS, from_thread};
 pub(crate) use self::delta::{Passed, Progress, begin_of, part_of};
 pub(crate) use self::entities::{KeptState, Version, slot_of};

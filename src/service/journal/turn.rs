@@ -7,7 +7,6 @@
 //! ```
 
 use std::fmt::Display;
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,7 +20,7 @@ use super::source::{Feed, Source};
 use crate::lease::Holder;
 use crate::membership::Phase;
 use crate::node::core::Core;
-use crate::store::{Step, Store, StoreError};
+use crate::store::{SharedBackend, Step, Store, StoreError};
 
 /// The place of a node among those that would feed one follower.
 pub(super) struct Turn {
@@ -50,7 +49,7 @@ impl Turn {
             source.stand_by(None);
             let words = |why: &dyn Display| format!("its lease cannot be asked for: {why}");
             let held = self.holder.wait(|why| source.stand_by(why.map(|it| words(&it)))).await;
-            match self.begin().await {
+            match self.ask(|shared, journal, follower| shared.begin(journal, follower)).await {
                 Ok(number) => source.begin_behind(number),
                 Err(error) => {
                     source.stand_by(Some(error.to_string()));
@@ -90,24 +89,13 @@ impl Turn {
         drop(self.holder.give_back().await);
     }
 
-    fn begin(&self) -> impl Future<Output = Result<u64, StoreError>> + Send {
-        self.ask(|store, journal, follower| match store.tables().shared() {
-            Some(shared) => shared.begin(journal, follower),
-            None => Ok(0),
-        })
-    }
-
     /// Waits until the journal does not know the follower any more: another node may have told it
     /// to forget.
     async fn forgotten(&self) {
         loop {
             sleep(LOOK_EVERY).await;
-            let confirmed = self.ask(|store, journal, follower| {
-                store
-                    .tables()
-                    .shared()
-                    .map_or(Ok(Some(0)), |it| it.read_confirmed(journal, follower))
-            });
+            let confirmed =
+                self.ask(|shared, journal, follower| shared.read_confirmed(journal, follower));
             if confirmed.await == Ok(None) {
                 return;
             }
@@ -116,13 +104,13 @@ impl Turn {
 
     async fn ask<T: Default + Send + 'static>(
         &self,
-        ask: impl FnOnce(&Store, &str, &str) -> Result<T, StoreError> + Send + 'static,
+        ask: impl FnOnce(&dyn SharedBackend, &str, &str) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
         let follower = Arc::clone(&self.follower);
-        let asked = self.store.block(&self.core, move || ask(&store, &journal, &follower)).await;
-        // The node stops.
-        asked.unwrap_or_else(|| Ok(T::default()))
+        let ask = move || store.tables().shared().map(|shared| ask(shared, &journal, &follower));
+        // A turn exists only in a shared store, so `None` means that the node is stopping.
+        self.store.block(&self.core, ask).await.flatten().unwrap_or_else(|| Ok(T::default()))
     }
 }
 
