@@ -34,8 +34,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-use self::backend::Backend;
-pub(crate) use self::backend::{Behind, SharedBackend};
+pub(crate) use self::backend::{Backend, Behind, SharedBackend};
 use self::blocking::{MAX_THREADS, from_thread};
 pub(crate) use self::delta::{Passed, Progress, begin_of, part_of};
 pub(crate) use self::entities::{KeptState, Version, slot_of};

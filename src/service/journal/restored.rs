@@ -187,9 +187,7 @@ impl Source {
     }
 
     async fn term_of(&self, number: u64) -> Result<Term, String> {
-        let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
-        let term =
-            self.store.block(&self.core, move || store.tables().term(&journal, number)).await;
+        let term = self.query(move |tables, journal, _| tables.term(journal, number)).await;
         term.ok_or(Reason::NodeStopped.text())?.map_err(|error| error.to_string())
     }
 
@@ -253,10 +251,8 @@ impl Source {
     /// Returns whether a follower has handled nothing between two records, since those were set
     /// aside.
     async fn has_skipped(&self, after: u64, last: u64) -> bool {
-        let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
-        let follower = Arc::clone(&self.follower);
-        let read = move || store.tables().skipped(&journal, &follower);
-        let skipped = self.store.block(&self.core, read).await.and_then(Result::ok);
+        let read = self.query(|tables, journal, follower| tables.skipped(journal, follower));
+        let skipped = read.await.and_then(Result::ok);
         skipped.is_some_and(|(from, through)| through == last && after >= from)
     }
 }

@@ -35,7 +35,7 @@ use crate::node::core::Core;
 use crate::node::peer::Peer;
 use crate::path::ActorPath;
 use crate::store::{
-    Feeding, OpenJournal, Record, Step, Store, StoreError, Stored, Term, done_by_new,
+    Backend, Feeding, OpenJournal, Record, Step, Store, StoreError, Stored, Term, done_by_new,
 };
 
 /// What both kinds of followers have in common.
@@ -218,25 +218,36 @@ impl Source {
         self.in_hand = None;
     }
 
+    /// Runs a read on a blocking thread, and passes it the names of the journal and the follower.
+    /// Returns `None` if the read panics or the runtime shuts down.
+    pub(super) async fn query<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&dyn Backend, &str, &str) -> T + Send + 'static,
+    ) -> Option<T> {
+        let store = self.store.clone();
+        let journal = Arc::clone(&self.journal);
+        let follower = Arc::clone(&self.follower);
+        self.store.block(&self.core, move || read(store.tables(), &journal, &follower)).await
+    }
+
     /// Reads the next records behind one.
     pub(super) async fn read(
         &mut self,
         after: u64,
         most: usize,
     ) -> Result<Vec<Record>, StoreError> {
-        let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
         let behind = (after, self.time_of(after));
-        let read = move || -> Result<_, StoreError> {
-            let (tables, most) = (store.tables(), (most, MOST_BYTES));
+        let read = self.query(move |tables, journal, _| -> Result<_, StoreError> {
+            let most = (most, MOST_BYTES);
             let records = match tables.shared() {
-                Some(shared) => shared.read_behind(&journal, behind, most)?,
-                None => Some(tables.read(&journal, after, most)?),
+                Some(shared) => shared.read_behind(journal, behind, most)?,
+                None => Some(tables.read(journal, after, most)?),
             };
             let first = records.iter().flatten().next().map_or(after, |record| record.number);
-            Ok((tables.term(&journal, first)?, records))
-        };
+            Ok((tables.term(journal, first)?, records))
+        });
         let nothing = || Ok((Term::default(), Some(Vec::new())));
-        let (term, records) = self.store.block(&self.core, read).await.unwrap_or_else(nothing)?;
+        let (term, records) = read.await.unwrap_or_else(nothing)?;
         let Some(records) = records else { return Err(self.lost_some(behind).await) };
         if self.store.tables().shared().is_some() {
             self.times = self.times.split_off(&self.confirmed().min(after));
@@ -421,10 +432,7 @@ impl Source {
     /// Returns the record up to which all were handled before, and those that were not all the
     /// same.
     pub(super) async fn done(&mut self) -> (u64, Vec<u64>) {
-        let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
-        let follower = Arc::clone(&self.follower);
-        let read =
-            self.store.block(&self.core, move || store.tables().done(&journal, &follower)).await;
+        let read = self.query(|tables, journal, follower| tables.done(journal, follower)).await;
         // Without it, some come again.
         let done = read.and_then(Result::ok).unwrap_or_default();
         self.saved_done = (done.0 > 0).then(Instant::now);

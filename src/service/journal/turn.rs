@@ -118,14 +118,12 @@ impl Source {
     /// Goes back to what a failover has left, since that has lost the record behind which it was,
     /// of which number and time are known.
     pub(super) async fn lost_some(&mut self, at: (u64, u64)) -> StoreError {
-        let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
-        let follower = Arc::clone(&self.follower);
-        let read = move || {
-            let shared = store.tables().shared()?;
-            let left = shared.read_left(&journal, at);
-            Some(left.and_then(|left| Ok((left, shared.read_confirmed(&journal, &follower)?))))
-        };
-        let (left, confirmed) = match self.store.block(&self.core, read).await.flatten() {
+        let read = self.query(move |tables, journal, follower| {
+            let shared = tables.shared()?;
+            let left = shared.read_left(journal, at);
+            Some(left.and_then(|left| Ok((left, shared.read_confirmed(journal, follower)?))))
+        });
+        let (left, confirmed) = match read.await.flatten() {
             Some(Ok((left, confirmed))) => (left, confirmed.unwrap_or(0)),
             Some(Err(error)) => return error,
             None => return self.store.tables().error_of("it is closed"),

@@ -77,19 +77,18 @@ impl Source {
         if self.again.looked == Some(times) {
             return None;
         }
-        let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
-        let (follower, but) = (Arc::clone(&self.follower), self.again.numbers.clone());
+        let but = self.again.numbers.clone();
         let is_counted = self.again.counted == Some(times);
-        let read = move || -> Result<_, StoreError> {
-            let next = store.tables().asked(&journal, &follower, &but)?;
+        let read = self.query(move |tables, journal, follower| -> Result<_, StoreError> {
+            let next = tables.asked(journal, follower, &but)?;
             let count = match next {
                 Some(_) if is_counted => None,
-                Some(_) => Some(store.tables().count_asked(&journal, &follower)?),
+                Some(_) => Some(tables.count_asked(journal, follower)?),
                 None => Some(but.len() as u64),
             };
             Ok((next, count))
-        };
-        let Some(Ok((next, count))) = self.store.block(&self.core, read).await else {
+        });
+        let Some(Ok((next, count))) = read.await else {
             self.rest_asked();
             return None;
         };
