@@ -54,10 +54,20 @@ impl Writer {
             Step::Merge { journal, formats, passed } => {
                 return self.merge(open, journal, formats, passed);
             }
-            Step::SetAside { .. }
-            | Step::TryAgain { .. }
-            | Step::Discard { .. }
-            | Step::Done { .. } => return self.take_aside(open, step).map(Outcome::Written),
+            Step::SetAside { journal, follower, record, why, after } => {
+                self.set_aside(open, (journal, follower), record, why)?;
+                let skip = |after| self.skip(open, (journal, follower), after..=record.number);
+                after.map_or(Ok(()), skip)
+            }
+            Step::TryAgain { journal, follower, numbers } => {
+                return self.try_again(open, (journal, follower), numbers).map(Outcome::Written);
+            }
+            Step::Discard { journal, follower, numbers } => {
+                return self.discard(open, (journal, follower), numbers).map(Outcome::Written);
+            }
+            Step::Done { journal, receiver, done, .. } => {
+                self.note_done(open, (journal, receiver), done.as_ref())
+            }
             Step::Expect { .. } | Step::Probe => Ok(()),
             Step::Stay { .. } | Step::Entity { .. } => open.keep_entity(step),
             Step::Confirm { journal, follower, number, .. } => {

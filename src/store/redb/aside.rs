@@ -13,8 +13,8 @@ use redb::{
 use super::schema::Failure;
 use super::writer::{Open, Writer};
 use crate::codec::Bytes;
+use crate::store::Record;
 use crate::store::clock::present;
-use crate::store::{Record, Step};
 
 /// Journal, follower and number of a record.
 type Place = (u32, &'static str, u64);
@@ -30,29 +30,7 @@ pub(super) const DONE: TableDefinition<'_, (u32, &str), (u64, Vec<u64>)> =
     TableDefinition::new("done");
 
 impl Writer {
-    /// Does a step that leaves the records of the journal alone, and returns how many were set
-    /// aside of those that it is about.
-    pub(super) fn take_aside(&mut self, open: &Open<'_>, step: &Step) -> Result<u64, Failure> {
-        match step {
-            Step::SetAside { journal, follower, record, why, after } => {
-                self.set_aside(open, (journal, follower), record, why)?;
-                let skip = |after| self.skip(open, (journal, follower), after..=record.number);
-                after.map_or(Ok(0), skip)
-            }
-            Step::TryAgain { journal, follower, numbers } => {
-                self.try_again(open, (journal, follower), numbers)
-            }
-            Step::Discard { journal, follower, numbers } => {
-                self.discard(open, (journal, follower), numbers)
-            }
-            Step::Done { journal, receiver, done, .. } => {
-                self.note_done(open, (journal, receiver), done.as_ref()).map(|()| 0)
-            }
-            _ => Ok(0),
-        }
-    }
-
-    fn set_aside(
+    pub(super) fn set_aside(
         &mut self,
         open: &Open<'_>,
         (journal, follower): (&Arc<str>, &str),
@@ -69,7 +47,7 @@ impl Writer {
     }
 
     /// Has records tried again, and returns how many are there.
-    fn try_again(
+    pub(super) fn try_again(
         &mut self,
         open: &Open<'_>,
         (journal, follower): (&Arc<str>, &str),

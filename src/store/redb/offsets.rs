@@ -4,8 +4,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use redb::{Key, ReadOnlyTable, TableDefinition, Value};
+
 use super::aside::{ASIDE, ASKED, DONE, optional};
-use super::schema::{Tables, number_of};
+use super::schema::{Failure, Tables, number_of};
 use super::skipped::SKIPPED;
 use crate::codec::Bytes;
 use crate::store::backend::{JournalCache, LogStorage, OffsetStorage};
@@ -34,10 +36,7 @@ impl OffsetStorage for Tables {
     }
 
     fn skipped(&self, journal: &str, follower: &str) -> Result<(u64, u64), StoreError> {
-        self.with(|database| {
-            let read = database.begin_read()?;
-            let (journal, table) = (number_of(&read, journal)?, optional(&read, SKIPPED)?);
-            let Some((journal, table)) = journal.zip(table) else { return Ok((0, 0)) };
+        self.with_table(journal, SKIPPED, |journal, table| {
             Ok(table.get((journal, follower))?.map(|it| it.value()).unwrap_or_default())
         })
     }
@@ -48,10 +47,7 @@ impl OffsetStorage for Tables {
         follower: Option<&str>,
         most: (usize, usize),
     ) -> Result<Vec<Aside>, StoreError> {
-        let all: Vec<Aside> = self.with(|database| {
-            let read = database.begin_read()?;
-            let (journal, table) = (number_of(&read, journal)?, optional(&read, ASIDE)?);
-            let Some((journal, table)) = journal.zip(table) else { return Ok(Vec::new()) };
+        let all: Vec<Aside> = self.with_table(journal, ASIDE, |journal, table| {
             let (mut all, mut bytes) = (Vec::new(), 0);
             let first = (journal, follower.unwrap_or_default(), 0);
             for entry in table.range(first..(journal + 1, "", 0))? {
@@ -76,10 +72,7 @@ impl OffsetStorage for Tables {
 
     #[cfg(feature = "admin")]
     fn count_aside(&self, journal: &str, follower: &str, most: usize) -> Result<usize, StoreError> {
-        self.with(|database| {
-            let read = database.begin_read()?;
-            let (journal, table) = (number_of(&read, journal)?, optional(&read, ASIDE)?);
-            let Some((journal, table)) = journal.zip(table) else { return Ok(0) };
+        self.with_table(journal, ASIDE, |journal, table| {
             let places = (journal, follower, 0)..=(journal, follower, u64::MAX);
             Ok(table.range(places)?.take(most).count())
         })
@@ -111,10 +104,7 @@ impl OffsetStorage for Tables {
     }
 
     fn count_asked(&self, journal: &str, follower: &str) -> Result<u64, StoreError> {
-        self.with(|database| {
-            let read = database.begin_read()?;
-            let (journal, table) = (number_of(&read, journal)?, optional(&read, ASKED)?);
-            let Some((journal, table)) = journal.zip(table) else { return Ok(0) };
+        self.with_table(journal, ASKED, |journal, table| {
             Ok(table.range((journal, follower, 0)..=(journal, follower, u64::MAX))?.count() as u64)
         })
     }
@@ -134,11 +124,25 @@ impl OffsetStorage for Tables {
     }
 
     fn done(&self, journal: &str, receiver: &str) -> Result<(u64, Vec<u64>), StoreError> {
-        self.with(|database| {
-            let read = database.begin_read()?;
-            let (journal, table) = (number_of(&read, journal)?, optional(&read, DONE)?);
-            let Some((journal, table)) = journal.zip(table) else { return Ok((0, Vec::new())) };
+        self.with_table(journal, DONE, |journal, table| {
             Ok(table.get((journal, receiver))?.map(|done| done.value()).unwrap_or_default())
+        })
+    }
+}
+
+impl Tables {
+    /// Passes the number of a journal and an optional table to `read`. Returns the default if the
+    /// journal has no records or the table does not exist.
+    fn with_table<K: Key + 'static, V: Value + 'static, T: Default>(
+        &self,
+        journal: &str,
+        table: TableDefinition<'_, K, V>,
+        read: impl Fn(u32, ReadOnlyTable<K, V>) -> Result<T, Failure>,
+    ) -> Result<T, StoreError> {
+        self.with(|database| {
+            let transaction = database.begin_read()?;
+            let found = number_of(&transaction, journal)?.zip(optional(&transaction, table)?);
+            found.map_or_else(|| Ok(T::default()), |(journal, table)| read(journal, table))
         })
     }
 }

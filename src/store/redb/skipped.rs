@@ -26,14 +26,14 @@ impl Writer {
         open: &Open<'_>,
         (journal, follower): (&Arc<str>, &str),
         numbers: RangeInclusive<u64>,
-    ) -> Result<u64, Failure> {
-        let Some(tail) = self.tail(open, journal)? else { return Ok(0) };
+    ) -> Result<(), Failure> {
+        let Some(tail) = self.tail(open, journal)? else { return Ok(()) };
         let mut skipped = open.transaction.open_table(SKIPPED)?;
         let before = skipped.get((tail.journal, follower))?.map(|it| it.value());
         let row = before.filter(|(_, last)| last == numbers.start());
         let from = row.map_or(*numbers.start(), |(from, _)| from);
         skipped.insert((tail.journal, follower), (from, *numbers.end()))?;
-        Ok(0)
+        Ok(())
     }
 
     /// Has a follower get all records behind one again. Those of them that were set aside come with
