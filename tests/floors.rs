@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 /// Each top-level module with its floor. Words (floor 0) may use each other.
 const FLOORS: &[(&str, u8)] = &[
     ("address", 0),
+    ("backoff", 0),
     ("files", 0),
     ("path", 0),
     ("hash", 0),

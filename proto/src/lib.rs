@@ -30,6 +30,7 @@ macro_rules! debug_in_words {
 pub mod address;
 #[expect(clippy::missing_errors_doc, reason = "each fault says what is wrong")]
 pub mod association;
+mod backoff;
 pub mod codec;
 #[cfg(feature = "entities")]
 pub mod entity;

@@ -44,7 +44,6 @@
 //! with back-off, since a later incarnation may have taken its place. If the quarantined one
 //! answers, the association is Quarantined again: Idle, with a peer that is refused.
 
-mod backoff;
 mod checksummed;
 pub mod control;
 pub mod handshake;
@@ -58,12 +57,12 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use crate::address::{Address, Uid, UniqueAddress};
-use crate::association::backoff::Backoff;
 use crate::association::control::{ControlPdu, Hello, Identity, Refusal, SeenActivation, Terms};
 use crate::association::handshake::{PROOF_NONCE, QUARANTINED};
 use crate::association::lifetime::deadline;
 use crate::association::quarantine::{FenceCause, Quarantine};
 use crate::association::state::{DialPhase, Draining, IncomingLink, KnownPeer, Pending, State};
+use crate::backoff::Backoff;
 use crate::event::Reason;
 use crate::link_error::{LinkError, LinkErrorKind};
 use crate::settings::AssociationSettings;
