@@ -140,7 +140,7 @@ use tellwire_proto::pack;
 pub use tellwire_proto::remote_messages;
 #[doc(inline)]
 pub use tellwire_proto::{address, codec, event, lane, membership, path, settings, wire};
-use tellwire_proto::{association, frame, hash, knob, link_error, secret, trace};
+use tellwire_proto::{association, backoff, frame, hash, knob, link_error, secret, trace};
 
 pub use address::{Address, Endpoint, Uid, UniqueAddress};
 pub use association::AssociationState;

@@ -1,32 +1,38 @@
-//! The waits between dials to a peer: exponential, jittered, bounded.
+//! Exponential backoff, with optional jitter.
 
 use std::time::Duration;
 
-/// The number of failures in a row, and the waits that follow from it.
+/// A sequence of delays that doubles from a minimum up to a maximum.
 #[derive(Debug, Clone)]
-pub(crate) struct Backoff {
+pub struct Backoff {
     min: Duration,
     max: Duration,
     failures: u32,
 }
 
 impl Backoff {
-    /// Creates the waits from `min` to `max`.
-    pub(crate) fn new(min: Duration, max: Duration) -> Self {
+    /// Creates a backoff whose first delay is `min`. No delay is longer than `max`.
+    #[must_use]
+    pub const fn new(min: Duration, max: Duration) -> Self {
         Self { min, max, failures: 0 }
     }
 
-    /// Counts a failure and returns the wait: `min · 2^failures`, at most `max`, jittered down to
-    /// its half.
-    pub(crate) fn next(&mut self, rng: &mut fastrand::Rng) -> Duration {
+    /// Counts a failure and returns the delay before the next attempt.
+    pub fn next_delay(&mut self) -> Duration {
         let doubled = self.min.saturating_mul(2u32.saturating_pow(self.failures));
         self.failures = self.failures.saturating_add(1);
-        let whole = doubled.min(self.max);
-        whole / 2 + whole.mul_f64(rng.f64() / 2.0)
+        doubled.min(self.max)
     }
 
-    /// Starts over at `min`.
-    pub(crate) fn reset(&mut self) {
+    /// Like [`next_delay`](Self::next_delay), but shortens the delay at random by up to half, so
+    /// that nodes that failed together do not retry together.
+    pub fn next_jittered(&mut self, rng: &mut fastrand::Rng) -> Duration {
+        let delay = self.next_delay();
+        delay / 2 + delay.mul_f64(rng.f64() / 2.0)
+    }
+
+    /// Starts over at the minimum delay.
+    pub fn reset(&mut self) {
         self.failures = 0;
     }
 }
@@ -36,16 +42,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn delays_double_up_to_the_maximum_until_reset() {
+        let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
+        assert_eq!([(); 5].map(|()| backoff.next_delay().as_secs()), [1, 2, 4, 5, 5]);
+        backoff.reset();
+        assert_eq!(backoff.next_delay(), Duration::from_secs(1));
+    }
+
+    #[test]
     fn waits_double_up_to_the_longest_within_their_jitter() {
         let mut rng = fastrand::Rng::with_seed(7);
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
         for whole in [100, 200, 400, 800, 1000, 1000] {
-            let wait = backoff.next(&mut rng);
+            let wait = backoff.next_jittered(&mut rng);
             let whole = Duration::from_millis(whole);
             assert!(wait >= whole / 2 && wait <= whole, "{wait:?} for {whole:?}");
         }
         backoff.reset();
-        assert!(backoff.next(&mut rng) <= Duration::from_millis(100));
+        assert!(backoff.next_jittered(&mut rng) <= Duration::from_millis(100));
     }
 
     #[test]
@@ -53,7 +67,7 @@ mod tests {
         let mut rng = fastrand::Rng::with_seed(7);
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
         for _ in 0..1000 {
-            assert!(backoff.next(&mut rng) <= Duration::from_secs(1));
+            assert!(backoff.next_jittered(&mut rng) <= Duration::from_secs(1));
         }
     }
 }

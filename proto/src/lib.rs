@@ -6,7 +6,7 @@
 //!
 //! | floor | modules | |
 //! |---|---|---|
-//! | words | [`address`], [`path`], [`lane`], [`settings`], [`event`], [`knob`] | what all others speak of |
+//! | words | [`address`], [`backoff`], [`path`], [`lane`], [`settings`], [`event`], [`knob`] | what all others speak of |
 //! | bytes | [`wire`], [`codec`], [`secret`], [`trace`] | what travels |
 //! | machines | [`association`], [`membership`], `entity` | what a link, a cluster and the homes of entities do; they have no IO and no clock, and are told the time |
 //! | links | [`frame`] | what one association carries |
@@ -30,7 +30,7 @@ macro_rules! debug_in_words {
 pub mod address;
 #[expect(clippy::missing_errors_doc, reason = "each fault says what is wrong")]
 pub mod association;
-mod backoff;
+pub mod backoff;
 pub mod codec;
 #[cfg(feature = "entities")]
 pub mod entity;

@@ -217,7 +217,7 @@ impl Association {
     }
 
     fn back_off(&mut self, now: Instant) -> State {
-        let latest = deadline(now, self.backoff.next(&mut self.rng));
+        let latest = deadline(now, self.backoff.next_jittered(&mut self.rng));
         let until = self.dial_at.unwrap_or(latest).max(now).min(latest);
         self.dial_at = Some(until);
         State::Backoff { until }

@@ -19,6 +19,7 @@ use super::refuse::{
 };
 use crate::address::Address;
 use crate::association::control::{Hello, Refusal, VERSION};
+use crate::backoff::Backoff;
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::error::ResolveError;
@@ -44,7 +45,7 @@ pub(crate) fn handshakes(core: &Core) -> Arc<Seats> {
 /// Accepts links until the node closes.
 pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: Box<dyn Listener>) {
     let closing = core.tasks.closing.clone();
-    let mut pause = SHORTEST_PAUSE;
+    let mut backoff = Backoff::new(SHORTEST_PAUSE, LONGEST_PAUSE);
     let log = LogLimit::each_minute(core.settings.observe.log_lines_per_second);
     // When accepting has last failed, until that is over.
     let mut failed_at = None;
@@ -62,7 +63,7 @@ pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: B
         };
         match accepted {
             Ok(link) => {
-                pause = SHORTEST_PAUSE;
+                backoff.reset();
                 admit(&core, &handshakes, link);
                 // Who has given way has to close its link before ever more are accepted.
                 tokio::task::yield_now().await;
@@ -75,8 +76,7 @@ pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: B
                 }
                 *core.accept_fault.lock() = Some(why);
                 failed_at = Some(now());
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(LONGEST_PAUSE);
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }

@@ -11,6 +11,7 @@ use super::HANDLING;
 use super::homes::Home;
 use super::kind::Kind;
 use crate::address::Address;
+use crate::backoff::Backoff;
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
 use crate::node::clock::now;
@@ -205,7 +206,12 @@ impl EntityRef {
         if self.is_own_handler() {
             return Err(AskError::SelfAsk.into());
         }
-        let (until, mut refused, mut pause) = (now() + wait, None, LOOK_AGAIN);
+        let until = now() + wait;
+        // A client is not notified of changes, and each failed attempt is a dead letter at its
+        // host, so only a client backs off.
+        let max_delay = if self.via.is_some() { MAX_RETRY_DELAY } else { MIN_RETRY_DELAY };
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, max_delay);
+        let mut refused = None;
         let mut lost = LostAsk::default();
         loop {
             let Some(way) = self.way_to_ask(until).await? else {
@@ -229,11 +235,7 @@ impl EntityRef {
                 Err(why) if is_of_the_gone(&why) && (self.repeats || !may_have_begun(&why)) => {
                     lost.note(&why);
                     refused = Some(why);
-                    drop(timeout(pause.min(left), self.changed()).await);
-                    // A client hears of no change, and each try is a dead letter at its host.
-                    if self.via.is_some() {
-                        pause = (2 * pause).min(LONGEST_PAUSE);
-                    }
+                    drop(timeout(backoff.next_delay().min(left), self.changed()).await);
                 }
                 Err(AskError::Timeout(_)) => return Err(AskError::Timeout(wait).into()),
                 Err(why) => return Err(lost.or(why.into())),
@@ -432,7 +434,9 @@ debug_by!(EntityRef, |it| kind: it.name, key: it.key);
 
 /// The time before it is looked again whether there is room, or the link to the home.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// The longest time between two tries of a client's ask.
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+/// The delay before an ask is retried, unless the entity is known to have moved earlier.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The longest delay between two attempts of a client's ask.
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long an ask is passed on whose asker did not say how long it waits.
 const LONGEST: Duration = Duration::from_secs(60);

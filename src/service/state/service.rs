@@ -15,6 +15,7 @@ use super::lately::Lately;
 use super::pdu::{Content, Entry, Shared, StatePdu, Stored};
 use super::{Members, NotReached, Reached, StateError};
 use crate::address::{Address, UniqueAddress};
+use crate::backoff::Backoff;
 use crate::membership::{MemberStatus, Phase};
 use crate::node::clock::{WallClock, now};
 use crate::node::cluster::{Cluster, ClusterView};
@@ -226,7 +227,7 @@ impl States {
             Ok(_) => {}
             Err(_) => return false,
         }
-        let mut pause = AGAIN_AFTER;
+        let mut backoff = Backoff::new(AGAIN_AFTER, ROUND);
         loop {
             // What was written meanwhile is told anyway; all the rest is compared until it is
             // there.
@@ -240,8 +241,7 @@ impl States {
             if is_all {
                 return true;
             }
-            sleep(pause).await;
-            pause = (2 * pause).min(ROUND);
+            sleep(backoff.next_delay()).await;
         }
     }
 

@@ -12,6 +12,7 @@ use tokio::time::{Interval, interval, sleep};
 use super::Running;
 use super::shard::{Life, Step};
 use super::task::{Absence, Task};
+use crate::backoff::Backoff;
 use crate::node::Actor;
 use crate::node::clock::now;
 use crate::node::core::Core;
@@ -30,7 +31,7 @@ pub(super) struct Remembered {
 }
 
 struct Restart {
-    backoff: Duration,
+    delays: Backoff,
     at: Instant,
     is_pending: bool,
 }
@@ -54,10 +55,10 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
     pub(super) fn schedule_restart(&self, core: &Core, key: &Arc<str>, absence: Absence) {
         let Some(remembered) = self.remembered.get() else { return };
         let mut restarts = remembered.restarts.lock();
-        let doubled = restarts.get(key).map(|restart| 2 * restart.backoff);
-        let backoff = doubled.unwrap_or(MIN_BACKOFF).min(MAX_BACKOFF);
-        restarts
-            .insert(Arc::clone(key), Restart { backoff, at: now() + backoff, is_pending: true });
+        let previous = restarts.get(key).map(|restart| restart.delays.clone());
+        let mut delays = previous.unwrap_or(Backoff::new(MIN_BACKOFF, MAX_BACKOFF));
+        let backoff = delays.next_delay();
+        restarts.insert(Arc::clone(key), Restart { delays, at: now() + backoff, is_pending: true });
         drop(restarts);
         let note = "remembered entities stopped within the last minute and are being restarted";
         let admitted = (absence == Absence::Stopped).then(|| self.trouble.admit(core, note));

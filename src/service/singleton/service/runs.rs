@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use super::remarks::finishes_on;
 use super::{LOOK_EVERY, NOTICE, Plan, STOOD_STILL, Task};
+use crate::backoff::Backoff;
 use crate::node::clock::now;
 use crate::node::{LocalActor, Node};
 use crate::service::group::service::OF_SERVICES;
@@ -115,7 +116,9 @@ impl Task {
         actor: &LocalActor,
         mut cut_short: Option<&'a str>,
     ) -> Option<&'a str> {
-        let (begun, mut warn_after) = (now(), WARN_AFTER);
+        let begun = now();
+        let mut warnings = Backoff::new(WARN_AFTER, Duration::MAX);
+        let mut warn_after = warnings.next_delay();
         loop {
             if cut_short.is_none() {
                 cut_short = self.lack_of_time(LOOK_EVERY).inspect(|_| actor.interrupt());
@@ -125,7 +128,7 @@ impl Task {
             }
             let waited = now().saturating_duration_since(begun);
             if waited > warn_after {
-                warn_after *= 2;
+                warn_after = warnings.next_delay();
                 let others =
                     if self.takes_part() { "starts nowhere else" } else { "may run twice" };
                 tracing::warn!(
