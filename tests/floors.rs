@@ -87,6 +87,7 @@ const ROOMS: &[(&str, u8)] = &[
 
 /// The rooms of `service/`, in the same way.
 const SERVICES: &[(&str, u8)] = &[
+    ("routing", 0),
     ("state", 0),
     ("watch", 0),
     ("group", 1),

@@ -9,7 +9,7 @@ use super::service::Kinds;
 use crate::address::Address;
 use crate::node::Node;
 use crate::node::core::Core;
-use crate::service::group::AnyError;
+use crate::service::routing::AnyError;
 use crate::service::state::service::States;
 
 /// A kind of entities in numbers, as one node has to do with it.

@@ -16,7 +16,7 @@ use crate::membership::Phase;
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Actor, Delivery, Envelope, Mailbox, Refused, TellError};
-use crate::service::group::AnyError;
+use crate::service::routing::AnyError;
 
 /// Takes messages `M` for entities that handle `T`.
 pub(super) struct Inbox<M, T, A> {
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
     use crate::Node;
     use crate::node::Context;
-    use crate::service::group::AskAnyError;
+    use crate::service::routing::AskAnyError;
     use crate::transport::InProcessNetwork;
 
     #[tokio::test(start_paused = true)]

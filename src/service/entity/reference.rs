@@ -18,10 +18,10 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::{AskError, Entity, Envelope, RemoteRef, TellError};
 use crate::path::ActorPath;
-use crate::service::group::balance::{LostAsk, is_of_the_gone, may_have_begun};
-use crate::service::group::message::{Message, Question};
 use crate::service::group::waiting::Held;
-use crate::service::group::{AnyError, AskAnyError};
+use crate::service::routing::message::{Message, Question};
+use crate::service::routing::retry::{LostAsk, is_of_the_gone, may_have_begun};
+use crate::service::routing::{AnyError, AskAnyError};
 use crate::wire::TEXT_LIMIT;
 
 /// Reaches an entity by its kind and key.
@@ -401,17 +401,6 @@ pub(crate) fn check_key(key: &str) -> Result<(), AnyError> {
     match key.len() {
         1..=TEXT_LIMIT => Ok(()),
         length => Err(AnyError::Key { length }),
-    }
-}
-
-impl From<AnyError> for AskAnyError {
-    fn from(why: AnyError) -> Self {
-        match why {
-            AnyError::Empty { group, only } => Self::Empty { group, only },
-            AnyError::NoHost { kind } => Self::NoHost { kind },
-            AnyError::Key { length } => Self::Key { length },
-            AnyError::Tell(why) => Self::Ask(why.into()),
-        }
     }
 }
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::EntityRef;
 use crate::node::Encoded;
-use crate::service::group::message::Untyped;
-use crate::service::group::{AnyError, AskAnyError};
+use crate::service::routing::message::Untyped;
+use crate::service::routing::{AnyError, AskAnyError};
 
 impl EntityRef {
     /// Tells as [`tell`](Self::tell) does, with a message that is encoded already, as

@@ -16,12 +16,13 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
 
-use super::message::{Message, Question};
 use super::topic::{GroupMember, View};
 use super::{AnyError, AskAnyError, Group};
 use crate::event::Reason;
 use crate::node::clock::now;
 use crate::node::{AskError, TellError};
+use crate::service::routing::message::{Message, Question};
+use crate::service::routing::retry::{LostAsk, is_of_the_gone, may_have_begun};
 
 /// The members that an ask may go to, each of them once.
 struct Candidates<'a> {
@@ -117,23 +118,6 @@ where
             Err(AskError::Timeout(_)) => return Err(AskError::Timeout(wait).into()),
             Err(why) => return Err(lost.or(why.into())),
         }
-    }
-}
-
-/// Why a try of an ask has failed that may have been done all the same, if one has.
-#[derive(Default)]
-pub(in crate::service) struct LostAsk(Option<AskError>);
-
-impl LostAsk {
-    pub(in crate::service) fn note(&mut self, why: &AskError) {
-        if why.may_have_run() {
-            self.0 = Some(why.clone());
-        }
-    }
-
-    /// Returns why the last try has failed, unless that would say that none was done.
-    pub(in crate::service) fn or(&mut self, last: AskAnyError) -> AskAnyError {
-        self.0.take().filter(|_| !last.may_have_run()).map_or(last, AskAnyError::Ask)
     }
 }
 
@@ -271,36 +255,6 @@ fn may_ask_another(why: &AskError, repeats: bool) -> bool {
         | AskError::ActorFailed(_)
         | AskError::Reply(_) => false,
     }
-}
-
-/// Returns whether an ask has failed because the member is not there any more.
-pub(in crate::service) fn is_of_the_gone(why: &AskError) -> bool {
-    match why {
-        AskError::Unreached { .. } => true,
-        AskError::Failed(reason) => matches!(
-            reason,
-            Reason::UnknownPath
-                | Reason::MailboxGone
-                | Reason::ActorStopped
-                | Reason::NoReply
-                | Reason::Unreachable
-                | Reason::LinkLost
-                | Reason::NewIncarnation
-                | Reason::PeerStopped
-                | Reason::NodeStopped
-                | Reason::Quarantined
-        ),
-        _ => false,
-    }
-}
-
-/// Returns whether the member may have handled an ask that has failed so.
-pub(in crate::service) fn may_have_begun(why: &AskError) -> bool {
-    use Reason::{LinkLost, NewIncarnation, NoReply};
-    matches!(
-        why,
-        AskError::Unreached { .. } | AskError::Failed(LinkLost | NewIncarnation | NoReply)
-    )
 }
 
 /// How long a sender waits for room before it looks again who is there.

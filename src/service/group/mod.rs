@@ -8,10 +8,9 @@
 //! Who is in a group is one entry of the table that all [states](super::state) are in, so a tell
 //! looks up nothing elsewhere.
 
-pub(super) mod balance;
+mod balance;
 mod changes;
 pub(super) mod keys;
-pub(super) mod message;
 pub(super) mod service;
 pub(super) mod topic;
 mod typed;
@@ -24,15 +23,16 @@ use std::time::Duration;
 use parking_lot::RwLock;
 
 pub use self::changes::{GroupChange, GroupChanges};
-use self::message::{Message, Untyped};
 use self::service::Groups;
 use self::topic::{GroupMember, Selector, Topic, View};
 pub use self::typed::TypedGroup;
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
 use crate::node::door::ServicePlan;
-use crate::node::{AskError, Encoded, Node, Peers, RemoteRef, TellError};
+use crate::node::{Encoded, Node, Peers, RemoteRef, TellError};
 use crate::path::{ActorPath, IntoActorPath, PathError};
+use crate::service::routing::message::{Message, Untyped};
+pub use crate::service::routing::{AnyError, AskAnyError};
 use crate::service::state::{StateError, Write};
 
 /// All actors of one name, wherever they are.
@@ -101,86 +101,6 @@ pub enum GroupError {
     Stopped,
 }
 
-/// Why a message was not told to any member of a group.
-#[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum AnyError {
-    /// There is no member, as far as this node knows.
-    #[error("nobody is in the group `{group}`{}", narrowed(.only))]
-    Empty {
-        /// The name of the group.
-        group: String,
-        /// What it was narrowed to: roles, a data centre; empty if it was not.
-        only: String,
-    },
-    /// It is for an entity, and no member runs any of its kind, as far as this node knows.
-    #[cfg(feature = "entities")]
-    #[error("{}", no_host(.kind))]
-    NoHost {
-        /// The kind.
-        kind: String,
-    },
-    /// It is for an entity whose key is empty, or longer than 512 bytes; the caller's fault.
-    #[cfg(feature = "entities")]
-    #[error("the key of the entity has {length} bytes, and may have 1 to 512")]
-    Key {
-        /// Its length in bytes.
-        length: usize,
-    },
-    /// It was refused, by some members or the only one; this is what the last one answered.
-    #[error(transparent)]
-    Tell(#[from] TellError),
-}
-
-/// Why an ask to any member of a group has no reply.
-#[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum AskAnyError {
-    /// There is no member, as far as this node knows, and nothing was done.
-    #[error("nobody is in the group `{group}`{}", narrowed(.only))]
-    Empty {
-        /// The name of the group.
-        group: String,
-        /// What it was narrowed to: roles, a data centre; empty if it was not.
-        only: String,
-    },
-    /// It is the group of a singleton, which did not run in that time; nothing was done.
-    /// [`Cluster::explain`](crate::node::Cluster::explain) says why.
-    #[error("the singleton `{name}` runs nowhere; `cluster().explain()` says why")]
-    RunsNowhere {
-        /// Its name.
-        name: String,
-    },
-    /// It is for an entity, and no member ran any of its kind in that time; nothing was done.
-    #[cfg(feature = "entities")]
-    #[error("{}", no_host(.kind))]
-    NoHost {
-        /// The kind.
-        kind: String,
-    },
-    /// It is for an entity whose key is empty, or longer than 512 bytes; the caller's fault.
-    #[cfg(feature = "entities")]
-    #[error("the key of the entity has {length} bytes, and may have 1 to 512")]
-    Key {
-        /// Its length in bytes.
-        length: usize,
-    },
-    /// It is for an entity that could not be reached in that time, while others of its kind run;
-    /// nothing was done.
-    #[cfg(feature = "entities")]
-    #[error(
-        "an entity of the kind `{}` moves, or its node is lost; `cluster().explain()` says more",
-        crate::event::OneLine(.kind)
-    )]
-    NoHome {
-        /// The kind.
-        kind: String,
-    },
-    /// What became of the ask to the last member.
-    #[error(transparent)]
-    Ask(#[from] AskError),
-}
-
 /// Some members were not told. The others were.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{} of {} members were not told: {}", refused.len(), told + refused.len(), first_of(refused))]
@@ -192,16 +112,7 @@ pub struct NotAllTold {
     pub refused: Vec<(ActorPath, TellError)>,
 }
 
-debug_in_words!(GroupError, AnyError, AskAnyError, NotAllTold);
-
-impl AskAnyError {
-    /// Returns whether a member may have processed the ask, or may still do so: as
-    /// [`AskError::may_have_run`].
-    #[must_use]
-    pub fn may_have_run(&self) -> bool {
-        matches!(self, Self::Ask(why) if why.may_have_run())
-    }
-}
+debug_in_words!(GroupError, NotAllTold);
 
 impl Node {
     /// Returns the group of this name, the same one on every member of the cluster. In no cluster,
@@ -481,19 +392,6 @@ impl Clone for Group {
 }
 
 debug_by!(Group, |it| it.topic.name);
-
-#[cfg(feature = "entities")]
-fn no_host(kind: &str) -> String {
-    let kind = crate::event::OneLine(kind);
-    format!(
-        "no member runs entities of the kind `{kind}`, as far as this node knows: it has to be in \
-         their cluster, or go `via` a node that runs them"
-    )
-}
-
-fn narrowed(only: &str) -> String {
-    if only.is_empty() { String::new() } else { format!(" with {only}") }
-}
 
 fn first_of(refused: &[(ActorPath, TellError)]) -> String {
     refused.first().map(|(path, why)| format!("{path}: {why}")).unwrap_or_default()

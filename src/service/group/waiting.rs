@@ -13,7 +13,7 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::observers::Counters;
 use crate::node::{RemoteRef, TellError};
-use crate::service::group::message::{Kept, Message};
+use crate::service::routing::message::{Kept, Message};
 use crate::settings::OutboxSettings;
 
 /// The tells to one group that wait for its first member.

@@ -24,14 +24,14 @@ pub(in crate::service) trait Question<R>: Message {
 
 /// A message that is told later.
 pub(in crate::service) struct Kept {
-    pub(super) name: String,
+    pub(in crate::service) name: String,
     /// Its size in bytes.
-    pub(super) size: usize,
-    pub(super) tell: Tell,
+    pub(in crate::service) size: usize,
+    pub(in crate::service) tell: Tell,
 }
 
 /// Tells the message, which was encoded as this node does, in the form that the receiver takes.
-pub(super) type Tell = Box<dyn Fn(&RemoteRef) -> Result<(), TellError> + Send>;
+pub(in crate::service) type Tell = Box<dyn Fn(&RemoteRef) -> Result<(), TellError> + Send>;
 
 /// A message that is encoded already.
 pub(in crate::service) struct Untyped<'a> {
