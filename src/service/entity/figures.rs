@@ -69,7 +69,7 @@ pub(crate) fn home(node: &Node, kind: &str, key: &str) -> Result<Option<Address>
 impl Kind {
     fn figures(&self) -> Figures {
         let (_, known) = self.homes.read().homeless();
-        let waiting = self.waiting.queues.lock().messages;
+        let waiting = self.pending.len();
         let hosting = self.hosting.lock();
         let shards = hosting.machine.stays().len();
         let own = hosting.hosted.as_ref();

@@ -78,7 +78,7 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
     fn would_overtake(&self, shard: u16, key: &Arc<str>) -> bool {
         let is_sent = |core: Arc<Core>| !core.peers.own().outbox.is_empty();
         self.kind.passed_for_clients.lock().contains(&shard)
-            && (self.kind.waiting.has(key) || self.core.upgrade().is_some_and(is_sent))
+            && (self.kind.pending.contains(key) || self.core.upgrade().is_some_and(is_sent))
     }
 
     /// Sends a message on to the home of its key: whoever has sent it did not know that yet, or is

@@ -17,7 +17,6 @@ use tokio_util::sync::DropGuard;
 use self::readiness::Readiness;
 #[cfg(feature = "store")]
 pub(super) use self::readiness::Tenure;
-use super::held::Waiting;
 use super::homes::{Database, Fact, FormerHighest, Home, Homes, OwnFile, Said};
 use super::remarks::Trouble;
 use super::run::Runs;
@@ -30,6 +29,7 @@ use crate::event::Reason;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::{Encoded, ReplyTo};
+use crate::service::routing::pending::PendingQueue;
 use crate::service::state::pdu::Content;
 use crate::service::state::service::States;
 
@@ -42,7 +42,7 @@ pub(super) struct Kind {
     pub(super) state: String,
     states: Arc<States>,
     pub(super) homes: RwLock<Homes>,
-    pub(super) waiting: Waiting,
+    pub(super) pending: PendingQueue<Arc<str>>,
     /// The bytes that asks of others may take which wait here to be passed on.
     pub(super) passing: Arc<Semaphore>,
     /// Shards for which this host has passed on tells of clients.
@@ -140,7 +140,7 @@ impl Kind {
             state: format!("{PREFIX}{name}"),
             states,
             homes: RwLock::default(),
-            waiting: Waiting::default(),
+            pending: PendingQueue::default(),
             passing: Arc::new(Semaphore::new(PASSING)),
             passed_for_clients: Mutex::default(),
             changes: watch::Sender::default(),
@@ -476,14 +476,19 @@ impl Kind {
             loop {
                 let has_hosts = {
                     let homes = kind.homes.read();
-                    if kind.waiting.tell(&homes) {
+                    let route = |key: &Arc<str>| {
+                        let home = homes.home(key).filter(|home| !home.is_away())?;
+                        Some(home.way.clone().with_key(Arc::clone(key)))
+                    };
+                    if kind.pending.flush(route) {
                         return;
                     }
                     homes.has_hosts()
                 };
                 let until = now().checked_sub(patience).filter(|_| !has_hosts);
-                let why = (Reason::Unreachable, "no node runs entities of this kind any more");
-                if until.is_some() && kind.waiting.end(core, until, why) {
+                let detail = "no node runs entities of this kind any more";
+                if until.is_some() && kind.pending.expire(core, until, Reason::Unreachable, detail)
+                {
                     return;
                 }
                 let mut changes = kind.changes.subscribe();
@@ -553,8 +558,8 @@ struct Serving {
 impl Drop for Serving {
     fn drop(&mut self) {
         if self.core.tasks.cancel.is_cancelled() {
-            let why = (Reason::NodeStopped, "this node has stopped");
-            self.kind.waiting.end(&self.core, None, why);
+            let detail = "this node has stopped";
+            self.kind.pending.expire(&self.core, None, Reason::NodeStopped, detail);
         }
     }
 }

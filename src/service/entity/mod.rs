@@ -14,7 +14,6 @@ mod failover_log;
 #[cfg(feature = "admin")]
 pub(crate) mod figures;
 mod hand_off;
-mod held;
 mod homes;
 mod idle;
 mod inbox;

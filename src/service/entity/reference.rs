@@ -18,8 +18,8 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::{AskError, Entity, Envelope, RemoteRef, TellError};
 use crate::path::ActorPath;
-use crate::service::group::waiting::Held;
 use crate::service::routing::message::{Message, Question};
+use crate::service::routing::pending::Limits;
 use crate::service::routing::retry::{LostAsk, is_of_the_gone, may_have_begun};
 use crate::service::routing::{AnyError, AskAnyError};
 use crate::wire::TEXT_LIMIT;
@@ -148,7 +148,7 @@ impl EntityRef {
         // moves.
         let homes = kind.homes.read();
         let home = homes.home(&self.key).filter(|home| !home.is_away());
-        match home.filter(|_| !kind.waiting.has(&self.key)) {
+        match home.filter(|_| !kind.pending.contains(&self.key)) {
             Some(home) => Ok(tell(&self.way(home))?),
             None if !homes.has_hosts() => Err(self.no_host()),
             None => self.keep(kind, message),
@@ -299,7 +299,7 @@ impl EntityRef {
         while now() < until && !self.core.tasks.closing.is_cancelled() {
             changes.borrow_and_update();
             // What was told before comes first.
-            if !kind.waiting.has(&self.key) {
+            if !kind.pending.contains(&self.key) {
                 let is_asked_inside = HANDLING.try_with(|_| ()).is_ok();
                 let stays = || kind.stays_here(&self.core, &self.key).filter(|_| is_asked_inside);
                 if let Some(way) = self.present_way().or_else(|| Some(self.way(&stays()?))) {
@@ -362,8 +362,10 @@ impl EntityRef {
         if self.core.tasks.closing.is_cancelled() {
             return Err(TellError::Stopped.into());
         }
-        let held = Held::new(message, self.sender.as_deref())?;
-        if kind.waiting.push(&self.key, held, &self.core.settings.outbox)? {
+        let tell = message.buffer(self.sender.as_deref())?;
+        let outbox = &self.core.settings.outbox;
+        let limits = Limits { messages: outbox.max_held_frames, bytes: outbox.max_held_bytes };
+        if kind.pending.push(Arc::clone(&self.key), tell, limits)? {
             kind.serve_waiting(&self.core);
         }
         Ok(())

@@ -22,6 +22,7 @@ use crate::event::Reason;
 use crate::node::clock::now;
 use crate::node::{AskError, TellError};
 use crate::service::routing::message::{Message, Question};
+use crate::service::routing::pending::Limits;
 use crate::service::routing::retry::{LostAsk, is_of_the_gone, may_have_begun};
 
 /// The members that an ask may go to, each of them once.
@@ -42,7 +43,7 @@ pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), AnyErro
     let turn = group.turn.fetch_add(1, Ordering::Relaxed);
     // A singleton whose link is broken may have crashed, and starts elsewhere then.
     let is_there = |first: &usize| !view.has_stand_ins || !view.members[*first].is_away();
-    let first = view.next(turn).filter(is_there).filter(|_| !group.topic.waiting.has_some());
+    let first = view.next(turn).filter(is_there).filter(|_| group.topic.pending.is_empty());
     let Some(first) = first else { return wait(group, &view, message) };
     let sender = group.sender.as_deref();
     let mut refused = None;
@@ -143,8 +144,9 @@ where
 /// for.
 #[cold]
 pub(super) fn wait<M: Message>(group: &Group, view: &View, message: &M) -> Result<(), AnyError> {
-    let (core, waiting) = (&group.core, &group.topic.waiting);
-    let can_wait = view.has_stand_ins || waiting.has_some();
+    let core = &group.core;
+    let pending = &group.topic.pending;
+    let can_wait = view.has_stand_ins || !pending.is_empty();
     let Some(groups) = group.groups.as_ref().filter(|_| can_wait) else {
         let (name, only) = (group.topic.name.to_string(), group.selector.to_string());
         return Err(AnyError::Empty { group: name, only });
@@ -152,7 +154,9 @@ pub(super) fn wait<M: Message>(group: &Group, view: &View, message: &M) -> Resul
     if core.tasks.closing.is_cancelled() {
         return Err(TellError::Stopped.into());
     }
-    if waiting.push(message, group.sender.as_deref(), &core.settings.outbox)? {
+    let outbox = &core.settings.outbox;
+    let limits = Limits { messages: outbox.max_frames, bytes: outbox.max_bytes };
+    if pending.push((), message.buffer(group.sender.as_deref())?, limits)? {
         groups.serve_waiting(core, Arc::clone(&group.topic));
     }
     Ok(())
@@ -174,10 +178,10 @@ impl<'a> Candidates<'a> {
     /// Returns the next one; waits for it if somebody will be there soon.
     async fn next(&mut self) -> Result<Arc<GroupMember>, AskAnyError> {
         loop {
-            let waiting = &self.group.topic.waiting;
-            if waiting.has_some() {
+            let pending = &self.group.topic.pending;
+            if !pending.is_empty() {
                 // What was told before comes first.
-                drop(timeout_at(self.until.into(), waiting.when_none()).await);
+                drop(timeout_at(self.until.into(), pending.wait_until_empty()).await);
             }
             self.changes.borrow_and_update();
             let view = self.group.view();

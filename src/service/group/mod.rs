@@ -14,7 +14,6 @@ pub(super) mod keys;
 pub(super) mod service;
 pub(super) mod topic;
 mod typed;
-pub(super) mod waiting;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -313,7 +312,7 @@ impl Group {
     /// [`AnyError`]: nothing was sent.
     pub fn tell_by<M: RemoteMessage>(&self, key: &str, message: &M) -> Result<(), AnyError> {
         let view = self.view();
-        let Some(member) = view.by_key(key).filter(|_| !self.topic.waiting.has_some()) else {
+        let Some(member) = view.by_key(key).filter(|_| self.topic.pending.is_empty()) else {
             return balance::wait(self, &view, message);
         };
         Ok(self.actor(member)?.tell_as(self.sender.as_deref(), message)?)

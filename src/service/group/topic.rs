@@ -9,13 +9,13 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::keys::{Keys, spread};
-use super::waiting::Waiting;
 use crate::address::Uid;
 use crate::hash::fnv1a;
 use crate::membership::profile::Profile;
 use crate::node::core::Core;
 use crate::node::{RemoteRef, ResolveError};
 use crate::path::ActorPath;
+use crate::service::routing::pending::PendingQueue;
 
 /// One group, as long as somebody on this node has to do with it.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(super) struct Topic {
     /// Whether somebody has asked for the group lately.
     pub(super) is_used: AtomicBool,
     /// What waits for the first member of a singleton's group.
-    pub(super) waiting: Waiting,
+    pub(super) pending: PendingQueue<()>,
 }
 
 /// A member of a group, as this node reaches it.
@@ -79,7 +79,7 @@ impl Topic {
             members: Mutex::default(),
             views: Mutex::default(),
             is_used: AtomicBool::new(true),
-            waiting: Waiting::default(),
+            pending: PendingQueue::default(),
         }
     }
 

@@ -1,50 +1,73 @@
-//! What members of a group are told and asked: messages with a type, and ones that are encoded
-//! already.
+//! Abstracts over typed and already encoded messages, so that routing is written once for both.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::codec::{Codec, RemoteMessage, decode_reply, encode};
+use crate::event::{DeadLetter, Reason};
+use crate::node::clock::now;
+use crate::node::core::Core;
+use crate::node::observers::Counters;
 use crate::node::{AskError, Encoded, RemoteRef, TellError};
 
-/// A message for whichever member gets it.
+/// A message that can be told to a receiver that is chosen later.
 pub(in crate::service) trait Message {
-    /// Tells it to a member; with `if_ready`, only if it would not be held back because the actor
-    /// is slow.
+    /// Tells the message to `to`. With `if_ready`, fails instead of holding the message back for a
+    /// slow actor.
     fn tell(&self, to: &RemoteRef, sender: Option<&str>, if_ready: bool) -> Result<(), TellError>;
 
-    /// Keeps it, to be told later.
-    fn keep(&self, sender: Option<&str>) -> Result<Kept, TellError>;
+    /// Makes an owned, encoded copy of the message that can be sent later.
+    fn buffer(&self, sender: Option<&str>) -> Result<BufferedTell, TellError>;
 }
 
-/// A message to which the reply is an `R`.
+/// A message whose reply is an `R`.
 pub(in crate::service) trait Question<R>: Message {
-    /// Asks a member.
+    /// Asks `actor`, and waits up to `wait` for the reply.
     async fn ask(&self, actor: &RemoteRef, wait: Duration) -> Result<R, AskError>;
 }
 
-/// A message that is told later.
-pub(in crate::service) struct Kept {
-    pub(in crate::service) name: String,
-    /// Its size in bytes.
-    pub(in crate::service) size: usize,
-    pub(in crate::service) tell: Tell,
-}
-
-/// Tells the message, which was encoded as this node does, in the form that the receiver takes.
-pub(in crate::service) type Tell = Box<dyn Fn(&RemoteRef) -> Result<(), TellError> + Send>;
-
-/// A message that is encoded already.
+/// A message that is already encoded.
 pub(in crate::service) struct Untyped<'a> {
     pub(in crate::service) wire_name: &'a str,
     pub(in crate::service) payload: &'a [u8],
 }
+
+/// A tell that waits in a [`PendingQueue`](super::pending::PendingQueue).
+pub(in crate::service) struct BufferedTell {
+    name: String,
+    /// The encoded size in bytes.
+    pub(super) size: usize,
+    pub(super) since: Instant,
+    tell: Tell,
+}
+
+type Tell = Box<dyn Fn(&RemoteRef) -> Result<(), TellError> + Send>;
+
+impl BufferedTell {
+    /// Sends the message, in a format that the receiver accepts.
+    pub(super) fn send(&self, to: &RemoteRef) -> Result<(), TellError> {
+        (self.tell)(to)
+    }
+
+    /// Reports the message as a dead letter.
+    pub(super) fn discard(&self, core: &Core, reason: Reason, detail: &str) {
+        Counters::add(&core.observers.counters.unsent, 1);
+        core.observers.dead_letter(reason, 1, || {
+            let mut letter = DeadLetter::new(reason);
+            letter.manifest = Some(self.name.clone());
+            letter.detail = Some(detail.to_owned());
+            letter
+        });
+    }
+}
+
+debug_by!(BufferedTell, |tell| tell.name);
 
 impl<M: RemoteMessage> Message for M {
     fn tell(&self, to: &RemoteRef, sender: Option<&str>, if_ready: bool) -> Result<(), TellError> {
         if if_ready { to.tell_if_ready(sender, self) } else { to.tell_as(sender, self) }
     }
 
-    fn keep(&self, sender: Option<&str>) -> Result<Kept, TellError> {
+    fn buffer(&self, sender: Option<&str>) -> Result<BufferedTell, TellError> {
         let (mut bytes, sender) = (Vec::new(), sender.map(str::to_owned));
         encode(self, &mut bytes)?;
         let size = bytes.len();
@@ -53,11 +76,11 @@ impl<M: RemoteMessage> Message for M {
             let name = format!("{}:{}", <M::Codec as Codec<M>>::NAME, M::MANIFEST);
             match decode_reply::<M>(registry.find(&name), &name, &bytes) {
                 Ok(message) => to.tell_as(sender.as_deref(), &message),
-                // Its own codec does not read what it has written.
+                // The codec cannot decode its own output.
                 Err(_) => Err(TellError::UnknownToPeer { manifest: M::MANIFEST }),
             }
         };
-        Ok(Kept { name: M::MANIFEST.to_owned(), size, tell: Box::new(tell) })
+        Ok(BufferedTell { name: M::MANIFEST.to_owned(), size, since: now(), tell: Box::new(tell) })
     }
 }
 
@@ -72,14 +95,14 @@ impl Message for Untyped<'_> {
         to.tell_encoded_as(sender, (self.wire_name, self.payload), if_ready)
     }
 
-    fn keep(&self, sender: Option<&str>) -> Result<Kept, TellError> {
+    fn buffer(&self, sender: Option<&str>) -> Result<BufferedTell, TellError> {
         let sender = sender.map(str::to_owned);
         let (name, payload) = (self.wire_name.to_owned(), self.payload.to_owned());
         let (manifest, size) = (name.clone(), payload.len());
         let tell = move |to: &RemoteRef| {
             to.tell_encoded_as(sender.as_deref(), (name.as_str(), payload.as_slice()), false)
         };
-        Ok(Kept { name: manifest, size, tell: Box::new(tell) })
+        Ok(BufferedTell { name: manifest, size, since: now(), tell: Box::new(tell) })
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod error;
 pub(super) mod message;
+pub(super) mod pending;
 pub(super) mod retry;
 
 pub use self::error::{AnyError, AskAnyError};

@@ -91,7 +91,7 @@ impl Groups {
         };
         let is_awaited = || {
             let topics: Vec<_> = self.topics.lock().values().filter_map(Weak::upgrade).collect();
-            topics.iter().any(|topic| topic.waiting.has_some() && runs_elsewhere(&topic.name))
+            topics.iter().any(|topic| !topic.pending.is_empty() && runs_elsewhere(&topic.name))
         };
         while is_awaited() {
             sleep(AGAIN_AFTER).await;
@@ -111,13 +111,13 @@ impl Groups {
             let patience = core.settings.association.give_up_after;
             let mut changes = topic.changes.subscribe();
             let mut handed_over = None;
-            while let Some(since) = topic.waiting.since() {
+            while let Some(since) = topic.pending.oldest() {
                 changes.borrow_and_update();
                 let view = groups.view(topic, &Selector::default());
                 let first = view.members.first().and_then(|member| member.actor(core).ok());
                 let first = first.filter(|actor| !actor.is_away());
                 if let Some(first) = first {
-                    if topic.waiting.tell(core, first) {
+                    if topic.pending.flush(|()| Some(first)) {
                         return;
                     }
                     sleep(AGAIN_AFTER).await;
@@ -126,7 +126,7 @@ impl Groups {
                 // Else they would keep later ones waiting behind them. A shutdown counts its own.
                 if groups.cluster.stays_out() && !core.is_stopping() {
                     let why = format!("`{}` {OUT_OF_REACH}", topic.name);
-                    topic.waiting.end(core, None, Reason::Unreachable, &why);
+                    topic.pending.expire(core, None, Reason::Unreachable, &why);
                     return;
                 }
                 // It takes as long as it takes: the next run is sure to come.
@@ -144,7 +144,7 @@ impl Groups {
                             _ => "runs nowhere",
                         };
                         let why = format!("`{}` {why}", topic.name);
-                        if topic.waiting.end(core, until, Reason::Unreachable, &why) {
+                        if topic.pending.expire(core, until, Reason::Unreachable, &why) {
                             return;
                         }
                     }
@@ -164,7 +164,7 @@ impl Drop for Serving {
     fn drop(&mut self) {
         if self.core.tasks.cancel.is_cancelled() {
             let why = format!("this node has stopped while it waited for `{}`", self.topic.name);
-            self.topic.waiting.end(&self.core, None, Reason::NodeStopped, &why);
+            self.topic.pending.expire(&self.core, None, Reason::NodeStopped, &why);
         }
     }
 }
