@@ -87,14 +87,15 @@ const ROOMS: &[(&str, u8)] = &[
 
 /// The rooms of `service/`, in the same way.
 const SERVICES: &[(&str, u8)] = &[
+    ("pause", 0),
     ("routing", 0),
-    ("state", 0),
-    ("watch", 0),
-    ("group", 1),
-    ("singleton", 2),
-    ("journal", 2),
-    ("entity", 3),
-    ("mod", 4),
+    ("state", 1),
+    ("watch", 1),
+    ("group", 2),
+    ("singleton", 3),
+    ("journal", 3),
+    ("entity", 4),
+    ("mod", 5),
 ];
 
 /// What the protocol may not name: it is told the time, and given its random numbers.

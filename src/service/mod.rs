@@ -8,6 +8,7 @@ pub mod entity;
 pub mod group;
 #[cfg(feature = "store")]
 pub mod journal;
+mod pause;
 mod routing;
 pub mod singleton;
 pub mod state;

@@ -1,13 +1,12 @@
-//! Whether this node may still run what it has.
+//! Suspends entities after a process pause.
 //!
-//! A process that has stood still for long, or its whole machine, may have been declared dead
-//! meanwhile, and what it had may run elsewhere. It does not know that at first. So it begins with
-//! no message before another member has told it that it still is one; or all have, which have stood
-//! still as well, as on a machine that was suspended.
+//! During a long pause, this node may have been downed and its shards may have moved. Its entities
+//! therefore start no new message until another member confirms that this node is still a member.
+//! If all members were paused, as on a suspended machine, an answer from each of them is enough.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -16,48 +15,53 @@ use tokio::task::JoinSet;
 use super::service::SERVICE_PATH;
 use crate::address::UniqueAddress;
 use crate::entity::pdu::{Body, EntityAnswer, EntityPdu};
-use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef, TellError};
+use crate::service::pause::PauseDetector;
 
-/// When this node was last known to be where it believes to be.
+/// Tracks whether the membership of this node is confirmed, so that its entities may run.
 #[derive(Debug)]
 pub(super) struct Pulse {
-    /// The time after which others may declare it dead.
-    margin: Duration,
-    last: Mutex<Instant>,
+    /// The longest gap between two beats during which this node cannot have been downed.
+    tolerance: Duration,
+    /// Measures the time since the last beat. `None` after [`stop`](Self::stop).
+    detector: Mutex<Option<PauseDetector>>,
     beats: Notify,
     is_doubted: AtomicBool,
 }
 
 impl Pulse {
+    /// Creates a pulse for which a gap of `margin` or more is a pause.
     pub(super) fn new(margin: Duration) -> Self {
-        Self { margin, last: Mutex::new(now()), beats: Notify::new(), is_doubted: false.into() }
+        let tolerance = margin.saturating_sub(Duration::from_nanos(1));
+        let detector = Mutex::new(Some(PauseDetector::start()));
+        Self { tolerance, detector, beats: Notify::new(), is_doubted: false.into() }
     }
 
-    /// Returns whether it has not stood still since it last beat.
+    /// Returns whether the last beat is recent enough for entities to run.
     pub(super) fn is_sure(&self) -> bool {
-        now().saturating_duration_since(*self.last.lock()) < self.margin
+        let detector = *self.detector.lock();
+        detector.is_some_and(|detector| detector.peek(self.tolerance).is_none())
     }
 
+    /// Confirms the membership, and resumes suspended entities.
     pub(super) fn beat(&self) {
-        *self.last.lock() = now();
+        *self.detector.lock() = Some(PauseDetector::start());
         self.is_doubted.store(false, Ordering::Relaxed);
         self.beats.notify_waiters();
     }
 
-    /// Makes it unsure until it beats again.
+    /// Suspends the entities until the next beat.
     pub(super) fn stop(&self) {
-        let mut last = self.last.lock();
-        *last = now().checked_sub(self.margin).unwrap_or(*last);
+        *self.detector.lock() = None;
     }
 
-    /// Returns whether this is the first doubt since it last beat.
+    /// Returns `true` on the first call after a beat, so that each pause is logged once.
     pub(super) fn doubts_anew(&self) -> bool {
         !self.is_doubted.swap(true, Ordering::Relaxed)
     }
 
-    /// Waits until it beats again, if it does not.
+    /// Waits until entities may run.
     pub(super) async fn sure(&self) {
         loop {
             let beat = self.beats.notified();
@@ -118,5 +122,14 @@ mod tests {
             pulse.beat();
         });
         assert!(waiting.is_ok() && pulse.is_sure());
+    }
+
+    #[test]
+    fn stop_suspends_entities_until_the_next_beat() {
+        let pulse = Pulse::new(Duration::from_secs(600));
+        pulse.stop();
+        assert!(!pulse.is_sure());
+        pulse.beat();
+        assert!(pulse.is_sure());
     }
 }

@@ -32,6 +32,7 @@ use crate::node::{AskError, LocalActor, Peers, RemoteRef, ReplyTo, TellError, We
 use crate::path::ActorPath;
 use crate::service::group::service::{Groups, OF_SERVICES};
 use crate::service::group::topic::Selector;
+use crate::service::pause::PauseDetector;
 use crate::service::state::pdu::Content;
 use crate::service::state::service::States;
 
@@ -106,8 +107,7 @@ struct Task {
     starting: Option<(u64, CancellationToken)>,
     /// When the last run here has begun.
     begun: Instant,
-    /// When the task has last looked whether it has stood still.
-    looked: Instant,
+    pauses: PauseDetector,
     /// Members that have asked for it and are answered when it has stopped.
     askers: HashMap<UniqueAddress, ReplyTo>,
     /// Why it did not start here the last time.
@@ -179,7 +179,7 @@ impl Singletons {
             run: None,
             starting: None,
             begun: now(),
-            looked: now(),
+            pauses: PauseDetector::start(),
             askers: HashMap::new(),
             failure: None,
             answers: JoinSet::new(),
@@ -329,14 +329,16 @@ impl Task {
         }
     }
 
-    /// Returns whether so much more than the time of a wait has passed since the last look, or the
-    /// others have not answered for so long, with shorter standstills in between. Logs it if that
-    /// ends a run. Each wait of the task is followed by this.
+    /// Returns whether the other members may have downed this node during a process pause: either
+    /// one long pause since the previous call, or shorter ones during which the members did not
+    /// answer. Logs a warning if the pause ends a run.
+    ///
+    /// The task must call this after every wait. `wait` is the longest time that it meant to wait.
     fn has_stood_still(&mut self, wait: Duration) -> bool {
-        let stood = now().saturating_duration_since(std::mem::replace(&mut self.looked, now()));
         let cluster = &self.singletons.cluster;
-        let is_long = matches!(cluster.time_to_be_downed(), Some(limit) if stood > limit + wait);
-        let missed = if is_long { Some(stood) } else { cluster.missed_too_long() };
+        // A node that is alone cannot be downed.
+        let tolerance = cluster.time_to_be_downed().map_or(Duration::MAX, |limit| limit + wait);
+        let missed = self.pauses.check(tolerance).or_else(|| cluster.missed_too_long());
         if let (Some(missed), Some(_)) = (missed, &self.run) {
             tracing::warn!(singleton = self.plan.name, ?missed, "{STOOD_STILL}, so it stops here");
         }

@@ -28,6 +28,7 @@ use crate::node::mailbox::directory::Registered;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::{Context, EventStream, Observed, RemoteRef, TellError};
 use crate::path::ActorPath;
+use crate::service::pause::PauseDetector;
 
 /// The watch service of one node.
 #[derive(Debug)]
@@ -272,7 +273,7 @@ impl Watches {
         let mut tick = interval(LOOK_EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_cluster = true;
-        let mut looked = now();
+        let mut pauses = PauseDetector::start();
         loop {
             // Biased: the end of a node is in the events before the cluster speaks of it.
             let changed = tokio::select! { biased;
@@ -290,7 +291,7 @@ impl Watches {
                 },
                 _ = tick.tick() => Changed::All,
             };
-            if now().saturating_duration_since(mem::replace(&mut looked, now())) > PAUSE {
+            if pauses.check(PAUSE_TOLERANCE).is_some() {
                 self.tables.lock().watching.note_pause();
             }
             let Some(core) = self.core.upgrade() else { return };
@@ -507,5 +508,5 @@ impl Drop for OpenWatch {
 const TERMINATED: &str = "bincode:tellwire.v1.Terminated";
 /// The time between two looks at nodes that are away.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Without a look for so long, this node has stood still.
-const PAUSE: Duration = Duration::from_secs(3);
+/// A longer gap between two iterations of the task is a process pause.
+const PAUSE_TOLERANCE: Duration = Duration::from_secs(3);

@@ -12,6 +12,7 @@ use crate::backoff::Backoff;
 use crate::node::clock::now;
 use crate::node::{LocalActor, Node};
 use crate::service::group::service::OF_SERVICES;
+use crate::service::pause::PauseDetector;
 use crate::service::singleton::Run;
 use crate::service::singleton::claim::OUT;
 use crate::service::singleton::right::Right;
@@ -26,8 +27,8 @@ impl Task {
         let Some(node) = self.plan.node.upgrade().filter(|_| !self.is_node_going()) else { return };
         (self.begun, self.run) = (now(), Some(run));
         let begun = self.begin(&node, shown);
-        // A factory may take its time.
-        self.looked = now();
+        // The time spent in the factory is not a process pause.
+        self.pauses = PauseDetector::start();
         match begun {
             Ok(actor) => {
                 self.note_number(number);
