@@ -82,11 +82,11 @@ impl EntityRef {
         let kind = self.kind.as_ref()?;
         let mut changes = kind.changes.subscribe();
         while !self.core.tasks.closing.is_cancelled() {
-            changes.borrow_and_update();
             if let Some(home) = self.home() {
                 return Some(home);
             }
-            drop(timeout(Duration::from_secs(1), changes.changed()).await);
+            // `Kind::look` signals a change whenever a shard gets an owner.
+            self.core.tasks.closing.run_until_cancelled(changes.changed()).await?.ok()?;
         }
         None
     }
