@@ -190,13 +190,13 @@ impl Shutdown {
         let mut quiet_looks = 0;
         while quiet_looks < 2 && Instant::now() < until {
             quiet_looks = if self.is_quiet(core) { quiet_looks + 1 } else { 0 };
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         let callers = self.callers(core);
         core.unregister_all();
         // Some may have been unregistered before, with messages left.
         while core.tasks.actors.len() > callers && Instant::now() < until {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             // One may have been registered at that very moment.
             core.unregister_all();
         }
@@ -274,8 +274,8 @@ fn unsent(core: &Core) -> u64 {
 
 /// A time for as good as ever, a year, that can be added to any other.
 pub(crate) const LONGEST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-/// The time between two looks at what the actors still have.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// How often a shutdown checks for remaining work. A notification would add a cost to each message.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a store may take for the last writes. Without them, a lease runs out by itself.
 const LAST_WRITES: Duration = Duration::from_secs(2);
 /// What tasks that were told to end get for it.

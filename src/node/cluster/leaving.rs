@@ -73,7 +73,7 @@ impl Cluster {
         drop(timeout_at(until, self.when(|view| view.is_out().then_some(()))).await);
         let until = until.min(Instant::now() + self.detection_time().min(patience));
         while was_inside && Instant::now() < until && self.shared.view.borrow().will_hear_of_end() {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         self.shared.view.borrow().is_left()
     }
@@ -139,5 +139,6 @@ pub(crate) fn is_end_known(cause: StopCause, state: &ClusterState) -> bool {
         || staying.any(|member| state.seen().contains(member.node()))
 }
 
-/// The time between two looks whether the members know of the end.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// How often a downed node checks whether the members know of its end. The view does not signal a
+/// change of `is_missed` alone.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -67,7 +67,7 @@ async fn coordinate(
     mut coordinator: Coordinator,
 ) {
     let mut answers = JoinSet::new();
-    let (mut changes, mut tick) = (kind.changes.subscribe(), interval(LOOK_EVERY));
+    let (mut changes, mut tick) = (kind.changes.subscribe(), interval(TICK_INTERVAL));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut stray = Stray::default();
     loop {
@@ -138,7 +138,7 @@ async fn send(
     (to, order, answer)
 }
 
-/// The time between two looks if nothing happens.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The period of the tick that drives the timeouts of the coordinator and removes stale entries.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a member may take to answer; a hand-off is answered at its end.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);

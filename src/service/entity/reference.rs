@@ -179,7 +179,7 @@ impl EntityRef {
                     None => std::future::pending().await,
                 }
             };
-            drop(timeout(LOOK_AGAIN, waited).await);
+            drop(timeout(POLL_INTERVAL, waited).await);
         }
     }
 
@@ -306,7 +306,7 @@ impl EntityRef {
                     return Ok(Some(way));
                 }
             }
-            let look = now() + LOOK_AGAIN;
+            let look = now() + POLL_INTERVAL;
             drop(timeout_at(until.min(look).into(), changes.changed()).await);
         }
         Ok(None)
@@ -423,8 +423,9 @@ impl Clone for EntityRef {
 
 debug_by!(EntityRef, |it| kind: it.name, key: it.key);
 
-/// The time before it is looked again whether there is room, or the link to the home.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// How often a waiting sender checks the link to the owner and the pending queue. Neither signals
+/// that the entity can be reached again.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before an ask is retried, unless the entity is known to have moved earlier.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The longest delay between two attempts of a client's ask.

@@ -217,7 +217,7 @@ impl Kinds {
 
     async fn run(self: Arc<Self>) {
         let (mut view, mut has_cluster) = (self.cluster.view(), true);
-        let mut tick = interval(LOOK_EVERY);
+        let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut failovers = HashMap::<Arc<str>, FailoverLog>::new();
         loop {
@@ -345,8 +345,9 @@ pub(super) const SERVICE_PATH: &str = "/system/entity";
 pub(super) const STORE_CHECK_PATH: &str = "/system/entity-store";
 /// Kinds that a node may have to do with.
 const MOST_KINDS: usize = 1_024;
-/// The time between two looks if nothing happens.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The period of the tick that drives timeouts, maintenance and pause detection. Changes of the
+/// membership or of the hosts wake the task immediately.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// The time for what others have sent before they knew that this node takes no more.
 const NOTICE: Duration = Duration::from_millis(100);
 /// The time in which members hear of a host that has begun.

@@ -77,7 +77,7 @@ impl EntityRef {
             return Ok(end);
         }
         // It may be about to begin. Nor may those who watch again at once keep its node busy.
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
         self.ended_at_home().await
     }
 
@@ -109,7 +109,7 @@ impl EntityRef {
                     Ok(_) => return Cause::Stopped,
                     Err(AskError::Timeout(_)) => is_known = true,
                     // If its node is gone, the watch of the kind there says so.
-                    Err(_) => tokio::time::sleep(LOOK_AGAIN).await,
+                    Err(_) => tokio::time::sleep(RETRY_DELAY).await,
                 }
             }
         };
@@ -141,7 +141,7 @@ impl From<&EntityRef> for Watch {
     }
 }
 
-/// The time before a node is asked again that could not be asked.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// The delay before a watch request is repeated after a failure or for an unknown entity.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a watcher waits before it says that it still does.
 const ASK_AGAIN: Duration = Duration::from_secs(30);

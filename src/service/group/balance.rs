@@ -69,7 +69,7 @@ pub(super) async fn send<M: Message + Sync>(group: &Group, message: &M) -> Resul
     match tell(group, message) {
         Err(AnyError::Tell(TellError::Full)) => Box::pin(send_to_first_ready(group, message)).await,
         Err(AnyError::Empty { .. }) => {
-            Box::pin(when_known(group, now() + LOOK_AGAIN)).await;
+            Box::pin(when_known(group, now() + MEMBERS_TIMEOUT)).await;
             tell(group, message)
         }
         told => told,
@@ -95,7 +95,7 @@ async fn send_to_first_ready<M: Message + Sync>(
                 false => Poll::Pending,
             });
         // Also looks again who is there.
-        drop(timeout(LOOK_AGAIN, room).await);
+        drop(timeout(POLL_INTERVAL, room).await);
     }
 }
 
@@ -261,5 +261,8 @@ fn may_ask_another(why: &AskError, repeats: bool) -> bool {
     }
 }
 
-/// How long a sender waits for room before it looks again who is there.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// How long `send` waits for a node that has just joined to learn the members of the group.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a sender that waits for capacity checks the members, their links and the pending
+/// queue.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -77,7 +77,7 @@ impl Right {
             Phase::Idle => pending().await,
             Phase::Resting(over) => {
                 if let Err(error) = over.await {
-                    self.rest(LOOK_AGAIN);
+                    self.rest(RETRY_DELAY);
                     return News::Away { why: unasked(&error) };
                 }
                 self.phase = Phase::Idle;
@@ -160,7 +160,7 @@ fn unasked(error: &LeaseError) -> String {
 
 const REFUSED: &str = "the lease of its last run is not over yet, or another cluster has it, or \
     the database was started within the last 15 s";
-/// How long a node that cannot ask leaves it to others at least, and the time between two looks
-/// whether it can again.
+/// The minimum time for which a node leaves the singleton to others after a lease failure.
 const REST: Duration = Duration::from_secs(10);
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// The delay between attempts to reach the lease provider again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);

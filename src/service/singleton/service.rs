@@ -253,7 +253,7 @@ impl Singletons {
 impl Task {
     async fn run(mut self, mut claims: mpsc::Receiver<Claimed>) {
         let mut view = self.singletons.cluster.view();
-        let mut tick = interval(LOOK_EVERY);
+        let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_cluster = true;
         loop {
@@ -323,7 +323,7 @@ impl Task {
     /// Ends what runs here, or is about to, if this process has stood still for so long that it may
     /// run elsewhere. It begins only when all members have agreed anew.
     async fn end_after_standstill(&mut self, steps: &mut Vec<Step>) {
-        if self.has_stood_still(LOOK_EVERY) {
+        if self.has_stood_still(TICK_INTERVAL) {
             steps.retain(|step| !matches!(step, Step::Start { .. }));
             self.carry_out(Step::Stop { at_once: true, why: STOOD_STILL }).await;
         }
@@ -414,7 +414,7 @@ impl Task {
     async fn heard_of_lease(&mut self, news: News) {
         match (news, self.begins.take()) {
             (News::Taken { number: of_lease }, Some(number))
-                if !self.has_stood_still(LOOK_EVERY) =>
+                if !self.has_stood_still(TICK_INTERVAL) =>
             {
                 self.start_run(number, of_lease);
             }
@@ -519,8 +519,8 @@ const CLAIMS: usize = 1_024;
 const MOST_NAMES: usize = 65_536;
 /// Bytes of a name: it is a segment of a path.
 const LONGEST_NAME: usize = 128;
-/// The time between two looks if nothing happens.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The period of the tick that drives the timeouts of claims and pause detection.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a member may take to answer; one that runs it answers when that has stopped.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 /// How long the others are waited for, to know that it has left.

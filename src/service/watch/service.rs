@@ -154,7 +154,8 @@ impl Watches {
         }
         self.wake(core);
         // A dial has a moment in any case.
-        let patience = patience.unwrap_or(core.settings.association.give_up_after).max(LOOK_EVERY);
+        let patience =
+            patience.unwrap_or(core.settings.association.give_up_after).max(TICK_INTERVAL);
         let limit = core.settings.outbox.max_watches;
         let node = actor.path().address().unwrap_or(core.address());
         let mut steps = Vec::new();
@@ -270,7 +271,7 @@ impl Watches {
 
     /// Looks at links and cluster until the node ends.
     async fn look(self: &Arc<Self>, (mut events, mut updates): (EventStream, ClusterUpdates)) {
-        let mut tick = interval(LOOK_EVERY);
+        let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_cluster = true;
         let mut pauses = PauseDetector::start();
@@ -506,7 +507,7 @@ impl Drop for OpenWatch {
 
 /// The wire name of [`Terminated`].
 const TERMINATED: &str = "bincode:tellwire.v1.Terminated";
-/// The time between two looks at nodes that are away.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The period of the tick that times out unreachable nodes and finds closed mailboxes.
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer gap between two iterations of the task is a process pause.
 const PAUSE_TOLERANCE: Duration = Duration::from_secs(3);

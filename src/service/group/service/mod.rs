@@ -348,7 +348,7 @@ const MOST_RECENT: usize = 1_024;
 const TURNS_TO_TELL: usize = 3;
 #[cfg(test)]
 mod tests {
-    use super::upkeep::LOOK_EVERY;
+    use super::upkeep::TICK_INTERVAL;
     use super::*;
     use crate::Node;
     use crate::node::Context;
@@ -368,7 +368,7 @@ mod tests {
         node.group("g").join("/user/b").unwrap();
         assert_eq!(views().map(|view| view.members.len()), [2, 0]);
         let unused = Arc::downgrade(&views()[0]);
-        tokio::time::sleep(3 * LOOK_EVERY).await;
+        tokio::time::sleep(3 * TICK_INTERVAL).await;
         assert_eq!(unused.strong_count(), 0);
     }
 }

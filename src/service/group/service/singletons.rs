@@ -136,7 +136,7 @@ impl Groups {
                 tokio::select! {
                     _ = changes.changed() => {}
                     // Its link may be there again.
-                    () = sleep(LOOK_AT_LINK) => {}
+                    () = sleep(LINK_POLL_INTERVAL) => {}
                     () = sleep_until((since + patience).into()), if !is_handed_over => {
                         let until = now().checked_sub(patience);
                         let why = match groups.cluster.phase() {
@@ -173,7 +173,7 @@ impl Drop for Serving {
 /// singleton of the rest of the name. Such a group has no members, so nobody lists it.
 const HANDED_OVER: &str = "\0handed-over/";
 const OUT_OF_REACH: &str = "is out of reach: this node is in no cluster";
-/// The time between two looks at a broken link.
-const LOOK_AT_LINK: Duration = Duration::from_millis(100);
+/// How often a broken link to the singleton is checked while tells are pending.
+const LINK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time before a member without room is told again.
 const AGAIN_AFTER: Duration = Duration::from_millis(5);

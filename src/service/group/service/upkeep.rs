@@ -29,7 +29,7 @@ impl Groups {
 
     async fn run(self: Arc<Self>) {
         let mut view = self.cluster.view();
-        let mut tick = interval(LOOK_EVERY);
+        let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut has_cluster, mut ticks, mut stray) = (true, 0_u64, Stray::new());
         loop {
@@ -166,10 +166,9 @@ impl Groups {
     }
 }
 
-/// The time between two looks at what others say of this node's actors.
-pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How many of these looks there are from one sweep to the next, which reads the entries of all
-/// groups.
+/// The period of the tick that repairs this node's entries and evicts unused groups.
+pub(super) const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of ticks between two sweeps. A sweep reads the entries of all groups.
 const SWEEP_EVERY: u64 = 10;
 /// How long an entry stands whose node is no member yet.
 const GRACE: Duration = Duration::from_secs(30);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::remarks::finishes_on;
-use super::{LOOK_EVERY, NOTICE, Plan, STOOD_STILL, Task};
+use super::{NOTICE, Plan, STOOD_STILL, TICK_INTERVAL, Task};
 use crate::backoff::Backoff;
 use crate::node::clock::now;
 use crate::node::{LocalActor, Node};
@@ -122,9 +122,9 @@ impl Task {
         let mut warn_after = warnings.next_delay();
         loop {
             if cut_short.is_none() {
-                cut_short = self.lack_of_time(LOOK_EVERY).inspect(|_| actor.interrupt());
+                cut_short = self.lack_of_time(TICK_INTERVAL).inspect(|_| actor.interrupt());
             }
-            if timeout(LOOK_EVERY, actor.stopped()).await.is_ok() {
+            if timeout(TICK_INTERVAL, actor.stopped()).await.is_ok() {
                 return cut_short;
             }
             let waited = now().saturating_duration_since(begun);
@@ -168,7 +168,7 @@ impl Task {
         let quiet = QUIET + 4 * rest.round_trip().min(LONGEST_ROUND_TRIP);
         let (mut last, mut since) = (None, now());
         let mut lack = self.lack_of_time(NOTICE);
-        while lack.is_none() && timeout(LOOK_FOR_END, actor.stopped()).await.is_err() {
+        while lack.is_none() && timeout(DRAIN_POLL_INTERVAL, actor.stopped()).await.is_err() {
             let has_come = rest.has_come();
             let turns = self.core.directory.turns_if_idle(path);
             if !has_come || turns.is_none() || turns != last {
@@ -177,7 +177,7 @@ impl Task {
             if now().saturating_duration_since(since) >= quiet {
                 break;
             }
-            lack = self.lack_of_time(LOOK_FOR_END);
+            lack = self.lack_of_time(DRAIN_POLL_INTERVAL);
         }
         lack
     }
@@ -213,8 +213,9 @@ impl Task {
 /// The time for those who have waited for room at an actor that has left its group, beside that for
 /// two exchanges with them.
 const QUIET: Duration = Duration::from_millis(200);
-/// The time between two looks at what an actor has to do before its end.
-const LOOK_FOR_END: Duration = Duration::from_millis(20);
+/// How often a stopping singleton is checked for remaining work. Mailboxes do not signal that they
+/// are idle.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A run that ends by itself within this time counts as one that has not started: not all
 /// frameworks tell.
 const AT_ITS_START: Duration = Duration::from_secs(1);
