@@ -3,6 +3,14 @@
 //! Floor 5. `node/` knows none of the services: a node begins here, with those that all nodes have.
 //! Their messages are tells like any others, under names that begin with `tellwire.v`.
 
+/// Lists the message types of a service, for [`ServicePlan::codecs`].
+macro_rules! codecs {
+    ($($message:ty),+) => {{
+        use crate::codec::{CodecEntry, Origin};
+        &[$(CodecEntry::new::<$message>(Origin::new(file!(), line!(), module_path!()))),+]
+    }};
+}
+
 #[cfg(feature = "entities")]
 pub mod entity;
 pub mod group;

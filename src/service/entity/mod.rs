@@ -49,7 +49,7 @@ use self::recipe::Recipe;
 pub use self::reference::EntityRef;
 use self::run::{Bounds, Message, QueuedTell, Running, Runs, Wrap};
 use self::service::{Kinds, StoreCheck};
-use crate::codec::{CodecEntry, Origin, RemoteMessage};
+use crate::codec::RemoteMessage;
 use crate::entity::Offer;
 use crate::entity::pdu::{EntityAnswer, EntityPdu};
 use crate::hash::fnv1a;
@@ -555,29 +555,19 @@ fn shard_of(key: &str, of: u16) -> u16 {
 /// The service, as nodes start it.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(service::SERVICE_PATH),
-    codecs: CODECS,
+    codecs: codecs![EntityPdu, EntityAnswer],
     from: Peers::Members,
     start: service::start,
 };
-
-static CODECS: &[CodecEntry] = &[
-    CodecEntry::new::<EntityPdu>(Origin::new(file!(), line!(), module_path!())),
-    CodecEntry::new::<EntityAnswer>(Origin::new(file!(), line!(), module_path!())),
-];
 
 /// The service through which hosts compare their access to the store. It also lists the manifest by
 /// which peers know that this node accepts queues with a shard.
 pub(super) const STORE_CHECKS: ServicePlan = ServicePlan {
     path: Some(service::STORE_CHECK_PATH),
-    codecs: STORE_CHECK_CODECS,
+    codecs: codecs![StoreCheck, QueuedTell],
     from: Peers::Members,
     start: service::start_store_checks,
 };
-
-static STORE_CHECK_CODECS: &[CodecEntry] = &[
-    CodecEntry::new::<StoreCheck>(Origin::new(file!(), line!(), module_path!())),
-    CodecEntry::new::<QueuedTell>(Origin::new(file!(), line!(), module_path!())),
-];
 
 /// How long an entity with a kept state rests before it ends.
 #[cfg(feature = "store")]

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::claim::{Answer, Claim};
 use self::service::{Plan, Singletons};
-use crate::codec::{CodecEntry, Origin, RemoteMessage};
+use crate::codec::RemoteMessage;
 use crate::lease::OfNode;
 use crate::node::door::ServicePlan;
 use crate::node::{Actor, LocalActor, Node, Peers, RegisterError};
@@ -255,15 +255,10 @@ debug_by!(SingletonBuilder, |it| it.name);
 /// The service, as nodes start it.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(service::SERVICE_PATH),
-    codecs: CODECS,
+    codecs: codecs![Claim, Answer],
     from: Peers::Members,
     start: service::start,
 };
-
-static CODECS: &[CodecEntry] = &[
-    CodecEntry::new::<Claim>(Origin::new(file!(), line!(), module_path!())),
-    CodecEntry::new::<Answer>(Origin::new(file!(), line!(), module_path!())),
-];
 
 /// What `explain` says of a singleton if it knows no more.
 pub(crate) const NOWHERE: &str = "it runs nowhere at the moment";

@@ -31,10 +31,7 @@ use futures_core::Stream;
 use self::pdu::{Content, Entry, StatePdu, Stored};
 use self::service::States;
 use crate::address::UniqueAddress;
-use crate::codec::{
-    Codec, CodecEntry, CodecError, DecodeError, Encoding, Origin, RemoteMessage, decode_reply,
-    encode,
-};
+use crate::codec::{Codec, CodecError, DecodeError, Encoding, RemoteMessage, decode_reply, encode};
 use crate::event::OneLine;
 use crate::node::core::Core;
 use crate::node::door::ServicePlan;
@@ -431,12 +428,7 @@ fn outdated(version: u64) -> String {
 /// The service, as nodes start it.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(service::SERVICE_PATH),
-    codecs: CODECS,
+    codecs: codecs![StatePdu, Stored],
     from: Peers::Members,
     start: service::start,
 };
-
-static CODECS: &[CodecEntry] = &[
-    CodecEntry::new::<StatePdu>(Origin::new(file!(), line!(), module_path!())),
-    CodecEntry::new::<Stored>(Origin::new(file!(), line!(), module_path!())),
-];

@@ -35,7 +35,7 @@ use self::pdu::{End, WatchPdu};
 pub(super) use self::rest::Rest;
 use self::service::Watches;
 use crate::address::Address;
-use crate::codec::{Bincode, CodecEntry, Origin, RemoteMessage};
+use crate::codec::{Bincode, RemoteMessage};
 use crate::node::door::ServicePlan;
 use crate::node::{Context, Peers, RemoteRef};
 use crate::path::ActorPath;
@@ -256,17 +256,16 @@ impl RemoteMessage for Terminated {
 /// The service, as nodes start it. Each actor says who may know of it: whoever may send to it.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(watching::SERVICE_PATH),
-    codecs: PDUS,
+    codecs: codecs![WatchPdu],
     from: Peers::Any,
     start: service::start,
 };
 
 /// What watchers are told, by the service of their own node: another one could say that an actor
 /// has ended which is alive.
-pub(super) const ENDS: ServicePlan =
-    ServicePlan { path: None, codecs: TOLD, from: Peers::Nobody, start: |_, _| None };
-
-static PDUS: &[CodecEntry] =
-    &[CodecEntry::new::<WatchPdu>(Origin::new(file!(), line!(), module_path!()))];
-static TOLD: &[CodecEntry] =
-    &[CodecEntry::new::<Terminated>(Origin::new(file!(), line!(), module_path!()))];
+pub(super) const ENDS: ServicePlan = ServicePlan {
+    path: None,
+    codecs: codecs![Terminated],
+    from: Peers::Nobody,
+    start: |_, _| None,
+};
