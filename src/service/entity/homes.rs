@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::shard_of;
 use crate::address::{Address, UniqueAddress};
-use crate::codec::{Bincode, Codec};
 use crate::entity::{Duty, Offer};
 use crate::node::RemoteRef;
 use crate::node::core::Core;
@@ -336,29 +335,20 @@ impl Said {
     }
 
     pub(super) fn read(entry: &Entry) -> Option<Self> {
-        let Content::Value { by, bytes } = &entry.content else { return None };
-        let said: Self = match &**by {
-            SAID => Bincode::decode(bytes).ok()?,
-            SAID_OF_LOST => {
-                let (said, overtaken): (Self, _) = Bincode::decode(bytes).ok()?;
-                Self { overtaken, ..said }
-            }
-            _ => return None,
-        };
+        let said: Self = entry.content.decode(SAID).or_else(|| {
+            let (said, overtaken): (Self, _) = entry.content.decode(SAID_OF_LOST)?;
+            Some(Self { overtaken, ..said })
+        })?;
         let is_sound = said.of.is_power_of_two() && said.of <= super::MOST_SHARDS;
         is_sound.then_some(said)
     }
 
     pub(super) fn content(&self) -> Content {
-        let mut bytes = Vec::new();
-        // Numbers always can.
-        let (by, _) = match self.overtaken.is_empty() {
-            true => (SAID, Bincode::encode(self, &mut bytes)),
-            false => {
-                (SAID_OF_LOST, Bincode::encode(&(self.clone(), self.overtaken.clone()), &mut bytes))
-            }
-        };
-        Content::Value { by: by.to_owned(), bytes }
+        if self.overtaken.is_empty() {
+            Content::encode(SAID, self)
+        } else {
+            Content::encode(SAID_OF_LOST, &(self.clone(), self.overtaken.clone()))
+        }
     }
 }
 
@@ -369,15 +359,11 @@ pub(super) trait Fact: Serialize + DeserializeOwned + 'static {
     const NAME: &'static str;
 
     fn read(entry: &Entry) -> Option<Self> {
-        let Content::Value { by, bytes } = &entry.content else { return None };
-        (by == Self::NAME).then(|| Bincode::decode(bytes).ok())?
+        entry.content.decode(Self::NAME)
     }
 
     fn content(&self) -> Content {
-        let mut bytes = Vec::new();
-        // A number and a text always can.
-        drop(Bincode::encode(self, &mut bytes));
-        Content::Value { by: Self::NAME.to_owned(), bytes }
+        Content::encode(Self::NAME, self)
     }
 }
 
@@ -404,6 +390,7 @@ const SAID_OF_LOST: &str = "bincode:tellwire.v1.LosingHost";
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::{Bincode, Codec};
 
     type Shards = Vec<(u64, Vec<u16>)>;
 

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::codec::{Bincode, RemoteMessage};
+use crate::codec::{Bincode, Codec, RemoteMessage};
 
 /// What one key of a state has, or that it has nothing any more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +32,29 @@ impl Content {
     pub(crate) const NOTHING: Self = Self::Removed { at: 0 };
     /// What a member is told that still shares a removal which is over.
     pub(super) const OVER: Self = Self::NOTHING;
+
+    /// Encodes a value that a service stores under `wire_name`.
+    pub(crate) fn encode<T: Serialize + DeserializeOwned + 'static>(
+        wire_name: &str,
+        value: &T,
+    ) -> Self {
+        let mut bytes = Vec::new();
+        // Services store only numbers, strings and sequences, for which encoding cannot fail.
+        drop(Bincode::encode(value, &mut bytes));
+        Self::Value { by: wire_name.to_owned(), bytes }
+    }
+
+    /// Decodes the value of a service. Returns `None` for a removal, another wire name or
+    /// malformed bytes.
+    pub(crate) fn decode<T: Serialize + DeserializeOwned + 'static>(
+        &self,
+        wire_name: &str,
+    ) -> Option<T> {
+        match self {
+            Self::Value { by, bytes } if by == wire_name => Bincode::decode(bytes).ok(),
+            _ => None,
+        }
+    }
 
     /// Returns the content of a removal with this version. All members date it alike.
     pub(super) fn removed(version: u64) -> Self {

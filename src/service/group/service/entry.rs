@@ -3,9 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::address::Address;
-use crate::codec::{Bincode, Codec};
 use crate::path::ActorPath;
-use crate::service::state::pdu::{Content, Entry};
+use crate::service::state::pdu::Entry;
 
 /// The value of an entry: who has joined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,19 +19,11 @@ pub(super) struct Seated {
 impl Seated {
     /// Reads who an entry of a group is about: an actor, or a node that stands by.
     pub(super) fn read(entry: &Entry) -> Option<(Option<ActorPath>, Self)> {
-        let Content::Value { by, bytes } = &entry.content else { return None };
-        let seated: Self = (by == SEATED).then(|| Bincode::decode(bytes).ok())??;
+        let seated: Self = entry.content.decode(SEATED)?;
         match seated.registration {
             None | Some(0) => Some((None, seated)),
             Some(_) => Some((Some(entry.key.parse().ok()?), seated)),
         }
-    }
-
-    pub(super) fn bytes(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        // Two numbers always can.
-        drop(Bincode::encode(self, &mut bytes));
-        bytes
     }
 }
 
@@ -55,6 +46,7 @@ pub(super) const SEATED: &str = "bincode:tellwire.v1.Seated";
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::state::pdu::Content;
 
     #[test]
     fn what_nodes_of_other_versions_say_about_groups_stays_the_same() {
@@ -67,7 +59,7 @@ mod tests {
             [(path, Some(3), &[7, 1, 3][..]), ("tcp://Test@127.0.0.1:1", None, &[7, 0])]
         {
             let seated = Seated { uid: 7, registration };
-            assert_eq!(seated.bytes(), bytes);
+            assert_eq!(Content::encode(SEATED, &seated), entry(key, bytes).content);
             let (actor, read) = Seated::read(&entry(key, bytes)).unwrap();
             assert_eq!((actor.is_some(), read), (registration.is_some(), seated));
         }

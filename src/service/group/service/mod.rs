@@ -295,10 +295,7 @@ impl Groups {
         (state, key): &(String, String),
         seated: Option<Seated>,
     ) -> Result<Write, GroupError> {
-        let content = match seated {
-            Some(seated) => Content::Value { by: SEATED.to_owned(), bytes: seated.bytes() },
-            None => Content::NOTHING,
-        };
+        let content = seated.map_or(Content::NOTHING, |seated| Content::encode(SEATED, &seated));
         let entry = self.states.write(core, (state, key), content, None)?;
         Ok(Write::new(Arc::clone(core), entry))
     }
