@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use serde::de::{DeserializeSeed, Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+/// The edit distance between two names, in which swapping adjacent characters is one edit.
+pub use strsim::osa_distance as distance;
 
 /// How the values of a setting are written.
 pub trait Spelling<T> {
@@ -267,26 +269,6 @@ pub fn unknown<E: Error>(name: &str, known: &[&str]) -> E {
         }
         None => E::custom(format_args!("there is no setting `{name}`, but {}", known.join(", "))),
     }
-}
-
-/// Returns how many letters have to be changed, added, left out, or swapped with the next one, to
-/// get from one word to another.
-pub fn distance(one: &str, other: &str) -> usize {
-    let (one, other): (Vec<char>, Vec<char>) = (one.chars().collect(), other.chars().collect());
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    let mut before = Vec::new();
-    for at in 0..one.len() {
-        let mut next = vec![at + 1];
-        for to in 0..other.len() {
-            let changed = row[to] + usize::from(one[at] != other[to]);
-            let least = changed.min(row[to + 1] + 1).min(next[to] + 1);
-            let is_swapped =
-                at > 0 && to > 0 && (one[at - 1], one[at]) == (other[to], other[to - 1]);
-            next.push(if is_swapped { least.min(before[to - 1] + 1) } else { least });
-        }
-        before = std::mem::replace(&mut row, next);
-    }
-    row[other.len()]
 }
 
 /// Writes a struct of settings as a map, and reads what a map has of it. Each field says its
