@@ -1,7 +1,7 @@
 //! The readers of the wire that are not public, for fuzz targets.
 //!
-//! Floor 5, hidden, behind the feature `testkit`: `tests/fuzz` and `tests/corpora.rs` call it,
-//! nobody else should. It reads as a link does and adds only the checks that no input may fail.
+//! Floor 5, hidden, behind the feature `testkit`: `tests/fuzz` and `tests/protocol/corpora.rs` call
+//! it, nobody else should. It reads as a link does and adds only the checks that no input may fail.
 
 use std::error::Error;
 use std::fmt::Debug;

@@ -10,6 +10,8 @@ mod crashes;
 #[cfg(feature = "entities")]
 #[path = "cluster_processes/entities.rs"]
 mod entities;
+#[path = "cluster_processes/harness.rs"]
+mod harness;
 #[path = "cluster_processes/joining.rs"]
 mod joining;
 #[cfg(feature = "store")]

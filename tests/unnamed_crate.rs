@@ -1,6 +1,6 @@
 //! Tests that a dependency which no code names registers nothing.
 //!
-//! `tellwire-shop` is such a crate here; `tests/named_crate.rs` names it.
+//! `tellwire-shop` is such a crate here; `tests/protocol/named_crate.rs` names it.
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;

@@ -1,6 +1,5 @@
 //! Tests of the child processes of a test: waited for without sleeping, shown in every failure, and
 //! always ended.
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::time::Duration;
 
@@ -118,7 +117,7 @@ async fn a_process_that_says_nothing_is_late_at_its_own_deadline() {
 
 #[tokio::test]
 async fn orders_are_heard_in_order_and_end_with_the_one_who_gives_them() {
-    let echo = Process::this_test("says_its_orders", "echo").env("ORDERS", "1");
+    let echo = Process::this_test("harness::says_its_orders", "echo").env("ORDERS", "1");
     let mut echo = echo.start().unwrap();
     for order in ["first", "second ü"] {
         echo.say(order).await.unwrap();
@@ -170,7 +169,7 @@ async fn output_is_bounded() {
 async fn a_dropped_process_is_killed() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let controller = Controller::start(["ada"]).await.unwrap();
-    let orphan = Process::this_test("holds_a_link", "ada")
+    let orphan = Process::this_test("harness::holds_a_link", "ada")
         .controller(&controller)
         .env("HOLD", listener.local_addr().unwrap().to_string())
         .start()
@@ -195,8 +194,9 @@ async fn a_process_ends_when_its_parent_is_gone() {
     let controller = Controller::start(["ada"]).await.unwrap();
     // The parent in between is killed; the one below it reads the end of its input.
     let test = std::env::current_exe().unwrap();
+    let script = "cat | \"$0\" harness::waits_for_its_parent --exact --nocapture --include-ignored";
     let mut parent = Process::program("sh", "parent")
-        .args(["-c", "cat | \"$0\" waits_for_its_parent --exact --nocapture --include-ignored"])
+        .args(["-c", script])
         .arg(test)
         .env(processes::CONTROLLER, controller.address().to_string())
         .env(processes::NODE, "ada")
@@ -239,7 +239,7 @@ async fn what_cannot_start_says_so() {
 }
 
 fn node(name: &str, controller: &Controller) -> Process {
-    Process::this_test("node_main", name).controller(controller).start().unwrap()
+    Process::this_test("harness::node_main", name).controller(controller).start().unwrap()
 }
 
 fn sh(script: &str) -> Process {

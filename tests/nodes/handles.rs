@@ -1,6 +1,5 @@
 //! Tests of what a program does with the handles of a node beside telling: it keeps refs in maps,
 //! combines streams, and returns errors from `main`.
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 #![expect(clippy::mutable_key_type, reason = "the hash of a ref is that of its path")]
 
 use std::collections::HashMap;

@@ -22,6 +22,7 @@ mod flow;
 #[cfg(all(feature = "entities", feature = "store"))]
 mod golden;
 mod group;
+mod handles;
 #[cfg(feature = "store")]
 mod journal;
 #[cfg(feature = "store")]

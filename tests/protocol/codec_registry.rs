@@ -521,7 +521,7 @@ fn linked_registry_holds_every_declared_message() {
     ] {
         assert!(registry.find(name).is_some_and(is_right_type), "{name}");
     }
-    assert_eq!(registry.len(), 6 + PRICES.len() + LABELS.len());
+    assert_eq!(crate::registered_by(module_path!()).len(), 6 + PRICES.len() + LABELS.len());
     registry.require(ZOO).unwrap();
     registry.require(nested::TICKETS).unwrap();
 }
@@ -554,7 +554,7 @@ fn duplicates_name_both_origins() {
         assert!(matches!(error, RegistryError::Duplicate { .. }));
         let text = error.to_string();
         assert!(text.contains("`bincode:zoo.v1.Zoo`"), "{text}");
-        assert!(text.contains("tests/codec_registry.rs:"), "{text}");
+        assert!(text.contains(concat!(file!(), ":")), "{text}");
         assert!(text.contains(&other[0].origin().to_string()), "{text}");
     }
 }
@@ -575,7 +575,7 @@ fn require_names_everything_missing_and_the_cure() {
     for entry in ZOO {
         assert!(text.contains(&entry.wire_name()), "{text}");
     }
-    assert!(text.contains("`use codec_registry as _;`"), "{text}");
+    assert!(text.contains("`use protocol as _;`"), "{text}");
 }
 
 #[test]

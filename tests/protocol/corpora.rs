@@ -1,6 +1,6 @@
 //! The corpora of the fuzz targets, replayed so that every test run covers what fuzzing has found.
 
-#[path = "fuzz/src/lib.rs"]
+#[path = "../fuzz/src/lib.rs"]
 #[expect(unreachable_pub, reason = "a library where the fuzz targets use it")]
 mod fuzz;
 

@@ -74,7 +74,6 @@ fn derived_messages_travel_under_their_manifest() {
 #[test]
 fn derived_messages_are_linked_beside_listed_ones() {
     let registry = CodecRegistry::linked().unwrap();
-    let names: Vec<_> = registry.iter().map(|entry| entry.wire_name()).collect();
     let expected = [
         "bincode:derive.v1.Listed",
         "bincode:derive.v1.Price",
@@ -84,7 +83,7 @@ fn derived_messages_are_linked_beside_listed_ones() {
         "json:derive.v1.Growing",
         "json:derive.v2.Price",
     ];
-    assert_eq!(names, expected);
+    assert_eq!(crate::registered_by(module_path!()), expected);
     registry.require(LISTED).unwrap();
 }
 

@@ -7,8 +7,7 @@ use tellwire_shop as _;
 #[test]
 fn it_registers_its_messages() {
     let registry = CodecRegistry::linked().unwrap();
-    let names: Vec<_> = registry.iter().map(|entry| entry.wire_name()).collect();
-    assert_eq!(names, ["bincode:shop.v1.Order"]);
+    assert_eq!(crate::registered_by("tellwire_shop"), ["bincode:shop.v1.Order"]);
     registry.require(tellwire_shop::SHOP).unwrap();
 }
 

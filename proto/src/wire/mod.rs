@@ -1,8 +1,8 @@
 //! The bytes of the protocol: frames, their headers, and the dictionary of texts.
 //!
 //! This page is the format document of protocol version 1; the golden bytes in
-//! `tests/wire_format.rs` freeze it. The module sits on the lowest floor: it performs no IO,
-//! imports nothing else of the crate, and gives the bytes no meaning. What a control, gossip or
+//! `tests/protocol/wire_format.rs` freeze it. The module sits on the lowest floor: it performs no
+//! IO, imports nothing else of the crate, and gives the bytes no meaning. What a control, gossip or
 //! hello body says is the business of the floors above.
 //!
 //! Programs never need the items of this module, so this page does not list them.

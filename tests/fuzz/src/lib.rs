@@ -1,8 +1,9 @@
 //! Fuzzing of everything that reads bytes from a peer, with checks of what may never go wrong.
 //!
-//! Used twice: by the fuzz targets of this package, one program each, and by `tests/corpora.rs` of
-//! the library, which includes this file and replays the corpora. A target takes any bytes and
-//! returns whether they were accepted; it panics if a reader breaks a promise:
+//! Used twice: by the fuzz targets of this package, one program each, and by
+//! `tests/protocol/corpora.rs` of the library, which includes this file and replays the corpora. A
+//! target takes any bytes and returns whether they were accepted; it panics if a reader breaks a
+//! promise:
 //!
 //! * a refusal is a typed error; one of a codec names codec, manifest, and a byte or the budget
 //!   that was used up;
