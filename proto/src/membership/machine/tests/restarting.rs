@@ -69,7 +69,8 @@ pub(super) fn renew(world: &mut World, but: u16) {
 
 #[test]
 fn one_node_that_is_started_again_makes_no_second_cluster() {
-    let twice: Vec<_> = (0..SEEDS).filter(|seed| play(*seed).len() > 1).collect();
+    let seeds = std::env::var("TELLWIRE_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
+    let twice: Vec<_> = (0..seeds.unwrap_or(SEEDS)).filter(|seed| play(*seed).len() > 1).collect();
     assert_eq!(twice, [0; 0]);
 }
 
