@@ -8,6 +8,9 @@
 //! When something public is added, add its name to the module of the same path below `released/`.
 //! The macros take names; a generic function is called with arguments of the types that it was
 //! released with. A list that ends in `..` may grow, and any other is complete.
+//!
+//! `released/all_features/` holds the API of commit 61f13a2, and is compiled only with all
+//! features.
 
 #![allow(
     dead_code,
@@ -21,8 +24,16 @@
 
 /// Looks up methods and constants of a type.
 macro_rules! associated {
-    ($type:ident: $($name:ident),+ $(,)?) => {
-        const _: fn() = || { $(crate::exists($type::$name);)+ };
+    ($type:ty: $($name:ident),+ $(,)?) => {
+        const _: fn() = || { $(crate::exists(<$type>::$name);)+ };
+    };
+}
+
+/// Imports the variants of an enum, which is impossible through a type alias.
+#[allow(unused_macros, reason = "used only with all features")]
+macro_rules! importable {
+    ($type:ident: $($variant:ident),+ $(,)?) => {
+        use $type::{$($variant as _),+};
     };
 }
 
@@ -67,6 +78,25 @@ macro_rules! implements {
     };
 }
 
+// `cargo test-all` and the lints of `.ci/run` enable all of these features.
+#[cfg(all(
+    unix,
+    feature = "actix",
+    feature = "cli",
+    feature = "dns",
+    feature = "kameo",
+    feature = "lz4",
+    feature = "metrics",
+    feature = "otel",
+    feature = "page",
+    feature = "postgres",
+    feature = "quic",
+    feature = "ractor",
+    feature = "tower",
+    feature = "unix",
+))]
+#[path = "released/all_features/mod.rs"]
+mod all_features;
 #[path = "released/codec.rs"]
 mod codec;
 #[path = "released/membership.rs"]

@@ -1,0 +1,13 @@
+//! The public API of `tellwire` and `tellwire-proto` at commit 61f13a2, including hidden items.
+//!
+//! Every public path is imported. The variants, fields, constants and methods of a type are listed
+//! at one of its paths. Generic methods cannot be named without their type arguments, so only
+//! those in `generic` are covered.
+
+mod admin;
+mod generic;
+mod nodes;
+mod proto;
+mod reexports;
+mod services;
+mod testkit;

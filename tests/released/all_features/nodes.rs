@@ -1,0 +1,234 @@
+//! The public names of the crate root, nodes, transports and adapters.
+
+/// `tellwire`.
+mod root {
+    use tellwire::{
+        ActorPath, Address, AssociationState, Endpoint, Node, NodeBuilder, RemoteMessage,
+        RemoteRef, Settings, SharedSecret, Terminated, Uid, UniqueAddress, remote_messages,
+    };
+
+    importable! { AssociationState: Idle, Dialing, Handshaking, Up, Draining, Backoff, Quarantined }
+    fields! { SharedSecret: is_optional, .. }
+    associated! { SharedSecret: codes, fault, optional, proved }
+}
+
+/// `tellwire::adapter`.
+mod adapter {
+    use tellwire::adapter::{EntitiesOf, Passed, Resident, entities};
+}
+
+/// `tellwire::adapter::actix`.
+mod adapter_actix {
+    use tellwire::adapter::actix::{ActixActor, actix, watch};
+}
+
+/// `tellwire::adapter::kameo`.
+mod adapter_kameo {
+    use tellwire::adapter::kameo::{KameoActor, RemoteReply, kameo, link};
+}
+
+/// `tellwire::adapter::ractor`.
+mod adapter_ractor {
+    use tellwire::adapter::ractor::{RactorActor, Received, ractor, supervise};
+
+    associated! { Received<String>: into_inner }
+}
+
+/// `tellwire::adapter::tower`.
+mod adapter_tower {
+    use tellwire::adapter::tower::{TowerActor, tower};
+}
+
+/// `tellwire::lease`.
+mod lease {
+    use tellwire::lease::{Lease, LeaseError, Taken};
+
+    importable! { Taken: Yours, Others }
+}
+
+/// `tellwire::node`.
+mod node {
+    use tellwire::node::{
+        Actor, ActorBuilder, ActorEnd, ActorFn, AskError, AssociationSnapshot, Cluster, Context,
+        DeadLetterStream, DeliverError, Delivery, Directory, Encoded, Entity, Envelope,
+        EventStream, GossipError, GossipSink, InboundTell, Inbox, LocalActor, Mailbox,
+        MailboxSender, Node, NodeBuilder, Observed, Outcome, Peers, Queued, Received, Refused,
+        RegisterError, Registration, RemoteMessageSink, RemoteRef, ReplyError, ReplyTo,
+        ResolveError, Room, RoundTrips, SeedError, SettingError, ShutdownReport, StartError,
+        StatefulFn, Stats, Takes, TellError, TraceParent, TypedRef, UnansweredAsks, VariableError,
+        WeakNode, WhenFull, bounded,
+    };
+
+    fields! { ActorEnd: path, has_panicked, .. }
+    importable! { AskError: Tell, TooManyAsks, Timeout, Failed, Unreached, ActorFailed, Reply }
+    associated! { AskError: may_have_run }
+    fields! { AssociationSnapshot:
+        address, peer, peer_names, state, up_since, activations, sent, received, refused, lost,
+        queued_frames, queued_bytes, held, waiting_asks, round_trip, last_failure, ..,
+    }
+    associated! { AssociationSnapshot: queued }
+    associated! { Cluster:
+        down, down_with_warnings, explain, leader, leave, members, phase, self_member, state,
+        subscribe, when_stopped, when_up,
+    }
+    associated! { Context:
+        entity, forget, is_ask, path, resolve_entity, sender, stop, take_reply, unwatch,
+        unwatch_entity,
+    }
+    associated! { DeadLetterStream: next }
+    fields! { DeliverError: reason, detail, .. }
+    associated! { DeliverError: new }
+    fields! { Delivery<String>: message, envelope, .. }
+    associated! { Delivery<String>: new }
+    associated! { Directory: contains, is_empty, len }
+    fields! { Encoded: wire_name, payload, .. }
+    associated! { Encoded: to_json }
+    fields! { Entity: kind, key, number, .. }
+    fields! { Envelope: sender, reply, .. }
+    associated! { Envelope: trace_parent }
+    associated! { EventStream: next }
+    importable! { GossipError: Resolve, Full, TooLarge, Own }
+    fields! { InboundTell:
+        target, wire_name, payload, sender, reply, trace_parent, peer, peer_names, ..,
+    }
+    associated! { Inbox<String>: recv }
+    associated! { LocalActor: path, stop, stopped }
+    associated! { Node:
+        address, also_listens_on, associations, cluster, dead_letters, directory, downgrade, entity,
+        events, gossip, group, groups, listens_on, open, page_address, quarantine, registry,
+        run_until_signal, shutdown, stats, unique_address,
+    }
+    associated! { NodeBuilder:
+        admin, allow_plaintext, client, closed, cluster_settings, codecs, compress, encrypted_only,
+        from_env, metrics, positions, preset, profile, registry, replies_in_any_format,
+        replies_in_json, require, setting, settings, standalone, start, wall_clock,
+    }
+    importable! { Observed: Item, Missed }
+    importable! { Peers: Any, Members, Authenticated, Local, Trusted, Named, Nobody }
+    fields! { Queued: bytes, frames, .. }
+    fields! { Received: codec, manifest, payload, .. }
+    importable! { Refused: Full, Gone, Overflow }
+    associated! { Refused<String>: into_parts }
+    importable! { RegisterError:
+        Path, NotLocal, Taken, Ended, AcceptsNothing, AcceptedTwice, Sink, Stopped,
+    }
+    associated! { Registration: only_from, register, when_full }
+    associated! { RemoteRef: ask_encoded, path, send_encoded, sent_by, tell_encoded, watch }
+    importable! { ReplyError: Nobody, Resolve, Tell }
+    associated! { ReplyTo: confirm, fail, is_of_record, reply_encoded, takes, wait }
+    importable! { ResolveError: Path, UnknownScheme, OtherSystem, TooManyPeers, Own, Stopped }
+    fields! { RoundTrips: within, count, total, .. }
+    importable! { SeedError: Address, OtherSystem, UnknownScheme, TooMany, File, Source }
+    fields! { SettingError: path, why, .. }
+    fields! { ShutdownReport: unhandled, unflushed, in_time, has_left, .. }
+    associated! { ShutdownReport: is_whole }
+    importable! { StartError:
+        NoEndpoint, ClientListens, Address, UnknownScheme, DuplicateScheme, NotDialable, Plaintext,
+        Unencrypted, Settings, Secret, Lease, Cluster, Profile, Seed, Join, NoMembership, Registry,
+        Register, Transport, Page, NoRuntime,
+    }
+    fields! { Stats:
+        tells_sent, replies_sent, tells_received, replies_received, delivered, gossip_received,
+        gossip_dropped, possibly_lost, dead_letters, refused_by_peers, unanswered_asks,
+        handshakes_refused, unknown_frames, fenced_links, bytes_received, bytes_sent, round_trips,
+        ..,
+    }
+    associated! { Stats: dead_letters_for, dead_letters_total }
+    importable! { TellError:
+        Full, TooLarge, Codec, UnknownToPeer, SchemaMismatch, OtherFormats, WireName, TooManyNames,
+        Stopped,
+    }
+    associated! { TraceParent: make_parent_of, state }
+    associated! { TypedRef<String>: path, untyped }
+    fields! { UnansweredAsks: late, given_up, actor_failed, failed, .. }
+    fields! { VariableError: name, why, .. }
+    associated! { WeakNode: upgrade }
+    importable! { WhenFull: HoldBack, Refuse }
+}
+
+/// `tellwire::node::cluster`.
+mod node_cluster {
+    use tellwire::node::cluster::{
+        ChangeRefused, Cluster, ClusterUpdate, ClusterUpdates, JoinError, NoMembership, UpError,
+    };
+
+    importable! { ChangeRefused: Request, NoMembership }
+    importable! { ClusterUpdate: Snapshot, Event }
+    associated! { ClusterUpdates: next }
+    importable! { JoinError: Seed, Refused, NoMembership }
+    importable! { UpError: Refused, Misfit, Ended, NoMembership }
+}
+
+/// `tellwire::prelude`.
+mod prelude {
+    use tellwire::prelude::{
+        Actor, ActorPath, Address, AskError, Bincode, Cluster, ClusterEvent, ClusterUpdate,
+        Context, Mailbox, MemberStatus, Node, RemoteMessage, RemoteRef, TellError, remote_messages,
+    };
+}
+
+/// `tellwire::seeds`.
+mod seeds {
+    use tellwire::seeds::{Seeds, SeedsError, Srv};
+
+    associated! { Srv: at }
+}
+
+/// `tellwire::transport`.
+mod transport {
+    use tellwire::transport::{
+        Identity, IdentityError, InProcessNetwork, InProcessSettings, Link, Listener, MayBe,
+        PeerNames, Privacy, Quic, TcpSettings, TcpTransport, Tls, Transport, TransportError,
+        UnixSockets,
+    };
+
+    associated! { Identity: reload }
+    importable! { IdentityError:
+        Unreadable, Missing, Encrypted, UselessKey, UselessCertificate, Damaged, Useless, Unfitting,
+    }
+    associated! { InProcessNetwork: new, with_settings }
+    fields! { InProcessSettings: pipe_capacity, accept_backlog, .. }
+    associated! { Link:
+        at_host, is_local, peer_names, remote, split, take_bulk_stream, with_peer_names,
+    }
+    importable! { MayBe: Named, Anybody }
+    associated! { PeerNames: cover, list, prove }
+    importable! { Privacy: Local, Encrypted, Plaintext }
+    associated! { Quic: new }
+    fields! { TcpSettings:
+        send_buffer, unsent, receive_buffer, keepalive, user_timeout, accept_backlog,
+        connect_timeout, ..,
+    }
+    associated! { TcpTransport: new, with_settings }
+    associated! { Tls: allow_anonymous_clients, allow_tls_1_2, new, tcp_settings }
+    importable! { TransportError:
+        AddressInUse, Bind, Unresolvable, Unreachable, Accept, Closed, WrongScheme,
+    }
+    associated! { TransportError: check_scheme }
+    associated! { UnixSockets: mode }
+}
+
+/// `tellwire::transport::in_process`.
+mod transport_in_process {
+    use tellwire::transport::in_process::{InProcessNetwork, InProcessSettings};
+}
+
+/// `tellwire::transport::quic`.
+mod transport_quic {
+    use tellwire::transport::quic::Quic;
+}
+
+/// `tellwire::transport::tcp`.
+mod transport_tcp {
+    use tellwire::transport::tcp::{TcpSettings, TcpTransport};
+}
+
+/// `tellwire::transport::tls`.
+mod transport_tls {
+    use tellwire::transport::tls::{Identity, IdentityError, Tls};
+}
+
+/// `tellwire::transport::unix`.
+mod transport_unix {
+    use tellwire::transport::unix::UnixSockets;
+}
