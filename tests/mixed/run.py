@@ -1,0 +1,391 @@
+#!/usr/bin/env python3
+"""Tests the command line and nodes of two versions against each other.
+
+The old version is built from the git history, and the new version from the working tree. Each
+command line then operates a cluster with nodes of both versions. The checks rely on exit codes,
+JSON keys and addresses, not on wording.
+
+With `--build`, the script only builds the old version.
+"""
+
+import json
+import os
+import select
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+OLD_COMMIT = "61f13a2"
+ROOT = Path(__file__).resolve().parents[2]
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+
+# In seconds. Far longer than any step takes, so that only a hang reaches it.
+TIMEOUT = 90.0
+POLL_INTERVAL = 0.5
+
+# Exit codes of the command line.
+OK = 0
+PROBLEM_FOUND = 1
+REFUSED = 4
+
+# The command line reads its defaults from these variables.
+ENVIRONMENT = {key: value for key, value in os.environ.items() if not key.startswith("TELLWIRE_")}
+
+
+class CheckError(Exception):
+    """A command did not have the expected result."""
+
+
+@dataclass(frozen=True)
+class Version:
+    """The programs of one version."""
+
+    name: str
+    cli: Path
+    node: Path
+
+
+@dataclass(frozen=True)
+class Node:
+    """A running node."""
+
+    address: str
+    process: subprocess.Popen[str]
+
+
+@dataclass(frozen=True)
+class Output:
+    """The result of one run of the command line."""
+
+    result: subprocess.CompletedProcess[str]
+
+    def require(self, condition: object, expected: str) -> None:
+        """Fails with the command and its whole output unless `condition` is true."""
+        if not condition:
+            raise CheckError(
+                f"expected {expected}\n"
+                f"command: {' '.join(self.result.args)}\n"
+                f"exit code: {self.result.returncode}\n"
+                f"stdout: {self.result.stdout}\n"
+                f"stderr: {self.result.stderr}"
+            )
+
+    def json(self) -> Any:
+        """Returns the first JSON document of the output."""
+        try:
+            return json.loads(self.result.stdout.partition("\n")[0])
+        except ValueError:
+            self.require(False, "a JSON document")
+
+    def rows(self, *keys: str) -> list[dict[str, Any]]:
+        """Returns the output, which must be an array of objects with these keys."""
+        rows: list[dict[str, Any]] = self.json()
+        is_valid = isinstance(rows, list) and all(has_keys(row, *keys) for row in rows)
+        self.require(is_valid, f"an array of objects with the keys {keys}")
+        return rows
+
+    def fields(self, *keys: str) -> dict[str, Any]:
+        """Returns the output, which must be an object with these keys."""
+        fields: dict[str, Any] = self.json()
+        self.require(has_keys(fields, *keys), f"an object with the keys {keys}")
+        return fields
+
+
+class Scenario:
+    """The command line of one version, which queries a node of the other version.
+
+    `entry` is the node that receives the commands. `peer` has the version of the command line, so
+    a query for `peer` passes through a node of the other version. Each check continues with the
+    cluster that the previous check left.
+    """
+
+    def __init__(self, own: Version, other: Version, cleanup: ExitStack) -> None:
+        self.own = own
+        self.other = other
+        self.cleanup = cleanup
+        self.entry = self.start(other)
+        self.peer = self.start(own)
+        self.members = [self.entry, self.peer]
+
+    def run(self) -> None:
+        """Runs all checks."""
+        for check in (
+            self.join_forms_mixed_cluster,
+            self.repeated_join_is_refused,
+            self.explain_finds_no_problem,
+            self.member_without_admin_is_no_problem,
+            self.queries_are_answered,
+            self.queries_are_forwarded,
+            self.leave_removes_member,
+            self.explain_names_killed_member,
+            self.down_removes_member,
+        ):
+            print(f"{self.own.name} command line: {check.__name__}", flush=True)
+            check()
+
+    def join_forms_mixed_cluster(self) -> None:
+        self.cli("join", self.entry.address)
+        eventually(lambda: self.require_members(self.entry, [self.entry]))
+        self.cli("join", self.entry.address, at=self.peer)
+        self.wait_for_members()
+        self.cli("members")
+
+    def repeated_join_is_refused(self) -> None:
+        self.cli("join", self.entry.address, code=REFUSED)
+        self.cli("join", self.entry.address, at=self.peer, code=REFUSED)
+
+        # The socket is bound but does not listen, so the node keeps trying to join.
+        with socket.socket() as unreachable:
+            unreachable.bind(("127.0.0.1", 0))
+            seed = f"127.0.0.1:{unreachable.getsockname()[1]}"
+            joining = self.start(self.other)
+            self.cli("join", seed, "--json", at=joining)
+            self.cli("join", seed, at=joining, code=REFUSED)
+            stop(joining.process)
+
+    def explain_finds_no_problem(self) -> None:
+        eventually(lambda: self.require_healthy(closed=[]))
+        self.cli("explain")
+        self.cli("explain", "--full", "--expect", "2")
+        self.cli("explain", self.peer.address)
+        self.cli("explain", "--expect", "3", code=PROBLEM_FOUND)
+
+    def member_without_admin_is_no_problem(self) -> None:
+        versions = (self.own, self.other)
+        closed = [self.start(version, "--no-admin", self.entry.address) for version in versions]
+        self.members += closed
+        self.wait_for_members()
+        eventually(lambda: self.require_healthy(closed))
+        for node in closed:
+            self.cli("members", at=node, code=REFUSED)
+            self.cli("ping", node.address, code=REFUSED)
+            self.cli("explain", node.address, code=PROBLEM_FOUND)
+
+    def queries_are_answered(self) -> None:
+        self.cli("ping", "--json").fields("ms")
+        self.cli("associations", "--json").rows("peer", "state", "sent", "received")
+        self.cli("entities", "--json").rows()
+        self.cli("set-aside", "--json").rows()
+        self.cli("events", "--json").fields("entries", "missed", "last")
+        self.cli("dead-letters", "--json").fields("entries", "missed", "last")
+        self.cli("where", "unknown-kind", "key", code=REFUSED)
+        self.cli("record", self.peer.address, "--seconds", "0.5", "--json").fields("with")
+        eventually(self.require_group)
+
+        reply = self.cli("ask", "/user/double", "u64", "21", "--json")
+        reply.require(reply.json() == 42, "the reply 42")
+
+    def queries_are_forwarded(self) -> None:
+        peer = self.peer.address
+        self.cli("ping", peer, "--json").fields("ms")
+        self.cli("entities", peer, "--json").rows()
+        self.cli("events", peer, "--json").fields("entries")
+        self.cli("dead-letters", peer, "--json").fields("entries")
+
+        # The entry node has no association with itself, so this answer is the peer's.
+        links = self.cli("associations", peer, "--json")
+        peers = {row["peer"] for row in links.rows("peer")}
+        links.require(self.entry.address in peers, "an association with the entry node")
+
+        top = self.cli("top", "--rounds", "1", "--json")
+        answered = {row["node"] for row in top.rows("node", "trouble") if row["trouble"] is None}
+        top.require(answered == {self.entry.address, peer}, "metrics of the two nodes with admin")
+
+    def leave_removes_member(self) -> None:
+        for version in (self.own, self.other):
+            leaver = self.start(version)
+            self.cli("join", self.entry.address, "--json", at=leaver)
+            self.members.append(leaver)
+            self.wait_for_members(leaver)
+            self.cli("leave", leaver.address)
+            self.members.remove(leaver)
+            self.wait_for_members()
+            self.cli("leave", leaver.address, code=REFUSED)
+
+    def explain_names_killed_member(self) -> None:
+        stop(self.peer.process)
+        # At first only the forwarded query fails. Later the failure detector reports the member.
+        eventually(self.require_peer_named)
+        eventually(self.require_peer_unreachable)
+        eventually(self.require_peer_named)
+        text = self.cli("explain", code=PROBLEM_FOUND)
+        text.require(self.peer.address in text.result.stdout, f"a mention of {self.peer.address}")
+
+    def down_removes_member(self) -> None:
+        self.cli("down", self.peer.address)
+        self.members.remove(self.peer)
+        eventually(lambda: self.require_members(self.entry, self.members))
+
+    def wait_for_members(self, *observers: Node) -> None:
+        """Waits until the entry node, the peer and `observers` see all members as up."""
+
+        def check() -> None:
+            for observer in (self.entry, self.peer, *observers):
+                self.require_members(observer, self.members)
+
+        eventually(check)
+
+    def require_members(self, observer: Node, expected: list[Node]) -> None:
+        output = self.cli("members", "--json", at=observer)
+        members = output.fields("node", "leader", "members", "problems")["members"]
+        found = {address_of(row): (row["status"], row["is_reachable"]) for row in members}
+        wanted = {node.address: ("Up", True) for node in expected}
+        output.require(found == wanted, f"exactly these members, up and reachable: {list(wanted)}")
+
+    def require_healthy(self, closed: list[Node]) -> None:
+        output = self.cli("explain", "--json")
+        rows = output.rows("node", "problems")
+        output.require(not any(row["problems"] for row in rows), "no problems")
+        listed = {row["node"] for row in rows}
+        output.require(listed == {node.address for node in self.members}, "an entry per member")
+        marked = {row["node"] for row in rows if row.get("takes_no_questions")}
+        wanted = {node.address for node in closed}
+        output.require(marked == wanted, f"`takes_no_questions` for exactly {sorted(wanted)}")
+
+    def require_group(self) -> None:
+        output = self.cli("groups", "--json")
+        sizes = {row["name"]: row["size"] for row in output.rows("name", "size", "members")}
+        output.require(sizes.get("doublers") == len(self.members), "a group with an actor per node")
+
+    def require_peer_named(self) -> None:
+        output = self.cli("explain", "--json", code=PROBLEM_FOUND)
+        problems = [problem for row in output.rows("problems") for problem in row["problems"]]
+        is_named = any(self.peer.address in problem for problem in problems)
+        output.require(is_named, f"a problem that names {self.peer.address}")
+
+    def require_peer_unreachable(self) -> None:
+        output = self.cli("members", "--json")
+        members = output.fields("members")["members"]
+        unreachable = [address_of(row) for row in members if not row["is_reachable"]]
+        output.require(unreachable == [self.peer.address], f"{self.peer.address} unreachable")
+
+    def cli(self, *arguments: str, at: Node | None = None, code: int = OK) -> Output:
+        """Runs the command line against a node, by default `entry`, and checks the exit code."""
+        command = [str(self.own.cli), "--node", (at or self.entry).address, *arguments]
+        result = subprocess.run(
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            env=ENVIRONMENT,
+            timeout=TIMEOUT,
+        )
+        output = Output(result)
+        output.require(result.returncode == code, f"exit code {code}")
+        return output
+
+    def start(self, version: Version, *arguments: str) -> Node:
+        """Starts a node. If this script is killed, the node exits because its input closes."""
+        process = subprocess.Popen(
+            [str(version.node), *arguments],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            env=ENVIRONMENT,
+        )
+        self.cleanup.callback(stop, process)
+        assert process.stdout is not None
+        is_readable = select.select([process.stdout], [], [], TIMEOUT)[0]
+        address = process.stdout.readline().strip() if is_readable else ""
+        if not address:
+            raise CheckError(f"{version.node} did not print its address")
+        print(f"    started {version.name} node {address} {' '.join(arguments)}", flush=True)
+        return Node(address, process)
+
+
+def has_keys(value: object, *keys: str) -> bool:
+    return isinstance(value, dict) and all(key in value for key in keys)
+
+
+def address_of(member: dict[str, Any]) -> str:
+    """Returns the address of a member without its UID."""
+    return str(member["node"]).partition("#")[0]
+
+
+def stop(process: subprocess.Popen[str]) -> None:
+    process.kill()
+    process.wait()
+
+
+def eventually(check: Callable[[], None]) -> None:
+    """Repeats a check until it passes, or raises its last failure after the timeout."""
+    deadline = time.monotonic() + TIMEOUT
+    while True:
+        try:
+            check()
+            return
+        except CheckError:
+            if time.monotonic() > deadline:
+                raise
+        time.sleep(POLL_INTERVAL)
+
+
+def extract_old(source: Path) -> None:
+    """Writes the files of the old commit to `source`, which appears only when it is complete."""
+    archive = subprocess.run(["git", "archive", OLD_COMMIT], cwd=ROOT, capture_output=True)
+    if archive.returncode != 0:
+        raise CheckError(
+            f"cannot read commit {OLD_COMMIT}: {archive.stderr.decode().strip()}\n"
+            "This test needs the git history. In a shallow clone, run `git fetch --unshallow`."
+        )
+    partial = source.with_suffix(".partial")
+    shutil.rmtree(partial, ignore_errors=True)
+    partial.mkdir(parents=True)
+    subprocess.run(["tar", "-x"], cwd=partial, input=archive.stdout, check=True)
+    partial.rename(source)
+
+
+def build_old() -> Version:
+    """Builds the old version in its own target directory.
+
+    Cargo identifies a workspace member by its name, version and relative path, which are the same
+    in both versions. In a shared directory, the two builds would overwrite each other.
+    """
+    source = TARGET / "mixed" / OLD_COMMIT
+    if not source.exists():
+        extract_old(source)
+    # The copy keeps the modification time, so cargo does not rebuild an unchanged node.
+    shutil.copy2(ROOT / "tests/mixed/node.rs", source / "src/bin/mixed_node.rs")
+    target = TARGET / "mixed" / "target"
+    selection = ["--package=tellwire", "--features=cli", "--bin=tellwire", "--bin=mixed_node"]
+    command = ["cargo", "build", "--quiet", "--locked", f"--target-dir={target}", *selection]
+    subprocess.run(command, cwd=source, check=True)
+    return Version("old", target / "debug/tellwire", target / "debug/mixed_node")
+
+
+def build_new() -> Version:
+    """Builds the new version with the options of `cargo test-all`, to reuse its artifacts."""
+    options = ["--profile=test-all", "--workspace", "--all-features"]
+    command = ["cargo", "build", "--quiet", *options, "--bin=tellwire", "--example=mixed_node"]
+    subprocess.run(command, cwd=ROOT, check=True)
+    return Version("new", TARGET / "test-all/tellwire", TARGET / "test-all/examples/mixed_node")
+
+
+def main() -> None:
+    if sys.argv[1:] not in ([], ["--build"]):
+        sys.exit("usage: tests/mixed/run.py [--build]")
+    # Unwinding stops the nodes.
+    signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
+    old = build_old()
+    if sys.argv[1:]:
+        return
+    new = build_new()
+    for own, other in ((old, new), (new, old)):
+        with ExitStack() as cleanup:
+            Scenario(own, other, cleanup).run()
+    print("mixed versions: ok")
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except (CheckError, subprocess.SubprocessError) as error:
+        sys.exit(f"mixed versions: FAILED: {error}")
