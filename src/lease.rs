@@ -115,6 +115,21 @@ impl Holder {
         Self { lease, name: name.into(), holder }
     }
 
+    /// Creates a holder that several nodes share by using the same name.
+    pub(crate) fn shared(lease: &Arc<dyn Lease>, name: &str, holder: &str) -> Self {
+        Self { lease: Arc::clone(lease), name: name.into(), holder: holder.into() }
+    }
+
+    /// Acquires or renews the lease for `time`, with the usual timeout.
+    pub(crate) async fn take(&self, time: Duration) -> Result<Taken, LeaseError> {
+        self.take_until(time, Instant::now() + TO_ANSWER).await
+    }
+
+    async fn take_until(&self, time: Duration, deadline: Instant) -> Result<Taken, LeaseError> {
+        let late = Err(LeaseError::late(deadline - Instant::now()));
+        timeout_at(deadline, self.lease.take(&self.name, &self.holder, time)).await.unwrap_or(late)
+    }
+
     /// Asks once; returns none if somebody else has it.
     pub(crate) async fn ask(&self) -> Result<Option<Held>, LeaseError> {
         self.ask_until(Instant::now() + TO_ANSWER).await
@@ -128,12 +143,10 @@ impl Holder {
     async fn ask_until(&self, until: Instant) -> Result<Option<Held>, LeaseError> {
         // From before the request is sent, so it is over here before it is there.
         let since = Instant::now();
-        match timeout_at(until, self.lease.take(&self.name, &self.holder, FOR)).await {
-            Ok(Ok(Taken::Yours { number })) => Ok(Some(Held { number, since })),
-            Ok(Ok(Taken::Others { .. })) => Ok(None),
-            Ok(Err(error)) => Err(error),
-            Err(_) => Err(LeaseError::late(until - since)),
-        }
+        Ok(match self.take_until(FOR, until).await? {
+            Taken::Yours { number } => Some(Held { number, since }),
+            Taken::Others { .. } => None,
+        })
     }
 
     /// Waits until it has the lease. Others and errors are told to `note`, each time.
@@ -181,13 +194,12 @@ impl Holder {
 }
 
 /// How long a lease is taken for.
-const FOR: Duration = Duration::from_secs(15);
-const RENEW_EVERY: Duration = Duration::from_secs(5);
+pub(crate) const FOR: Duration = Duration::from_secs(15);
+pub(crate) const RENEW_EVERY: Duration = Duration::from_secs(5);
 /// What depends on a lease stops when it was not renewed for so long: that leaves it 5 s.
 const STOP_AFTER: Duration = Duration::from_secs(10);
 /// The time between two tries to have one that others have.
-#[cfg(feature = "store")]
-const ASK_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const ASK_EVERY: Duration = Duration::from_secs(1);
 /// How long a try may take, and until when the next one begins.
 const TO_ANSWER: Duration = Duration::from_secs(2);
 

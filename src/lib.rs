@@ -123,6 +123,7 @@ mod format;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod lease;
+mod logging;
 pub mod node;
 pub mod prelude;
 pub mod seeds;
@@ -139,8 +140,10 @@ use tellwire_proto::entity;
 use tellwire_proto::pack;
 pub use tellwire_proto::remote_messages;
 #[doc(inline)]
-pub use tellwire_proto::{address, codec, event, lane, membership, path, settings, wire};
-use tellwire_proto::{association, backoff, frame, hash, knob, link_error, secret, trace};
+pub use tellwire_proto::{
+    address, codec, diagnostic, event, lane, membership, path, settings, wire,
+};
+use tellwire_proto::{association, backoff, compat, frame, hash, knob, link_error, secret, trace};
 
 pub use address::{Address, Endpoint, Uid, UniqueAddress};
 pub use association::AssociationState;

@@ -19,9 +19,21 @@ impl Backoff {
 
     /// Counts a failure and returns the delay before the next attempt.
     pub fn next_delay(&mut self) -> Duration {
-        let doubled = self.min.saturating_mul(2u32.saturating_pow(self.failures));
+        let delay = self.delay_after(self.failures);
         self.failures = self.failures.saturating_add(1);
-        doubled.min(self.max)
+        delay
+    }
+
+    /// Returns the delay that follows `earlier` failures in a row.
+    #[must_use]
+    pub fn delay_after(&self, earlier: u32) -> Duration {
+        self.min.saturating_mul(2u32.saturating_pow(earlier)).min(self.max)
+    }
+
+    /// Returns whether a failure has been counted since the last reset.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.failures > 0
     }
 
     /// Like [`next_delay`](Self::next_delay), but shortens the delay at random by up to half, so

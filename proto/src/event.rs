@@ -10,7 +10,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::one_line::OneLine;
 #[doc(hidden)]
-pub use self::one_line::{CALLED_FROM, CHECKED_AT, Words, brief, cause};
+pub use self::one_line::{Words, brief};
+#[doc(hidden)]
+#[expect(deprecated, reason = "the released paths of these items")]
+pub use crate::compat::{CALLED_FROM, CHECKED_AT, cause};
 
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::path::ActorPath;

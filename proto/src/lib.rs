@@ -6,7 +6,7 @@
 //!
 //! | floor | modules | |
 //! |---|---|---|
-//! | words | [`address`], [`backoff`], [`path`], [`lane`], [`settings`], [`event`], [`knob`] | what all others speak of |
+//! | words | [`address`], [`backoff`], [`path`], [`lane`], [`settings`], [`event`], [`diagnostic`], [`knob`] | what all others speak of |
 //! | bytes | [`wire`], [`codec`], [`secret`], [`trace`] | what travels |
 //! | machines | [`association`], [`membership`], `entity` | what a link, a cluster and the homes of entities do; they have no IO and no clock, and are told the time |
 //! | links | [`frame`] | what one association carries |
@@ -32,6 +32,9 @@ pub mod address;
 pub mod association;
 pub mod backoff;
 pub mod codec;
+#[doc(hidden)]
+pub mod compat;
+pub mod diagnostic;
 #[cfg(feature = "entities")]
 pub mod entity;
 pub mod event;

@@ -2,6 +2,8 @@
 
 use std::{fmt, io};
 
+use crate::diagnostic::Code;
+
 /// Why a link to a peer could not be opened, or has ended.
 ///
 /// The [kind](Self::kind) tells the node how to react, and the message is for people. For example,
@@ -23,7 +25,10 @@ use std::{fmt, io};
 #[error("{message}")]
 pub struct LinkError {
     kind: LinkErrorKind,
+    code: Code,
     message: String,
+    summary: String,
+    detail: Option<String>,
 }
 
 /// The category of a [`LinkError`].
@@ -59,7 +64,54 @@ impl LinkError {
     /// Creates an error. The message is shown in logs and by `explain`, so it must not contain
     /// secrets.
     pub fn new(kind: LinkErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into() }
+        let message = message.into();
+        Self { kind, code: kind.code(), summary: message.clone(), message, detail: None }
+    }
+
+    /// Sets a code that is more specific than the code of the error's kind.
+    #[must_use]
+    pub fn with_code(self, code: Code) -> Self {
+        Self { code, ..self }
+    }
+
+    /// Sets the [summary](Self::summary), and the rest of the reason. Use this method if the
+    /// message contains a time or an address, so that repeated failures are recognized as one.
+    #[must_use]
+    pub fn with_summary(self, summary: impl Into<String>, detail: Option<String>) -> Self {
+        Self { summary: summary.into(), detail, ..self }
+    }
+
+    /// Replaces the message, and keeps the classification and the summary.
+    #[must_use]
+    pub fn with_message(self, message: impl Into<String>) -> Self {
+        Self { message: message.into(), ..self }
+    }
+
+    /// Returns the code that diagnostics report as their cause.
+    #[must_use]
+    pub fn code(&self) -> Code {
+        self.code
+    }
+
+    /// Returns the part of the message that is the same for each peer and each occurrence.
+    #[must_use]
+    pub fn summary(&self) -> &str {
+        &self.summary
+    }
+
+    /// Returns the part of the reason that the summary leaves out.
+    #[must_use]
+    pub fn detail(&self) -> Option<&str> {
+        self.detail.as_deref()
+    }
+
+    /// Returns the summary and the detail, for a line that names the peer already.
+    #[must_use]
+    pub fn reason(&self) -> String {
+        match &self.detail {
+            Some(detail) => format!("{}; {detail}", self.summary),
+            None => self.summary.clone(),
+        }
     }
 
     /// Returns the category of the error.
@@ -77,11 +129,26 @@ impl LinkError {
     /// Returns an error of the same kind, whose message starts with `context`.
     #[must_use]
     pub fn context(self, context: impl fmt::Display) -> Self {
-        Self::new(self.kind, format!("{context}: {}", self.message))
+        Self { message: format!("{context}: {}", self.message), ..self }
     }
 }
 
 impl LinkErrorKind {
+    fn code(self) -> Code {
+        match self {
+            Self::Dns => Code::LinkDns,
+            Self::Connect => Code::LinkConnect,
+            Self::Timeout => Code::LinkTimeout,
+            Self::TlsMismatch | Self::TlsInterrupted => Code::TlsMismatch,
+            Self::PeerCertificate => Code::TlsPeerCertificate,
+            Self::OwnCertificate => Code::TlsOwnCertificate,
+            Self::Authentication => Code::AuthFailed,
+            Self::Refused => Code::LinkRefused,
+            Self::Closed => Code::LinkClosed,
+            Self::Other => Code::LinkFailed,
+        }
+    }
+
     /// Returns whether one side has rejected the other side's credentials. Such a failure shows
     /// that the peer is running, and persists until an operator resolves it.
     #[must_use]

@@ -5,20 +5,24 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::problems::problems;
+use super::diagnostics::{self, diagnostics};
 use super::question::{Question, Since, VERSION};
 use super::recent::Records;
 use super::recording::{RecordedMessage, Recording};
-use super::report::{Counts, GroupReport, LinkReport, MemberReport, NodeReport, Recent, label};
+use super::report::{
+    Counts, DowningReport, GroupReport, LinkReport, MemberReport, NodeReport, Recent, label,
+};
 use super::taps::Recorder;
 use super::{entities, joining, journals};
 use crate::address::Excerpt;
 use crate::address::{Address, UniqueAddress};
 use crate::association::AssociationState;
+use crate::compat::phrase::STAYS_OUT;
+use crate::diagnostic::lines;
 use crate::event::{OneLine, Reason};
 use crate::lane::Lane;
 use crate::membership::event::StopCause;
-use crate::membership::explain::Explanation;
+use crate::membership::explain::{Explanation, Island};
 use crate::membership::machine::Phase;
 use crate::membership::{Member, MemberStatus};
 use crate::node::clock::now;
@@ -61,19 +65,22 @@ pub(super) fn log_refusal(is_logged: bool, by: &str, why: &str) {
 
 async fn carry_out(node: &WeakNode, question: Question, by: &str) -> Result<String, String> {
     // None of these holds the node while it waits: that ends with its last handle.
-    let here = || node.upgrade().ok_or("the node has stopped");
+    let here = || node.upgrade().ok_or(STOPPED);
     let cluster = || here().map(|node| node.cluster());
     let records = || here().map(|node| Records::of(&node));
     match question {
         Question::Ping => json(&()),
         Question::Node => {
             let explanation = cluster()?.explain().await.ok();
-            json(&report(&here()?, explanation.as_ref(), &*records()?).await)
+            json(&report(&here()?, explanation.as_ref()).await)
         }
-        Question::Problems => {
-            let explanation = cluster()?.explain().await.ok();
-            json(&problems(&here()?, explanation.as_ref(), &*records()?).await)
+        Question::Problems => json(&lines(&diagnostics::current(node).await.ok_or(STOPPED)?)),
+        Question::Diagnostics => json(&diagnostics::current(node).await.ok_or(STOPPED)?),
+        Question::OtherClusters => {
+            let islands = cluster()?.explain().await.map(|known| known.islands).unwrap_or_default();
+            json(&Vec::from_iter(islands.iter().map(Island::diagnostic)))
         }
+        Question::Stores => json(&journals::stores(&here()?)),
         Question::Explain => json_or_why(cluster()?.explain().await.map(|it| it.to_string())),
         Question::Links => json(&links(&here()?)),
         Question::Groups => json(&groups(&here()?)),
@@ -178,7 +185,7 @@ pub(super) fn log_order(records: &Records, by: &str, order: &str) -> bool {
 
 /// The same for an order that has an effect, which no flood of others may hide.
 fn log_deed(records: &Records, by: &str, order: &str) -> bool {
-    log(records.deeds.admit_once(&format!("{by} {order}")), by, order)
+    log(records.deeds.admit_once(format!("{by} {order}")), by, order)
 }
 
 fn log(admitted: Option<Option<u64>>, by: &str, order: &str) -> bool {
@@ -217,12 +224,12 @@ pub(super) fn is_ready(node: &Node) -> bool {
 }
 
 /// Says who a node is, and how its cluster is.
-pub(super) async fn report(
-    node: &Node,
-    explanation: Option<&Explanation>,
-    records: &Records,
-) -> NodeReport {
-    let problems = problems(node, explanation, records).await;
+pub(super) async fn report(node: &Node, explanation: Option<&Explanation>) -> NodeReport {
+    let diagnostics = diagnostics(node, explanation).await;
+    let downing = explanation.and_then(|known| known.downing.as_ref()).map(|next| DowningReport {
+        due_in_ms: u64::try_from(next.due_in.as_millis()).unwrap_or(u64::MAX),
+        nodes: next.nodes.iter().map(|node| node.address().to_string()).collect(),
+    });
     let state = node.cluster().state();
     let known = members(node);
     let accusers = |member: &UniqueAddress| {
@@ -256,7 +263,9 @@ pub(super) async fn report(
         cluster: state.cluster().map(|id| id.to_string()),
         leader: state.leader().map(ToString::to_string),
         members: members.collect(),
-        problems,
+        problems: lines(&diagnostics),
+        diagnostics,
+        downing,
     }
 }
 
@@ -290,7 +299,7 @@ pub(super) fn why_not_ready(node: &Node) -> String {
                     Some(_) => phase.to_string(),
                     None => "in no cluster".to_owned(),
                 };
-                format!("it is {phase}; it stays out until it is started again, {why}")
+                format!("it is {phase}; {STAYS_OUT}, {why}")
             }
             _ => format!("it is {}", node.cluster().phase()),
         },
@@ -390,5 +399,4 @@ const MOST_GROUPS: usize = 1_000;
 const MOST_OF_GROUP: usize = 100;
 /// Letters of an order that are logged.
 const LONGEST_ORDER: usize = 300;
-/// What is said of a node that was told to leave, and has not been let go in order.
-const STAYS_OUT: &str = "it stays out until it is started again";
+const STOPPED: &str = "the node has stopped";

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
+use super::compat::{self, AdminErrorKind};
 use super::question::{Asked, Question, Since, misread, path_at};
 use super::recording::Recording;
 use super::report::{
@@ -12,8 +13,11 @@ use super::report::{
 use crate::address::{Address, AddressError, Endpoint};
 use crate::association::AssociationState;
 use crate::association::control::ASKING;
+use crate::compat::phrase::MAY_BE_TAKEN;
+use crate::diagnostic::Diagnostic;
 use crate::event::{OneLine, Reason};
 use crate::node::{AskError, Node, NodeBuilder, RemoteRef, ResolveError, StartError, TellError};
+use crate::transport::LinkError;
 
 /// Asks a node about itself and its cluster, as its operator.
 ///
@@ -129,10 +133,47 @@ impl Admin {
     /// # Errors
     /// [`AdminError`], as for all questions.
     pub async fn node(&self) -> Result<NodeReport, AdminError> {
-        self.ask(&Question::Node).await
+        let mut report: NodeReport = self.ask(&Question::Node).await?;
+        if report.diagnostics.is_empty() {
+            report.diagnostics =
+                report.problems.iter().map(|line| compat::from_line(line)).collect();
+        }
+        Ok(report)
     }
 
-    /// Returns what is wrong, as the node sees it: a part of [`node`](Self::node).
+    /// Returns the node's active problems. An older node reports only text, which is returned with
+    /// the code [`Unknown`](crate::diagnostic::Code::Unknown).
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn diagnostics(&self) -> Result<Vec<Diagnostic>, AdminError> {
+        match self.ask(&Question::Diagnostics).await {
+            Err(error) if error.kind() == AdminErrorKind::UnknownQuery => {
+                Ok(self.problems().await?.iter().map(|line| compat::from_line(line)).collect())
+            }
+            answer => answer,
+        }
+    }
+
+    /// Returns the other clusters that the node knows, including those that are about to merge.
+    #[doc(hidden)]
+    pub async fn other_clusters(&self) -> Result<Vec<Diagnostic>, AdminError> {
+        match self.ask(&Question::OtherClusters).await {
+            Err(error) if error.kind() == AdminErrorKind::UnknownQuery => {
+                Ok(compat::other_clusters(&self.explain().await?))
+            }
+            answer => answer,
+        }
+    }
+
+    /// Returns why there is no link to the node, if the node is queried directly and has none.
+    #[must_use]
+    pub fn link_error(&self) -> Option<LinkError> {
+        let view = self.at.peer().view();
+        view.last_error.clone().filter(|_| self.of.is_none() && view.state != AssociationState::Up)
+    }
+
+    /// Returns the [diagnostics](Self::diagnostics) as text, with one line for each cause.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -377,11 +418,7 @@ fn refused(at: &RemoteRef, why: AskError) -> AdminError {
         // The first release knows no questions.
         AskError::Tell(TellError::UnknownToPeer { .. }) => AdminError::Off { node },
         AskError::Failed(Reason::NotAccepted) => AdminError::NotAllowed { node },
-        // Of what the node in between was told there are only the words.
-        AskError::ActorFailed(why) => match why.split_once(MAY_BE_TAKEN) {
-            Some((node, why)) => AdminError::Unknown { node: node.to_owned(), why: why.to_owned() },
-            None => AdminError::Refused { node, why },
-        },
+        AskError::ActorFailed(text) => AdminError::from_reply(node, text),
         AskError::Failed(reason) => {
             let last = at.peer().view().last_message();
             let last = last.map_or_else(String::new, |why| format!(": {why}"));
@@ -400,9 +437,21 @@ pub async fn find_system(
     endpoint: &Endpoint,
     client: impl FnOnce(NodeBuilder) -> NodeBuilder,
 ) -> Result<String, FindError> {
+    probe_system(endpoint, client, &mut None).await
+}
+
+/// Does the same as [`find_system`], and stores the error of the link if there is one.
+#[doc(hidden)]
+pub async fn probe_system(
+    endpoint: &Endpoint,
+    client: impl FnOnce(NodeBuilder) -> NodeBuilder,
+    link_error: &mut Option<LinkError>,
+) -> Result<String, FindError> {
     let node = client(Node::builder(ASKING).client()).start().await?;
     let address = endpoint.with_system(ASKING)?;
-    let asked = Admin::new(&node, &address)?.ping().await;
+    let admin = Admin::new(&node, &address)?;
+    let asked = admin.ping().await;
+    *link_error = admin.link_error();
     let found = node.core().peers.view(&address, |peer| peer.view().other_system.clone());
     node.shutdown(Duration::ZERO).await;
     match (found.flatten(), asked) {
@@ -445,8 +494,6 @@ fn node_of(at: &RemoteRef) -> String {
     at.path().address().map(name).unwrap_or_default()
 }
 
-/// What is said of an order whose outcome is not known, between the node and the reason.
-const MAY_BE_TAKEN: &str = ": the order may have been taken; look at `tellwire members`: ";
 /// How long a node has for an answer: a dial or a handshake that comes to nothing ends before, and
 /// has a reason.
 const PATIENCE: Duration = Duration::from_secs(6);

@@ -4,15 +4,21 @@
 //! from startup. The exceptions are entity kinds, which appear on first use, and the names of a few
 //! actors, which only Prometheus receives.
 
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
 use self::Value::{Counter, Counters, Gauge, Gauges, Names, Times};
 use super::answer::{by_reason, is_ready, members, unanswered, waiting_bytes};
 use super::recent::Records;
 use super::report::{EntitiesReport, label};
-use super::silence::{MOST_SILENT, silent_actors};
-use super::{entities, journals};
+use super::silence::silent_actors;
+use super::{diagnostics, entities, journals};
 use crate::association::AssociationState;
+use crate::diagnostic::Code;
 use crate::membership::MemberStatus;
-use crate::node::{AssociationSnapshot, Node, RoundTrips, Stats};
+use crate::node::{AssociationSnapshot, Node, RoundTrips, Stats, WeakNode};
 
 /// A figure, with its value for each label.
 pub(super) struct Figure {
@@ -43,7 +49,13 @@ struct Source<'a> {
     stats: Stats,
     links: Vec<AssociationSnapshot>,
     entities: Vec<EntitiesReport>,
+    codes: Vec<Code>,
 }
+
+/// The codes of the most recent diagnostics. Collecting them queries the stores, and anybody may
+/// request the metrics.
+#[derive(Default)]
+struct RecentCodes(Mutex<Option<(Instant, Vec<Code>)>>);
 
 type Take = fn(&Source<'_>) -> Value;
 
@@ -64,10 +76,11 @@ const FIGURES: &[(&str, &str, Take)] = &[
         |it| Counter(it.stats.possibly_lost)),
     ("tellwire_handshakes_refused_total", "Handshakes refused", |it| Counter(it.stats.handshakes_refused)),
     ("tellwire_certificate_troubles", "What is wrong with the certificates of this node, or soon will be",
-        |it| Gauge(it.node.core().concerns().len() as u64)),
+        |it| Gauge(it.node.core().certificate_problems().len() as u64)),
     ("tellwire_gossip_dropped_total", "Gossip without room", |it| Counter(it.stats.gossip_dropped)),
     ("tellwire_round_trip_seconds", "Round trips to peers", |it| Times(it.stats.round_trips.clone())),
     ("tellwire_ready", "1 if the node takes part", |it| Gauge(u64::from(is_ready(it.node)))),
+    ("tellwire_diagnostics", "Subjects with an active problem", |it| Gauges("code", it.diagnostics())),
     ("tellwire_members", "Members of the cluster", |it| Gauges("status", it.members())),
     ("tellwire_unreachable_members", "Members that somebody cannot reach",
         |it| Gauge(it.unreachable())),
@@ -90,15 +103,36 @@ const FIGURES: &[(&str, &str, Take)] = &[
     ("tellwire_waiting_asks", "Asks that wait for a reply", |it| it.sum(|link| link.waiting_asks)),
 ];
 
-/// Returns all figures of a node as they are now.
-pub(super) fn figures(node: &Node) -> Vec<Figure> {
+/// Returns the current metrics of a node; `None` once the node has stopped.
+pub(super) async fn figures(node: &WeakNode) -> Option<Vec<Figure>> {
+    let codes = active_codes(node).await?;
+    let node = &node.upgrade()?;
     let (stats, links) = (node.stats(), node.associations());
-    let source = Source { node, stats, links, entities: entities::list(node) };
+    let source = Source { node, stats, links, entities: entities::list(node), codes };
     let figure = |&(name, help, take): &(_, _, Take)| Figure { name, help, value: take(&source) };
-    FIGURES.iter().map(figure).collect()
+    Some(FIGURES.iter().map(figure).collect())
+}
+
+async fn active_codes(node: &WeakNode) -> Option<Vec<Code>> {
+    // The membership answers only once the node is open.
+    if !node.upgrade()?.is_open() {
+        return Some(Vec::new());
+    }
+    let recent = node.upgrade()?.core().slots.get_or(std::sync::Arc::<RecentCodes>::default);
+    let mut recent = recent.0.lock().await;
+    if recent.as_ref().is_none_or(|(at, _)| at.elapsed() >= MAX_CODES_AGE) {
+        let codes = diagnostics::current(node).await?.iter().map(|next| next.code).collect();
+        *recent = Some((Instant::now(), codes));
+    }
+    recent.as_ref().map(|(_, codes)| codes.clone())
 }
 
 impl Source<'_> {
+    fn diagnostics(&self) -> Vec<(String, u64)> {
+        let count = |code: &Code| self.codes.iter().filter(|active| *active == code).count() as u64;
+        Code::ALL.iter().map(|code| (code.to_string(), count(code))).collect()
+    }
+
     fn sum(&self, of: fn(&AssociationSnapshot) -> usize) -> Value {
         Gauge(self.links.iter().map(|link| of(link) as u64).sum())
     }
@@ -135,7 +169,7 @@ impl Source<'_> {
 
     fn silent(&self) -> Vec<String> {
         let silent = silent_actors(self.node, &Records::of(self.node).awaited);
-        silent.into_iter().take(MOST_SILENT).map(|actor| actor.path).collect()
+        silent.into_iter().take(MOST_SILENT).map(|actor| actor.subject.name).collect()
     }
 }
 
@@ -171,7 +205,7 @@ fn labelled(name: &str, label: &str, rows: &[(String, u64)]) -> String {
 
 #[cfg(feature = "page")]
 fn histogram(name: &str, times: &RoundTrips) -> String {
-    let seconds = std::time::Duration::as_secs_f64;
+    let seconds = Duration::as_secs_f64;
     let within = times.within.iter();
     let text: String = within
         .map(|(at, count)| format!("{name}_bucket{{le=\"{}\"}} {count}\n", seconds(at)))
@@ -182,6 +216,9 @@ fn histogram(name: &str, times: &RoundTrips) -> String {
     )
 }
 
+const MAX_CODES_AGE: Duration = Duration::from_secs(1);
+/// The number of unresponsive actors that are named.
+const MOST_SILENT: usize = 16;
 const STATES: [AssociationState; 7] = [
     AssociationState::Idle,
     AssociationState::Dialing,

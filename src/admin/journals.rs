@@ -1,47 +1,67 @@
-//! What the journals of a node pass on: what keeps that up, what waits, and what was set aside. And
-//! what keeps their stores from being written.
+//! A node's journals and stores, for its operator: problems, consumer lag and parked records.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::report::AsideReport;
-use crate::membership::explain::left_out;
+use super::report::{AsideReport, ConsumerReport, JournalReport, StoreReport};
+use crate::diagnostic::{Code, Diagnostic};
 use crate::node::Node;
 #[cfg(any(feature = "metrics", feature = "page"))]
 use crate::service::journal::Passing;
 use crate::service::journal::{Outflows, Shelf, slow_actors, unfed};
 
-/// Says which stores cannot be written, who does not get the next records of a journal for another
-/// reason, and for whom some were set aside.
-pub(super) async fn problems(node: &Node) -> Vec<String> {
-    let outflows = Outflows::of(node.core());
-    let (stores, all) = (outflows.troubles(), outflows.list());
-    // One that names another cause too is not said yet.
-    let is_new = |line: &String| !stores.iter().any(|why| line.contains(&format!("`: {why} (")));
-    let others = all.iter().filter_map(|outflow| outflow.problem()).filter(is_new);
-    let others = others.chain(all.iter().flat_map(|outflow| outflow.failing_members()));
-    let others = others.chain(slow_actors(node.core()));
-    let others = together(others.collect()).into_iter();
-    let others = others.chain(unfed(node.core()).into_iter().filter_map(|it| it.problem()));
-    let line =
-        |why| format!("{}{} cannot be written: {why}", super::problems::STORE_OF, node.address());
-    let mut problems: Vec<_> = stores.iter().map(line).chain(others).collect();
-    let aside = async {
-        for shelf in Shelf::all(node.core()) {
-            if problems.len() <= MOST_LISTED {
-                problems.extend(shelf.problem(node.core()).await);
-            }
+/// Reports the stores that cannot be written, stalled followers, and parked records.
+pub(super) async fn diagnostics(node: &Node) -> Vec<Diagnostic> {
+    let core = node.core();
+    let outflows = Outflows::of(core);
+    let store_errors = outflows.troubles();
+    let unwritable = |error| {
+        let message = format!("a store cannot be written: {error}");
+        Diagnostic::new(Code::StoreWriteFailed, core.address(), message)
+    };
+    let mut all = Vec::from_iter(store_errors.iter().map(unwritable));
+    let outflows = outflows.list().into_iter().chain(unfed(core));
+    all.extend(outflows.flat_map(|outflow| outflow.diagnostics(&store_errors)));
+    all.extend(slow_actors(core));
+    let parked = async {
+        for shelf in Shelf::all(core) {
+            all.extend(shelf.problem(core).await);
         }
     };
-    // A store that does not answer has its line above.
-    drop(timeout(FOR_STORES, aside).await);
-    let more = left_out(problems.len().saturating_sub(MOST_LISTED));
-    problems.truncate(MOST_LISTED);
-    problems.extend(more);
-    problems
+    // A store that does not answer is reported above.
+    drop(timeout(FOR_STORES, parked).await);
+    all
+}
+
+/// Returns the stores of a node, with their journals and the lag of each consumer.
+pub(super) fn stores(node: &Node) -> Vec<StoreReport> {
+    let outflows = Outflows::of(node.core());
+    let consumers = [outflows.list(), unfed(node.core())].concat();
+    let report = |store: crate::store::Store| {
+        let journal = |name: std::sync::Arc<str>| {
+            let own = consumers.iter().filter(|next| next.journal == name && next.is_of(&store));
+            let own = own.map(|outflow| ConsumerReport {
+                name: outflow.to.to_string(),
+                lag: outflow.waiting(),
+                is_stalled: !outflow.diagnostics(&[]).is_empty(),
+            });
+            JournalReport {
+                name: name.to_string(),
+                last: store.tables().last(&name),
+                consumers: own.collect(),
+            }
+        };
+        let mut journals = Vec::from_iter(store.journals().opened().into_iter().map(journal));
+        let lag = |journal: &JournalReport| journal.consumers.iter().map(|next| next.lag).max();
+        journals.sort_by(|one, other| lag(other).cmp(&lag(one)).then(one.name.cmp(&other.name)));
+        let all_journals = journals.len();
+        journals.truncate(MAX_JOURNALS);
+        let error = store.tables().health().trouble().map(|error| error.to_string());
+        StoreReport { name: store.tables().to_string(), error, all_journals, journals }
+    };
+    outflows.open_stores().into_iter().map(report).collect()
 }
 
 /// Returns how many records wait for those who follow, share and sync journals.
@@ -71,34 +91,6 @@ pub(super) async fn set_aside(node: &Node) -> Result<Vec<AsideReport>, String> {
         reports.truncate(MOST_ASIDE);
     }
     Ok(reports)
-}
-
-/// Makes one line of those about many journals whose records one receiver does not get past for one
-/// reason. It names the first journal by name, so that the two nodes say the same.
-fn together(lines: Vec<String>) -> Vec<String> {
-    let mut alike = BTreeMap::<_, BTreeMap<_, _>>::new();
-    for (place, line) in lines.iter().enumerate() {
-        if let Some((cause, journal)) = held_up(line) {
-            alike.entry(cause).or_default().entry(journal).or_insert(place);
-        }
-    }
-    let shown = |(place, line): (usize, &String)| {
-        let journals = held_up(line).and_then(|(cause, _)| alike.get(&cause));
-        let Some(journals) = journals.filter(|it| it.len() > MOST_APART) else {
-            return Some(line.clone());
-        };
-        let (start, more) = (line.strip_suffix(')')?, journals.len() - 1);
-        (journals.values().next() == Some(&place))
-            .then(|| format!("{start}; so do the records of {more} more journals)"))
-    };
-    lines.iter().enumerate().filter_map(shown).collect()
-}
-
-/// Returns receiver, reason and journal of a line that says that records are held up.
-fn held_up(line: &str) -> Option<((&str, &str), &str)> {
-    let (to, rest) = line.split_once(" does not get past record ")?;
-    let (journal, rest) = rest.split_once('`')?.1.split_once("`: ")?;
-    Some(((to, rest.strip_suffix(')')?.rsplit_once(" (")?.0), journal))
 }
 
 /// Has those of one journal tried again, or one of them, and returns how many.
@@ -143,9 +135,7 @@ const ALL_THE_SAME: &str = "; the change may be made all the same";
 const FOR_STORES: Duration = Duration::from_secs(1);
 /// How long they may take for what an operator waits for.
 const FOR_ANSWER: Duration = Duration::from_secs(4);
-/// Lines about journals.
-const MOST_LISTED: usize = 16;
+/// The number of journals that are reported for a store, starting with the largest lag.
+const MAX_JOURNALS: usize = 50;
 /// Records that are shown.
 const MOST_ASIDE: usize = 1_000;
-/// Journals that have a line each, though the same holds them up.
-const MOST_APART: usize = 3;

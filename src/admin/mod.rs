@@ -12,6 +12,8 @@
 
 mod answer;
 mod client;
+mod compat;
+mod diagnostics;
 #[cfg(feature = "entities")]
 mod entities;
 #[cfg(not(feature = "entities"))]
@@ -29,7 +31,6 @@ mod journals;
 mod page;
 mod passing;
 mod plain;
-mod problems;
 mod question;
 mod recent;
 mod record;
@@ -46,16 +47,20 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+#[doc(hidden)]
+pub use self::client::probe_system;
 pub use self::client::{Admin, AdminError, FindError, find_system};
+pub use self::compat::AdminErrorKind;
+#[doc(hidden)]
+#[expect(deprecated, reason = "the released paths of these functions")]
+pub use self::compat::{cause_of, lacks_entity_key, merge_alike, say_once};
 #[doc(hidden)]
 #[cfg(feature = "entities")]
 pub use self::entities::entity_at;
-#[doc(hidden)]
-pub use self::problems::{cause_of, merge_alike, say_once};
 pub use self::recording::{MessageKind, RecordedMessage, Recording, RecordingHead, Way};
 pub use self::report::{
-    AsideReport, Counts, EntitiesReport, GroupReport, LinkReport, MemberReport, NodeReport, Recent,
-    RecentEntry,
+    AsideReport, Counts, DowningReport, EntitiesReport, GroupReport, LinkReport, MemberReport,
+    NodeReport, Recent, RecentEntry,
 };
 
 use self::answer::answer;

@@ -1,10 +1,15 @@
 //! What takes the place of [`journals`](super::journals) without the feature `store`: there are
 //! none.
 
-use super::report::AsideReport;
+use super::report::{AsideReport, StoreReport};
+use crate::diagnostic::Diagnostic;
 use crate::node::Node;
 
-pub(super) async fn problems(_: &Node) -> Vec<String> {
+pub(super) async fn diagnostics(_: &Node) -> Vec<Diagnostic> {
+    Vec::new()
+}
+
+pub(super) fn stores(_: &Node) -> Vec<StoreReport> {
     Vec::new()
 }
 

@@ -5,11 +5,9 @@ use super::client::{AdminError, ask_admin};
 use super::question::{Question, path_at};
 use super::recent::Records;
 use crate::address::Address;
+use crate::compat::phrase::TAKES_NO_QUESTIONS;
 use crate::membership::{Member, MemberStatus};
 use crate::node::WeakNode;
-
-/// What is said of a member that was not set up to answer this one.
-pub(super) const TAKES_NO_QUESTIONS: &str = "takes no questions";
 
 /// Asks another member, and returns its answer as it came, or says in words why there is none.
 ///

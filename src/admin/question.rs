@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::address::Address;
+use crate::compat::phrase;
 use crate::event::OneLine;
 use crate::path::{ActorPath, PathError};
 
@@ -28,7 +29,7 @@ impl Asked {
             return Err(format!("a question of more than {LONGEST} bytes"));
         }
         let asked: Self = serde_json::from_str(text).map_err(|error| {
-            format!("tellwire {VERSION} does not know this question: {}", misread(&error))
+            format!("tellwire {VERSION} {}: {}", phrase::UNKNOWN_QUERY, misread(&error))
         })?;
         let Some(of) = &asked.of else { return Ok((None, asked)) };
         let of: Address = of.parse().map_err(|error| format!("`{of}`: {error}"))?;
@@ -54,8 +55,14 @@ impl Asked {
 pub(super) enum Question {
     /// Who it is, and its cluster.
     Node,
-    /// What is wrong, as far as it knows.
+    /// The diagnostics as lines of text, which is all that older clients understand.
     Problems,
+    /// The node's active problems.
+    Diagnostics,
+    /// The other clusters that the node knows, including those that are about to merge with its own.
+    OtherClusters,
+    /// The node's stores and journals.
+    Stores,
     /// The whole explanation of the cluster, as text.
     Explain,
     Links,
@@ -112,27 +119,15 @@ pub(super) enum Question {
 impl Question {
     /// Returns whether the node does something, so that it matters if it got the question.
     pub(super) fn is_order(&self) -> bool {
-        match self {
+        // A recording is no command, because it ends by itself.
+        matches!(
+            self,
             Self::Join { .. }
-            | Self::Leave
-            | Self::Down { .. }
-            | Self::TryAgain { .. }
-            | Self::Forget { .. } => true,
-            // A recording ends by itself when nobody asks for more.
-            Self::Messages { .. }
-            | Self::Node
-            | Self::Problems
-            | Self::Explain
-            | Self::Links
-            | Self::Groups
-            | Self::Entities
-            | Self::Home { .. }
-            | Self::Counts
-            | Self::Events(_)
-            | Self::DeadLetters(_)
-            | Self::SetAside
-            | Self::Ping => false,
-        }
+                | Self::Leave
+                | Self::Down { .. }
+                | Self::TryAgain { .. }
+                | Self::Forget { .. }
+        )
     }
 
     /// Returns whether the answer waits for something to happen. Who waits no more may be
@@ -143,20 +138,7 @@ impl Question {
                 since.wait_ms > 0
             }
             Self::Leave => true,
-            Self::Node
-            | Self::Problems
-            | Self::Explain
-            | Self::Links
-            | Self::Groups
-            | Self::Entities
-            | Self::Home { .. }
-            | Self::Counts
-            | Self::SetAside
-            | Self::TryAgain { .. }
-            | Self::Forget { .. }
-            | Self::Ping
-            | Self::Join { .. }
-            | Self::Down { .. } => false,
+            _ => false,
         }
     }
 }

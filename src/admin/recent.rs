@@ -2,6 +2,7 @@
 
 mod troubles;
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -12,11 +13,12 @@ use super::record::{Found, Record};
 use super::report::{Recent, RecentEntry, label};
 use super::silence::{Awaited, LOOK_EVERY};
 use super::taps::Recorders;
-use crate::event::{DeadLetter, NodeEvent, OneLine, cause};
+use crate::event::{DeadLetter, NodeEvent, OneLine};
+use crate::logging::Throttle;
 use crate::membership::event::ClusterEvent;
 use crate::node::clock::{WallClock, now};
 use crate::node::cluster::ClusterUpdate;
-use crate::node::observers::{LogLimit, MOST_OF_ONE, caller, for_people};
+use crate::node::diagnostics::{HandshakeFailure, MAX_PER_ORIGIN};
 use crate::node::{Node, Observed, WeakNode};
 
 /// What is remembered of one node.
@@ -25,15 +27,17 @@ pub(super) struct Records {
     pub(super) dead_letters: Record<RecentEntry>,
     pub(super) recorders: Recorders,
     /// The lines about orders, whose number nothing else that is logged reduces.
-    pub(super) orders: LogLimit,
+    pub(super) orders: Throttle,
     /// The lines about orders with an effect, for which a flood of idle ones has left no room.
-    pub(super) deeds: LogLimit,
+    pub(super) deeds: Throttle,
     /// The actors of the node for which messages wait.
     pub(super) awaited: Awaited,
     /// What went wrong lately.
     pub(super) troubles: Troubles,
     /// When the node started.
     pub(super) since: Instant,
+    /// Keeps failures that recur from displacing the other events.
+    repeats: Throttle,
     clock: WallClock,
 }
 
@@ -46,11 +50,12 @@ impl Records {
                 events: Record::new(MOST_ENTRIES),
                 dead_letters: Record::new(MOST_ENTRIES),
                 recorders: Recorders::default(),
-                orders: LogLimit::new(MOST_ORDERS),
-                deeds: LogLimit::new(MOST_ORDERS),
+                orders: Throttle::new(MOST_ORDERS),
+                deeds: Throttle::new(MOST_ORDERS),
                 awaited: Awaited::default(),
                 troubles: Troubles::default(),
                 since: now(),
+                repeats: Throttle::of_repeats(LATELY),
                 clock: core.clock.clone(),
             });
             let weak = Arc::downgrade(&records);
@@ -67,6 +72,7 @@ impl Records {
     fn gather(self: Arc<Self>, node: &Node) -> impl Future<Output = ()> + Send + use<> {
         let (mut letters, mut events) = (node.dead_letters(), node.events());
         let (mut cluster, weak) = (node.cluster().subscribe(), node.downgrade());
+        let mut handshakes = node.core().observers.handshakes.subscribe();
         async move {
             let (mut has_cluster, mut looks) = (true, interval(LOOK_EVERY));
             looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -82,10 +88,16 @@ impl Records {
                         None => has_cluster = false,
                     },
                     event = events.next() => match event {
-                        Some(Observed::Item(event)) => self.take(&for_people(&event)),
+                        Some(Observed::Item(event)) => self.take(&event),
                         Some(Observed::Missed(missed)) => self.events.skip(missed),
                         None => return,
                     },
+                    Some(failure) = poll_fn(|cx| handshakes.poll_observed(cx)) => {
+                        // The stream of events counts the failures that are missed.
+                        if let Observed::Item(failure) = failure {
+                            self.take_handshake(&failure);
+                        }
+                    }
                     letter = letters.next() => match letter {
                         Some(Observed::Item(letter)) => self.add(&self.dead_letters, ended(&letter)),
                         Some(Observed::Missed(missed)) => self.dead_letters.skip(missed),
@@ -101,8 +113,17 @@ impl Records {
     }
 
     fn take(&self, event: &NodeEvent) {
+        let is_repeat = match event {
+            // These arrive in their typed form too.
+            NodeEvent::HandshakeRefused { .. } => true,
+            NodeEvent::GaveUp { peer, .. } if !peer.is_nowhere() => {
+                self.repeats.admit_once(("gave up", peer)).is_none()
+            }
+            NodeEvent::QuarantinedBy { peer } => self.repeats.admit_once(peer).is_none(),
+            _ => false,
+        };
         // Each use of the command line is a client.
-        if is_of_client(event) || self.is_known(event) {
+        if is_repeat || is_of_client(event) {
             return;
         }
         if let NodeEvent::ActorPanicked { path } = event {
@@ -121,32 +142,24 @@ impl Records {
         record.add(0, |number| RecentEntry { number, time_ms, ..entry });
     }
 
-    /// Returns whether enough is known of what would push all else out: a node that is gone is
-    /// looked for again and again, and anybody can have handshakes refused.
-    fn is_known(&self, event: &NodeEvent) -> bool {
-        use NodeEvent::{GaveUp, HandshakeRefused, QuarantinedBy};
-        if !matches!(event, GaveUp { .. } | HandshakeRefused { .. } | QuarantinedBy { .. }) {
-            return false;
-        }
-        let (new, now) = (happened(event), self.clock.ms());
-        // What is from later was noted while the clock was wrong.
+    /// Remembers a failed handshake, unless enough similar ones are remembered. Anybody can
+    /// provoke failures, so their number is limited for each origin and for each cause.
+    fn take_handshake(&self, failure: &HandshakeFailure) {
+        let peer = failure.origin().map(str::to_owned);
+        let cause = Some(failure.error.code());
+        let now = self.clock.ms();
+        // An entry from the future was made while the clock was wrong.
         let lately = now.saturating_sub(LATELY.as_secs() * 1_000)..=now;
-        // Nodes of another system are no trouble, and take no room from what is.
-        let is_foreign = |it: &RecentEntry| it.text.contains("another system");
-        let count = |is_alike: &dyn Fn(&RecentEntry) -> bool| {
-            self.events.count(|it| {
-                let is_of_kind = it.kind == new.kind && is_foreign(it) == is_foreign(&new);
-                is_of_kind && lately.contains(&it.time_ms) && is_alike(it)
-            })
+        let count = |is_counted: &dyn Fn(&RecentEntry) -> bool| {
+            let is_alike = |old: &RecentEntry| old.cause == cause && lately.contains(&old.time_ms);
+            self.events.count(|old| is_alike(old) && is_counted(old))
         };
-        match event {
-            GaveUp { .. } => count(&|it| it.peer == new.peer) > 0,
-            QuarantinedBy { .. } => count(&|it| it.text == new.text) > 0,
-            _ => {
-                count(&|it| cause(&it.text) == cause(&new.text)) > 0
-                    || new.peer.is_some() && count(&|it| it.peer == new.peer) >= MOST_OF_ONE
-                    || count(&|_| true) >= MOST_REFUSALS
-            }
+        let is_full = count(&|_| true) >= MAX_REFUSALS_PER_CAUSE
+            || peer.is_some() && count(&|old| old.peer == peer) >= MAX_PER_ORIGIN;
+        let key = (failure.diagnostic().subject, failure.error.summary());
+        if !is_full && self.repeats.admit_once(key).is_some() {
+            let text = failure.describe().to_string();
+            self.add(&self.events, RecentEntry { peer, cause, ..entry("HandshakeRefused", text) });
         }
     }
 }
@@ -170,7 +183,7 @@ fn is_of_client(event: &NodeEvent) -> bool {
 fn happened(event: &NodeEvent) -> RecentEntry {
     let peer = match event {
         NodeEvent::GaveUp { peer, .. } => Some(peer.to_string()),
-        _ => caller(event).map(str::to_owned),
+        _ => None,
     };
     RecentEntry { peer, ..entry(&format!("{event:?}"), event.to_string()) }
 }
@@ -196,7 +209,7 @@ fn entry(variant: &str, mut text: String) -> RecentEntry {
 const MOST_ORDERS: u32 = 100;
 /// Entries of one kind that a node remembers.
 const MOST_ENTRIES: usize = 1_000;
-/// Refused handshakes among the events of a quarter of an hour.
-const MOST_REFUSALS: usize = 100;
+/// The number of failed handshakes with one cause among the events of a quarter of an hour.
+const MAX_REFUSALS_PER_CAUSE: usize = 32;
 /// Letters of one entry.
 const LONGEST_TEXT: usize = 1_000;

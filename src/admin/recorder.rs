@@ -43,7 +43,7 @@ impl NodeBuilder {
                 let mut is_first = true;
                 loop {
                     ticks.tick().await;
-                    let Some(figures) = weak.upgrade().map(|node| figures(&node)) else { return };
+                    let Some(figures) = figures(&weak).await else { return };
                     if std::mem::take(&mut is_first) {
                         figures.iter().for_each(describe);
                     }

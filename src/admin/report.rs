@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::diagnostic::{Code, Diagnostic};
+
 /// A node, and its cluster as it sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -25,10 +27,55 @@ pub struct NodeReport {
     pub leader: Option<String>,
     /// All members that it knows, itself included.
     pub members: Vec<MemberReport>,
-    /// What keeps it from being a member, and the cluster from being whole: a line for each cause.
-    /// What stands in brackets at its end are details, which change with time and with the node
-    /// that is asked.
+    /// The [`diagnostics`](Self::diagnostics) as text, with one line for each cause.
     pub problems: Vec<String>,
+    /// The node's active problems.
+    pub diagnostics: Vec<Diagnostic>,
+    /// The pending decision about unreachable members, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub downing: Option<DowningReport>,
+}
+
+/// What downing will decide, unless reachability changes first.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DowningReport {
+    /// The time until the decision, in milliseconds.
+    pub due_in_ms: u64,
+    /// The addresses of the members that will be downed.
+    pub nodes: Vec<String>,
+}
+
+/// A store that a node uses.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct StoreReport {
+    pub(super) name: String,
+    /// Why the store cannot be written.
+    pub(super) error: Option<String>,
+    /// The number of open journals, which may exceed the length of `journals`.
+    pub(super) all_journals: usize,
+    pub(super) journals: Vec<JournalReport>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct JournalReport {
+    pub(super) name: String,
+    /// The number of the last record.
+    pub(super) last: u64,
+    pub(super) consumers: Vec<ConsumerReport>,
+}
+
+/// A follower of a journal, or a node that the journal is synced with.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct ConsumerReport {
+    pub(super) name: String,
+    /// The number of records that the consumer has not handled yet.
+    pub(super) lag: u64,
+    pub(super) is_stalled: bool,
 }
 
 impl NodeReport {
@@ -38,8 +85,8 @@ impl NodeReport {
         address_of(&self.node)
     }
 
-    /// Counts the members that are up and reached. One of which a single other one complains is
-    /// reached, unless that one reaches nobody.
+    /// Counts the members that are up and reachable. A member counts as reachable if only one other
+    /// member reports it as unreachable, unless that member is this node or reaches no member.
     #[must_use]
     pub fn members_up(&self) -> usize {
         let reaches_some = |by: &String| {
@@ -49,7 +96,8 @@ impl NodeReport {
             reached.filter(|it| !is_new(it)).count() > 1
         };
         let is_reached = |it: &&MemberReport| {
-            it.is_reachable || matches!(&it.unreachable_by[..], [by] if reaches_some(by))
+            it.is_reachable
+                || matches!(&it.unreachable_by[..], [by] if *by != self.node && reaches_some(by))
         };
         self.members.iter().filter(|it| it.status == "Up").filter(is_reached).count()
     }
@@ -244,6 +292,9 @@ pub struct RecentEntry {
     /// The node at the other end.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
+    /// The cause of a refused handshake.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Code>,
 }
 
 /// Returns the address of a node that is named with its incarnation.

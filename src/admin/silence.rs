@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::address::Address;
+use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 use crate::membership::Phase;
 use crate::node::Node;
 use crate::node::clock::now;
@@ -27,14 +28,6 @@ struct Seen {
     actors: HashMap<Box<str>, (u64, Instant)>,
     /// Of each kind the path, and the key that has not taken any for longest.
     entities: Vec<(String, Arc<str>, Instant)>,
-}
-
-/// An actor that does not answer.
-pub(super) struct SilentActor {
-    /// Its path, with the address of its node.
-    pub(super) path: String,
-    /// How that shows.
-    pub(super) sign: String,
 }
 
 impl Awaited {
@@ -59,12 +52,13 @@ impl Awaited {
         }));
     }
 
-    fn stuck(&self, core: &Core) -> Vec<SilentActor> {
+    fn stuck(&self, core: &Core) -> Vec<Diagnostic> {
         let (now, seen) = (now(), self.0.lock());
         let patience = if seen.has_asks { PATIENCE } else { LONG_PATIENCE };
-        let silent = |path: &str, what: &str, since: Instant| SilentActor {
-            path: format!("{}{path}", core.address()),
-            sign: format!("messages wait, and {what} for {} s at least", (now - since).as_secs()),
+        let silent = |path: &str, what: &str, since: Instant| {
+            let detail =
+                format!("messages wait, and {what} for {} s at least", (now - since).as_secs());
+            unresponsive(core.address(), path).caused_by(Code::ActorBusy).with_detail(detail)
         };
         let actors = seen.actors.iter().filter(|(_, (_, since))| now >= *since + patience);
         let actors = actors.map(|(path, (_, since))| {
@@ -79,7 +73,7 @@ impl Awaited {
 }
 
 /// Returns the actors that do not answer, as far as a node knows.
-pub(super) fn silent_actors(node: &Node, awaited: &Awaited) -> Vec<SilentActor> {
+pub(super) fn silent_actors(node: &Node, awaited: &Awaited) -> Vec<Diagnostic> {
     let core = node.core();
     // Of a node that is away no actor answers.
     let mut peers = core.peers.linked();
@@ -87,17 +81,24 @@ pub(super) fn silent_actors(node: &Node, awaited: &Awaited) -> Vec<SilentActor> 
     let of_peer = peers.iter().flat_map(|peer| {
         let silent = peer.asks.silent().into_iter();
         let silent = silent.filter(|actor| !runs_elsewhere(node, &peer.address, &actor.path));
-        silent.map(|actor| SilentActor {
-            path: format!("{}{}", peer.address, actor.path),
-            sign: format!("asks of this node that it has let go by: {}", actor.asks),
+        silent.map(|actor| {
+            let detail = format!("asks of this node that have timed out: {}", actor.asks);
+            unresponsive(&peer.address, &actor.path).with_detail(detail)
         })
     });
     // Of two signs the first one stays, and that may have a key.
     let mut all = awaited.stuck(core);
     all.extend(of_peer);
-    all.sort_by(|one, other| one.path.cmp(&other.path));
-    all.dedup_by(|one, other| one.path == other.path);
+    all.sort_by(|one, other| one.subject.name.cmp(&other.subject.name));
+    all.dedup_by(|one, other| one.subject == other.subject);
     all
+}
+
+fn unresponsive(node: &Address, path: &str) -> Diagnostic {
+    let is_entity = path.starts_with("/entity/");
+    let code = if is_entity { Code::EntityUnresponsive } else { Code::ActorUnresponsive };
+    let subject = Subject::new(SubjectKind::Actor, format_args!("{node}{path}"));
+    Diagnostic::new(code, subject, "does not answer").on_node(node)
 }
 
 /// Returns whether an actor is a singleton that has ended there, as far as its group knows: then it
@@ -120,8 +121,6 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const LONG_PATIENCE: Duration = Duration::from_secs(30);
 /// Only one of so many looks is for those: it goes through all actors and entities.
 const THOROUGH_EVERY: u64 = 4;
-/// Actors that are named.
-pub(super) const MOST_SILENT: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -150,7 +149,10 @@ mod tests {
         let awaited = Awaited::default();
         let silent = || {
             awaited.look(node.core());
-            silent_actors(&node, &awaited).into_iter().map(|actor| actor.path).collect::<Vec<_>>()
+            silent_actors(&node, &awaited)
+                .into_iter()
+                .map(|actor| actor.subject.name)
+                .collect::<Vec<_>>()
         };
 
         let first = ask();

@@ -12,8 +12,11 @@ use tokio::runtime::Handle;
 use crate::address::{Address, Endpoint, Uid, UniqueAddress};
 use crate::association::control::Identity;
 use crate::codec::{CodecEntry, CodecRegistry};
+use crate::diagnostic::{Code, Diagnostic, deduplicate};
 use crate::event::{NodeEvent, OneLine, RegistryDifference, SchemaMismatch};
+use crate::logging::Throttle;
 use crate::node::clock::{WallClock, now};
+use crate::node::diagnostics::Registry;
 use crate::node::losses::Losses;
 use crate::node::mailbox::WhenFull;
 use crate::node::mailbox::backlog::{self, Backlog};
@@ -21,7 +24,7 @@ use crate::node::mailbox::directory::{Directory, Life, RegisterError, Registered
 use crate::node::mailbox::peers::Peers;
 use crate::node::mailbox::route::{Acceptor, Grant};
 use crate::node::mailbox::sink::{DeliverError, GossipSink, RemoteMessageSink};
-use crate::node::observers::{LogLimit, Observers};
+use crate::node::observers::Observers;
 use crate::node::peer::table::PeerTable;
 use crate::node::peer::{Peer, recv_window};
 use crate::node::schedule::timer_slack::TimerSlack;
@@ -64,10 +67,8 @@ pub(crate) struct Core {
     /// together.
     pub(crate) timer_slack: TimerSlack,
     /// The rate limit of log lines that peers can cause.
-    pub(crate) log: LogLimit,
+    pub(crate) log: Throttle,
     pub(crate) peers: PeerTable,
-    /// Why links cannot be accepted at present; each listener that fails says it again and again.
-    pub(crate) accept_fault: Mutex<Option<String>>,
     pub(crate) tasks: Tasks,
 }
 
@@ -109,7 +110,7 @@ impl Core {
             losses: Losses::new(&observers, directory.services()),
             observers,
             timer_slack: TimerSlack::new(now(), parts.settings.association.ping_interval),
-            log: LogLimit::new(parts.settings.observe.log_lines_per_second),
+            log: Throttle::new(parts.settings.observe.log_lines_per_second),
             uid: AtomicU64::new(parts.identity.local.uid().get()),
             identity: parts.identity,
             bound: parts.bound,
@@ -127,7 +128,6 @@ impl Core {
             sink: parts.sink,
             gossip: parts.gossip,
             peers: PeerTable::new(own),
-            accept_fault: Mutex::default(),
             tasks: Tasks::new(runtime),
         })
     }
@@ -162,16 +162,24 @@ impl Core {
         self.local()
     }
 
-    /// Returns what the operator has to see to, as the transports say. Those that share a
-    /// certificate say the same.
-    pub(crate) fn concerns(&self) -> Vec<String> {
-        let mut concerns = Vec::new();
-        for concern in self.transports.values().flat_map(|it| it.concerns(self.address())) {
-            if !concerns.contains(&concern) {
-                concerns.push(concern);
-            }
+    pub(crate) fn diagnostics(&self) -> &Registry {
+        &self.observers.diagnostics
+    }
+
+    /// Returns the problems that the transports have with this node's certificate.
+    pub(crate) fn certificate_problems(&self) -> Vec<Diagnostic> {
+        // Transports that share a certificate report the same problems.
+        deduplicate(self.transports.values().flat_map(|next| next.diagnostics(self.address())))
+    }
+
+    /// Brings the registry up to date with the certificate, and publishes the problems that are new.
+    pub(crate) fn check_certificates(&self) {
+        let own = self.address().into();
+        for problem in
+            self.diagnostics().set(Code::NodeCertificate, &own, self.certificate_problems())
+        {
+            self.observers.publish_event(NodeEvent::Certificate { why: problem.message });
         }
-        concerns
     }
 
     /// Says why a node that this one dials takes it for a client, if so.

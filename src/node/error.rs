@@ -163,7 +163,7 @@ pub enum AskError {
     Failed(Reason),
     /// The peer was not reached at all in that time, for this reason. A message that waits for it
     /// may still arrive if it comes back soon.
-    #[error("the peer was not reached: {}", OneLine(.why))]
+    #[error("{}{}", crate::compat::phrase::NOT_REACHED, OneLine(.why))]
     Unreached {
         /// What the last attempt failed with, in words.
         why: String,

@@ -10,6 +10,7 @@ pub(crate) mod builder;
 pub(crate) mod clock;
 pub mod cluster;
 pub(crate) mod core;
+pub(crate) mod diagnostics;
 pub(crate) mod door;
 mod error;
 mod inbound;

@@ -1,11 +1,9 @@
 //! The opening of a node: what begins when it lets peers in.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::address::Endpoint;
-use crate::event::{NodeEvent, cause};
 use crate::node::clock::now;
 use crate::node::cluster::Cluster;
 use crate::node::cluster::gossiper::{Gossiper, GossiperParts};
@@ -13,7 +11,6 @@ use crate::node::cluster::members_file::{self, MembersFile};
 use crate::node::cluster::seeker::{Seeker, SeekerParts};
 use crate::node::core::Core;
 use crate::node::link::accept;
-use crate::node::observers::log_over;
 use crate::transport::{Listener, Privacy};
 
 /// What a node begins with when it opens.
@@ -45,7 +42,7 @@ impl Opening {
         // Only networks that encrypt have certificates.
         if core.transports.values().any(|network| network.privacy() == Privacy::Encrypted) {
             // From here on the transports know whose certificates they have.
-            drop(core.concerns());
+            drop(core.certificate_problems());
             core.tasks.spawn(watch_certificates(Arc::clone(core)));
         }
     }
@@ -67,57 +64,15 @@ fn note_plain(core: &Core) {
     }
 }
 
-/// Reports what is wrong with the certificates of this node, and the same again each day.
+/// Reports the problems with this node's certificates. Certificates expire, and their files change,
+/// without a notification.
 async fn watch_certificates(core: Arc<Core>) {
-    let mut told = Told::default();
-    // Whoever subscribes to the events after the start is to hear of it too.
+    // A program that subscribes to the events right after the start receives the first report.
     tokio::time::sleep(Duration::from_secs(1)).await;
     loop {
-        let was_wrong = !told.0.is_empty();
-        for why in told.news(core.concerns(), now()) {
-            core.observers.alarm(NodeEvent::Certificate { why });
-        }
-        if was_wrong && told.0.is_empty() {
-            log_over("nothing is wrong with the certificates of this node any more");
-        }
-        tokio::time::sleep(BETWEEN_LOOKS).await;
+        core.check_certificates();
+        tokio::time::sleep(CERTIFICATE_POLL_INTERVAL).await;
     }
 }
 
-/// The causes that were reported, each with the time of that.
-#[derive(Default)]
-struct Told(HashMap<String, Instant>);
-
-impl Told {
-    /// Returns those that were not reported within the last day, and forgets what is mended.
-    fn news(&mut self, mut concerns: Vec<String>, now: Instant) -> Vec<String> {
-        let before = std::mem::take(&mut self.0);
-        concerns.retain(|why| {
-            // Without the present time, which some of them tell.
-            let why = cause(why);
-            let at = before.get(why).filter(|at| now < **at + DAY);
-            self.0.insert(why.to_owned(), at.copied().unwrap_or(now));
-            at.is_none()
-        });
-        concerns
-    }
-}
-
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// How long a changed certificate may be unnoticed.
-const BETWEEN_LOOKS: Duration = Duration::from_secs(10);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_certificate_that_has_expired_is_reported_once_a_day() {
-        let (mut told, start) = (Told::default(), now());
-        let mut is_told = |hour: u32| {
-            let why = format!("it has expired, and was checked at 2026-12-01T{hour:02}:00:00Z");
-            !told.news(vec![why], start + hour * Duration::from_secs(60 * 60)).is_empty()
-        };
-        assert_eq!([0, 1, 23, 24, 25].map(&mut is_told), [true, false, false, true, false]);
-    }
-}
+const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(10);

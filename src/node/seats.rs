@@ -12,7 +12,7 @@ use litemap::LiteMap;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::node::observers::LogLimit;
+use crate::logging::Throttle;
 
 /// A bounded number of seats.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub(crate) struct Seats {
     limit: &'static str,
     taken: Mutex<Taken>,
     hasher: RandomState,
-    log: LogLimit,
+    log: Throttle,
 }
 
 #[derive(Debug, Default)]
@@ -63,7 +63,7 @@ impl Seats {
         limit: &'static str,
         log_lines: u32,
     ) -> Arc<Self> {
-        let log = LogLimit::each_minute(log_lines);
+        let log = Throttle::each_minute(log_lines);
         Arc::new(Self { of, most, limit, taken: Mutex::default(), hasher: RandomState::new(), log })
     }
 

@@ -8,43 +8,53 @@ use super::{LinkError, LinkErrorKind, TransportError, with_causes};
 impl From<TransportError> for LinkError {
     fn from(error: TransportError) -> Self {
         let message = with_causes(&error);
-        let kind = match &error {
-            TransportError::Unresolvable { .. } => LinkErrorKind::Dns,
-            TransportError::Unreachable { .. } => {
-                kind_of(&error, &message).unwrap_or(LinkErrorKind::Connect)
-            }
-            _ => kind_of(&error, &message).unwrap_or(LinkErrorKind::Other),
+        let classified = match &error {
+            TransportError::Unresolvable { .. } => Self::new(LinkErrorKind::Dns, &message),
+            // The summary leaves out the endpoint.
+            TransportError::Unreachable { source, .. } => classify_dial(source),
+            _ => or_kind(&error, LinkErrorKind::Other),
         };
-        Self::new(kind, message)
+        classified.with_message(message)
     }
+}
+
+/// Classifies the error of an attempt to connect.
+pub(super) fn classify_dial(error: &io::Error) -> LinkError {
+    or_kind(error, LinkErrorKind::Connect)
 }
 
 /// Classifies the error of a read or a write.
 pub(crate) fn classify(error: &io::Error) -> LinkError {
-    let message = error.to_string();
-    let kind = kind_of(error, &message).unwrap_or(match error.kind() {
+    let kind = match error.kind() {
         io::ErrorKind::TimedOut => LinkErrorKind::Timeout,
         io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => LinkErrorKind::Closed,
         _ => LinkErrorKind::Other,
-    });
-    LinkError::new(kind, message)
+    };
+    or_kind(error, kind).with_message(error.to_string())
 }
 
-/// Returns whether a message that comes without a [`LinkError`] describes an authentication
-/// failure. Custom transports need not classify their errors, so their wording is the fallback.
-pub(crate) fn mentions_credentials(message: &str) -> bool {
-    message.contains("shared secret") || message.split([' ', ',']).any(|word| word == "certificate")
-}
-
-/// Returns the kind that the transport has given to `error` or to one of its sources.
-fn kind_of(error: &(dyn Error + 'static), message: &str) -> Option<LinkErrorKind> {
+/// Returns the [`LinkError`] that the transport has put into `error` or one of its sources, or else
+/// a new error of the given kind.
+fn or_kind(error: &(dyn Error + 'static), kind: LinkErrorKind) -> LinkError {
     // The source of an `io::Error` is the source of its payload, not the payload itself.
     let mut chain = std::iter::successors(Some(error), |&error| match error.downcast_ref() {
         Some(error) => io::Error::get_ref(error).map(|payload| payload as &(dyn Error + 'static)),
         None => error.source(),
     });
-    let typed = chain.find_map(|error| error.downcast_ref::<LinkError>()).map(LinkError::kind);
-    typed.or_else(|| mentions_credentials(message).then_some(LinkErrorKind::Authentication))
+    chain.find_map(|error| error.downcast_ref::<LinkError>()).cloned().unwrap_or_else(|| {
+        let message = with_causes(error);
+        let is_authentication = mentions_credentials(&message);
+        LinkError::new(
+            if is_authentication { LinkErrorKind::Authentication } else { kind },
+            message,
+        )
+    })
+}
+
+/// Returns whether a message that comes without a [`LinkError`] describes an authentication
+/// failure. Custom transports need not classify their errors, so their wording is the fallback.
+fn mentions_credentials(message: &str) -> bool {
+    message.contains("shared secret") || message.split([' ', ',']).any(|word| word == "certificate")
 }
 
 #[cfg(test)]

@@ -47,11 +47,10 @@ use async_trait::async_trait;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::address::{Address, Endpoint};
+use crate::diagnostic::{Code, Diagnostic};
 
 pub use crate::link_error::{LinkError, LinkErrorKind};
 pub(crate) use classify::classify;
-#[cfg(feature = "admin")]
-pub(crate) use classify::mentions_credentials;
 pub use in_process::{InProcessNetwork, InProcessSettings};
 #[cfg(any(test, feature = "tls"))]
 pub(crate) use peer_names::Proven;
@@ -108,10 +107,19 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
     /// Returns what the operator has to see to before links at `own`, the node's address, fail: a
     /// certificate that ends soon, say, in words.
     ///
-    /// A node asks every few seconds, and reports the same once a day. By default there is nothing.
+    /// A node calls this method every few seconds. It logs each text when the text first appears,
+    /// and then at growing intervals, so a text should not contain the current time. By default
+    /// there is nothing to report.
     fn concerns(&self, own: &Address) -> Vec<String> {
         let _ = own;
         Vec::new()
+    }
+
+    /// Returns the [concerns](Self::concerns) as diagnostics with the code
+    /// [`Code::NodeCertificate`]. Override this method to give them a cause.
+    fn diagnostics(&self, own: &Address) -> Vec<Diagnostic> {
+        let diagnostic = |concern| Diagnostic::new(Code::NodeCertificate, own, concern);
+        self.concerns(own).iter().map(diagnostic).collect()
     }
 
     /// Returns why those that this node dials take it for a client, which can be no member of a

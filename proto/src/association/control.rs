@@ -24,6 +24,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::address::{Address, Uid, UniqueAddress};
+use crate::diagnostic::Code;
 use crate::event::Reason;
 use crate::link_error::{LinkError, LinkErrorKind};
 
@@ -318,7 +319,18 @@ impl Refusal {
 
     /// Returns the error of `own`, which has dialled `peer` and received this refusal.
     pub fn to_error(&self, peer: &Address, own: &Address) -> LinkError {
-        LinkError::new(self.error_kind(), self.as_answer(peer, own))
+        self.error(self.of_peer(peer, own)).with_message(self.as_answer(peer, own))
+    }
+
+    /// Returns the link error for this refusal, described by `reason`.
+    pub fn error(&self, reason: String) -> LinkError {
+        let error = LinkError::new(self.error_kind(), &reason);
+        match self {
+            Self::Certificate { .. } => error
+                .with_code(Code::TlsNameMismatch)
+                .with_summary("a node's certificate is not valid for its address", Some(reason)),
+            _ => error,
+        }
     }
 
     /// Returns the kind of link error that this refusal causes.

@@ -13,6 +13,7 @@ use crate::association::state::{
     DialPhase, IncomingLink, KnownPeer, OutgoingLink, Pending, State, Up,
 };
 use crate::association::{Action, Association, LinkId};
+use crate::diagnostic::Code;
 use crate::event::Reason;
 use crate::link_error::{LinkError, LinkErrorKind};
 
@@ -32,7 +33,7 @@ impl Association {
                 return self.violation(now, link, REPLACED);
             }
             self.close(link, QUARANTINED);
-            self.outgoing_failed(now, LinkError::new(LinkErrorKind::Refused, STAYS_OUT));
+            self.outgoing_failed(now, quarantined_peer());
             return self.give_up_quarantined();
         }
         let is_later = known_before == self.peer.map(|peer| peer.uid);
@@ -280,6 +281,12 @@ impl Association {
     fn is_chooser(&self) -> bool {
         self.identity.local.address() < &self.remote
     }
+}
+
+/// Returns the error for a quarantined incarnation that has answered or dialled.
+#[doc(hidden)]
+pub fn quarantined_peer() -> LinkError {
+    LinkError::new(LinkErrorKind::Refused, STAYS_OUT).with_code(Code::LinkQuarantined)
 }
 
 /// Why the links of a quarantined incarnation are closed.

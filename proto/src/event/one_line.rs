@@ -71,13 +71,6 @@ impl Write for Line<'_> {
     }
 }
 
-/// Returns what a reason says whenever it is given: the cause, without the time of a check and
-/// without where a caller has come from.
-pub fn cause(why: &str) -> &str {
-    let ends = [CHECKED_AT, NOW, CALLED_FROM];
-    ends.iter().fold(why, |why, end| why.split(end).next().unwrap_or(why))
-}
-
 /// Returns whether a character shows itself, and nothing else changes by it.
 fn is_plain(character: char) -> bool {
     let is_hidden = matches!(
@@ -94,14 +87,6 @@ fn is_plain(character: char) -> bool {
     !character.is_control() && !is_hidden
 }
 
-/// What stands before the IP address of a refused caller, at the end of the reason.
-#[doc(hidden)]
-pub const CALLED_FROM: &str = "; it has called from ";
-/// What stands before the time at which a certificate was refused. Such words are shown later too.
-#[doc(hidden)]
-pub const CHECKED_AT: &str = ", and was checked at ";
-/// The same in what members of earlier versions say.
-const NOW: &str = ", and now it is ";
 /// Bytes of a text that are shown.
 const LONGEST: usize = 1024;
 

@@ -206,7 +206,7 @@ impl fmt::Display for JoinRefusal {
 }
 
 /// Returns what goes behind settings that differ: a lease counts as a part of the strategy.
-pub(super) fn or_lease(names: &[Label]) -> &'static str {
+fn or_lease(names: &[Label]) -> &'static str {
     let is_of_strategy = names.last().is_some_and(|it| it.as_str() == "downing.strategy");
     if is_of_strategy { ", or in having a lease" } else { "" }
 }

@@ -2,19 +2,18 @@
 //!
 //! Values that show one moment; nothing here decides anything.
 
-mod complaints;
-mod line;
-mod wrong;
+mod compat;
+mod diagnostics;
+mod unreachable;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 #[doc(hidden)]
-pub use self::line::{Met, Wrong};
-#[doc(hidden)]
-pub use self::wrong::{left_out, out_of_reach};
+#[expect(deprecated, reason = "the released paths of these items")]
+pub use self::compat::{LONGEST_LINE, Met, Wrong, left_out, out_of_reach};
 use super::cluster_id::ClusterId;
 use super::downing::{Cause, Decision};
 use super::event::JoinRefusal;
@@ -25,7 +24,10 @@ use super::profile::Label;
 pub use super::reachability::ReachabilityStatus;
 pub use super::refusals::{Refusals, RefusedPdu};
 use crate::address::{Address, UniqueAddress};
+use crate::compat::phrase;
+use crate::diagnostic::{Code, Diagnostic, lines};
 use crate::event::{NodeEvent, OneLine};
+use crate::link_error::LinkError;
 
 /// Why the cluster is as it is, as one node sees it at one moment.
 #[derive(Debug, Clone, PartialEq)]
@@ -89,8 +91,13 @@ pub struct Explanation {
     pub downing: Option<Forecast>,
     /// Membership messages (PDUs) that it has refused.
     pub refusals: Refusals,
-    /// What services of the node know: a singleton that runs nowhere, and why.
+    /// The problems that the node's components report, as text: for example, why a singleton is not
+    /// running. [`diagnostics`](Self::diagnostics) returns them with their codes.
     pub remarks: Vec<String>,
+    /// The typed form of `remarks` and `unproven`.
+    pub(super) reported: Vec<Diagnostic>,
+    /// The reason why there is no link, for the nodes that this explanation mentions.
+    pub link_errors: BTreeMap<Address, LinkError>,
     /// Expected time from a crash to the accusation.
     pub detection_time: Duration,
 }
@@ -336,8 +343,8 @@ impl fmt::Display for Explanation {
         {
             more += lines.saturating_sub(MOST_LISTED);
         }
-        if let Some(line) = left_out(more) {
-            writeln!(f, "{line}")?;
+        if more > 0 {
+            writeln!(f, "{more} more lines like these are not shown")?;
         }
         for (why, count) in self.refusals.iter() {
             writeln!(f, "refused messages about the cluster: {count} {why}")?;
@@ -348,6 +355,16 @@ impl fmt::Display for Explanation {
 }
 
 impl Explanation {
+    /// Adds a problem that a component of the node reports.
+    #[doc(hidden)]
+    pub fn report(&mut self, diagnostic: Diagnostic) {
+        // Refused handshakes are displayed from `unproven`.
+        if diagnostic.code != Code::HandshakeRefused {
+            self.remarks.push(diagnostic.to_string());
+        }
+        self.reported.push(diagnostic);
+    }
+
     /// Says what this node does to get in, and who is missing while others wait with it.
     fn progress(&self) -> Option<String> {
         let progress = self.joining.as_ref()?;
@@ -392,11 +409,11 @@ impl Explanation {
         for missing in self.missing.iter().take(MOST_LISTED) {
             writeln!(f, "{missing}")?;
         }
-        if let Some(line) = self.solitude(&[]) {
-            writeln!(f, "{}", OneLine(line))?;
+        for line in lines(&self.unreachable_seeds()) {
+            writeln!(f, "{line}")?;
         }
         for (joiner, why) in self.turned_away.iter().take(MOST_LISTED) {
-            writeln!(f, "{}", self.kept_out(joiner, why))?;
+            writeln!(f, "{}", self.join_refused(joiner, why))?;
         }
         for waiting in &self.waiting {
             writeln!(f, "{waiting}")?;
@@ -476,14 +493,18 @@ const WAY_OUT: &str =
 
 impl fmt::Display for Island {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.member, self.said())
+        write!(f, "{} {}, {}", self.member, phrase::OTHER_CLUSTER, self.cluster)?;
+        if let Some(members) = self.members {
+            write!(f, ", members: {members}")?;
+        }
+        write!(f, ": {}", self.prospect())
     }
 }
 
 impl fmt::Display for IslandOutlook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Reuniting => f.write_str("the two are about to become one"),
+            Self::Reuniting => f.write_str(phrase::ABOUT_TO_MERGE),
             Self::Unsettled => f.write_str(
                 "they become one once the members of this one agree and reach each other",
             ),
@@ -497,7 +518,7 @@ impl fmt::Display for IslandOutlook {
                 list(names)
             ),
             Self::KeptApart => {
-                f.write_str("they stay apart, as one of them is set to `Islands::KeepApart`")
+                write!(f, "they stay apart, as one of them is set to {}", phrase::KEPT_APART)
             }
             Self::FirstVersion => f.write_str(
                 "they stay apart, because both have members of the first version; restart one of \
@@ -538,8 +559,7 @@ impl fmt::Display for AccusationEffect {
 
 impl fmt::Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [said, _] = self.said();
-        write!(f, "{} {said}", self.node)
+        self.diagnostic().fmt(f)
     }
 }
 
@@ -596,10 +616,6 @@ pub(super) fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
 
-/// Bytes of a line about a cause. It may list long addresses several times, and what helps stands
-/// at its end.
-#[doc(hidden)]
-pub const LONGEST_LINE: usize = 4 * 1_024;
 /// Items of a list that are written out.
 const MOST_LISTED: usize = 8;
 /// Remarks of services that are passed on.

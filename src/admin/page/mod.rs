@@ -34,8 +34,8 @@ use self::live::{OpenPages, live};
 use self::overview::Shown;
 use super::answer::{is_ready, why_not_ready};
 use super::figures::{figures, prometheus};
+use crate::logging::Throttle;
 use crate::membership::Phase;
-use crate::node::observers::LogLimit;
 use crate::node::open_files::within_open_files;
 use crate::node::seats::{Seat, Seats};
 use crate::node::{Node, NodeBuilder, StartError, WeakNode};
@@ -125,7 +125,7 @@ fn serve(node: &Node, at: &str) -> std::io::Result<()> {
     let (most, limit) = within_open_files((MOST_BROWSERS, "connections to the page"));
     let router = router.layer(Extension(OpenPages::new(most, log_lines)));
     let seats = Seats::new("the page", most, limit, log_lines);
-    let (weak, log) = (node.downgrade(), LogLimit::each_minute(log_lines));
+    let (weak, log) = (node.downgrade(), Throttle::each_minute(log_lines));
     node.core().tasks.spawn(async move { accept(&weak, &listener, &router, &seats, &log).await });
     Ok(())
 }
@@ -136,7 +136,7 @@ async fn accept(
     listener: &TcpListener,
     router: &Router,
     seats: &Arc<Seats>,
-    log: &LogLimit,
+    log: &Throttle,
 ) {
     let Ok(page) = listener.local_addr() else { return };
     loop {
@@ -250,10 +250,10 @@ async fn ready(State(shown): State<Arc<Shown>>) -> (StatusCode, String) {
 }
 
 async fn metrics(State(shown): State<Arc<Shown>>) -> Response {
-    let Some(node) = shown.node.upgrade() else {
+    let Some(figures) = figures(&shown.node).await else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
-    ([(CONTENT_TYPE, "text/plain; version=0.0.4")], prometheus(&figures(&node))).into_response()
+    ([(CONTENT_TYPE, "text/plain; version=0.0.4")], prometheus(&figures)).into_response()
 }
 
 /// The page loads nothing from elsewhere, and is in no frame.

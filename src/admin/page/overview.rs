@@ -1,5 +1,5 @@
-//! What the page shows: this node's view, and that of each member, gathered once for all open
-//! pages.
+//! The data of the dashboard: the view of this node and of each member, gathered once for all
+//! open pages.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,23 +7,25 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex as Lock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use crate::address::Address;
-use crate::admin::answer::{self, report};
-use crate::admin::entities;
-use crate::admin::passing::{TAKES_NO_QUESTIONS, pass_on};
-use crate::admin::problems::{merge_alike, say_once};
+use crate::admin::answer::{self, members, report};
+use crate::admin::compat::{AdminErrorKind, from_line, kind_of};
+use crate::admin::passing::pass_on;
 use crate::admin::question::{Question, Since, misread};
 use crate::admin::recent::Records;
 use crate::admin::report::{
-    Counts, EntitiesReport, GroupReport, LinkReport, MemberReport, NodeReport, Recent,
+    Counts, EntitiesReport, GroupReport, LinkReport, NodeReport, RecentEntry, StoreReport,
 };
+use crate::admin::{entities, journals};
+use crate::diagnostic::{Code, Diagnostic, Group, deduplicate, group};
+use crate::membership::MemberStatus;
 use crate::node::{Node, WeakNode};
 
-/// The cluster as open pages see it.
+/// The most recent overview of the cluster.
 pub(super) struct Shown {
     pub(super) node: WeakNode,
     records: Arc<Records>,
@@ -31,48 +33,50 @@ pub(super) struct Shown {
     every: Lock<Duration>,
 }
 
-/// All that the page knows.
+/// Everything that the page displays.
 #[derive(Serialize)]
 struct Overview {
     node: NodeReport,
+    /// The problems that all members report, each once.
+    problems: Vec<Group>,
     explanation: String,
     counts: Counts,
-    /// What each member says of its associations.
-    seen: Vec<Seen>,
+    seen: Vec<MemberView>,
     groups: Vec<GroupReport>,
-    entities: Vec<EntitiesReport>,
-    events: Recent,
-    dead_letters: Recent,
+    events: Vec<RecentEntry>,
+    dead_letters: Vec<RecentEntry>,
 }
 
+/// The answers of one member.
 #[derive(Default, Serialize)]
-struct Seen {
-    /// The address of the member.
+struct MemberView {
+    /// The member's address.
     by: String,
     links: Vec<LinkReport>,
-    /// What is wrong, as far as it knows.
-    problems: Vec<String>,
-    /// Why it does not say so.
-    silent: Option<String>,
-    /// Whether that is as it was set up.
+    entities: Vec<EntitiesReport>,
+    stores: Vec<StoreReport>,
+    /// Whether the member is configured not to accept this node's queries.
     is_closed: bool,
+    has_answered: bool,
+    #[serde(skip)]
+    diagnostics: Vec<Diagnostic>,
 }
 
 impl Shown {
     pub(super) fn new(node: &Node) -> Self {
-        let (latest, every) = (Mutex::default(), Lock::new(FASTEST));
-        Self { node: node.downgrade(), records: Records::of(node), latest, every }
+        let every = Lock::new(MIN_REFRESH_INTERVAL);
+        Self { node: node.downgrade(), records: Records::of(node), latest: Mutex::default(), every }
     }
 
-    /// Returns how long a page waits before it asks again: a large cluster is asked less often.
+    /// Returns the interval between two updates, which grows with the size of the cluster.
     pub(super) fn every(&self) -> Duration {
         *self.every.lock()
     }
 
-    /// Returns the overview as JSON, which is made anew if it is too old; none once the node has
-    /// stopped.
+    /// Returns the overview as JSON, and refreshes it if it is too old. Returns `None` once the
+    /// node has stopped.
     pub(super) async fn latest(&self) -> Option<Arc<str>> {
-        // Held while it is made, so that it is made once for all.
+        // The lock is held during a refresh, so that all pages share one.
         let mut latest = self.latest.lock().await;
         if let Some((at, overview)) = &*latest {
             if at.elapsed() < self.every() {
@@ -81,109 +85,142 @@ impl Shown {
         }
         let overview = self.gather().await?;
         let members = u32::try_from(overview.node.members.len()).unwrap_or(u32::MAX);
-        *self.every.lock() = FASTEST.max(FOR_EACH * members);
+        *self.every.lock() = MIN_REFRESH_INTERVAL.max(INTERVAL_PER_MEMBER * members);
         let overview: Arc<str> = serde_json::to_string(&overview).ok()?.into();
         *latest = Some((Instant::now(), Arc::clone(&overview)));
         Some(overview)
     }
 
     async fn gather(&self) -> Option<Overview> {
+        // A member that has just crashed delays this step, so the own view is taken afterwards. The
+        // node is not held meanwhile, because it stops with its last handle.
+        let mut seen = self.ask_members().await?;
         let cluster = self.node.upgrade()?.cluster();
-        // The node is not held while it waits: it ends with its last handle.
         let explanation = cluster.explain().await.ok();
         let node = self.node.upgrade()?;
-        let own = node.address().to_string();
-        let mut overview = Overview {
-            node: report(&node, explanation.as_ref(), &self.records).await,
-            explanation: explanation.map(|it| it.to_string()).unwrap_or_default(),
-            counts: answer::counts(&node),
-            seen: vec![Seen { by: own.clone(), links: answer::links(&node), ..Seen::default() }],
-            groups: answer::groups(&node),
-            entities: entities::list(&node),
-            events: latest(self.records.events.after(NOW).await.into()),
-            dead_letters: latest(self.records.dead_letters.after(NOW).await.into()),
+        let report = report(&node, explanation.as_ref()).await;
+
+        // A member that is leaving may stop before it answers.
+        let is_expected = |next: &&Diagnostic| {
+            let mut members = report.members.iter();
+            next.code != Code::NodeNoAnswer
+                || members.any(|member| member.status == "Up" && next.is_about(member.address()))
         };
+        let others = seen.iter().flat_map(|member| &member.diagnostics).filter(is_expected);
+        let problems = group(&deduplicate(report.diagnostics.iter().chain(others)));
+        seen.push(MemberView {
+            by: node.address().to_string(),
+            links: answer::links(&node),
+            entities: entities::list(&node),
+            stores: journals::stores(&node),
+            has_answered: true,
+            ..MemberView::default()
+        });
+        seen.sort_by(|one, other| one.by.cmp(&other.by));
+        let events = self.records.events.after(NOW).await.entries;
+        Some(Overview {
+            node: report,
+            problems,
+            explanation: explanation.map(|known| known.to_string()).unwrap_or_default(),
+            counts: answer::counts(&node),
+            seen,
+            groups: answer::groups(&node),
+            events: events.into_iter().rev().take(MAX_ENTRIES).collect(),
+            dead_letters: grouped(self.records.dead_letters.after(NOW).await.entries),
+        })
+    }
+
+    /// Queries the other reachable members, a few at a time.
+    async fn ask_members(&self) -> Option<Vec<MemberView>> {
+        use MemberStatus::{Leaving, Up, WeaklyUp};
+        let node = self.node.upgrade()?;
+        let state = node.cluster().state();
         let runtime = node.core().tasks.runtime.clone();
+        let mut members = members(&node);
         drop(node);
-        let seen = self.ask_others(&own, &overview.node.members, &runtime).await;
-        overview.seen.extend(seen);
-        overview.say_each_cause_once();
-        Some(overview)
-    }
-
-    /// Asks the other members what they see, some at a time.
-    async fn ask_others(&self, own: &str, members: &[MemberReport], runtime: &Handle) -> Vec<Seen> {
-        let (mut all, mut asked) = (Vec::new(), JoinSet::new());
-        for member in members.iter().filter(|member| member.address() != own) {
-            let by = member.address().to_owned();
-            if !member.takes_questions() {
-                let silent = (!member.is_reachable).then(|| format!("{by} cannot be reached"));
-                all.push(Seen { by, silent, ..Seen::default() });
-                continue;
+        members.retain(|member| {
+            member.node() != state.own()
+                && !state.unreachable().contains(member.node())
+                && matches!(member.status(), WeaklyUp | Up | Leaving)
+        });
+        let mut views = Vec::new();
+        let mut queries = JoinSet::new();
+        for member in members {
+            if queries.len() >= MAX_CONCURRENT_QUERIES {
+                views.extend(queries.join_next().await.and_then(Result::ok));
             }
-            if asked.len() >= AT_A_TIME {
-                all.extend(asked.join_next().await.and_then(Result::ok));
-            }
-            asked.spawn_on(see(self.node.clone(), by), runtime);
+            queries.spawn_on(view_of(self.node.clone(), member.node().address().clone()), &runtime);
         }
-        while let Some(seen) = asked.join_next().await {
-            all.extend(seen.ok());
+        while let Some(view) = queries.join_next().await {
+            views.extend(view.ok());
         }
-        all
+        views.sort_by(|one, other| one.by.cmp(&other.by));
+        Some(views)
     }
 }
 
-impl Overview {
-    /// Leaves out what several members say of the same cause, but for the one that knows it best.
-    fn say_each_cause_once(&mut self) {
-        self.seen.sort_by(|one, other| one.by.cmp(&other.by));
-        let mut said = vec![&mut self.node.problems];
-        for seen in &mut self.seen {
-            say_once(&mut said, &mut seen.problems);
-            said.push(&mut seen.problems);
-        }
-        merge_alike(&mut said);
-    }
-}
-
-/// Asks a member for its associations, and for what is wrong.
-async fn see(node: WeakNode, by: String) -> Seen {
-    let asked = async {
-        let links = ask(&node, &by, Question::Links).await?;
-        Ok::<_, String>((links, ask(&node, &by, Question::Problems).await?))
+async fn view_of(node: WeakNode, member: Address) -> MemberView {
+    let mut view = MemberView { by: member.to_string(), ..MemberView::default() };
+    let queries = async {
+        view.links = ask(&node, &member, Question::Links).await?;
+        // An older member does not know all queries.
+        view.entities = ask(&node, &member, Question::Entities).await.unwrap_or_default();
+        view.stores = ask(&node, &member, Question::Stores).await.unwrap_or_default();
+        view.diagnostics = match ask(&node, &member, Question::Diagnostics).await {
+            Err(error) if kind_of(&error) == AdminErrorKind::UnknownQuery => {
+                let lines: Vec<String> = ask(&node, &member, Question::Problems).await?;
+                lines.iter().map(|line| from_line(line)).collect()
+            }
+            answer => answer?,
+        };
+        Ok(())
     };
-    match asked.await {
-        Ok((links, problems)) => Seen { by, links, problems, ..Seen::default() },
-        Err(why) => Seen {
-            by,
-            is_closed: why.contains(TAKES_NO_QUESTIONS),
-            silent: Some(why),
-            ..Seen::default()
+    let late = || Err(format!("no answer within {QUERY_TIMEOUT:?}"));
+    match timeout(QUERY_TIMEOUT, queries).await.unwrap_or_else(|_| late()) {
+        Ok(()) => view.has_answered = true,
+        Err(error) => match kind_of(&error) {
+            AdminErrorKind::NotAllowed => view.is_closed = true,
+            AdminErrorKind::Stopping => {}
+            _ => {
+                let silent = Diagnostic::new(Code::NodeNoAnswer, &member, "does not answer");
+                view.diagnostics = vec![silent.with_detail(error)];
+            }
         },
     }
+    view
 }
 
 async fn ask<A: DeserializeOwned>(
     node: &WeakNode,
-    of: &str,
+    member: &Address,
     question: Question,
 ) -> Result<A, String> {
-    let of: Address = of.parse().map_err(|error| format!("`{of}`: {error}"))?;
-    let answer = pass_on(node, &of, &question, "the page").await?;
+    let answer = pass_on(node, member, &question, "the page").await?;
     serde_json::from_str(&answer).map_err(|error| misread(&error))
 }
 
-fn latest(mut recent: Recent) -> Recent {
-    let more = recent.entries.len().saturating_sub(SHOWN);
-    drop(recent.entries.drain(..more));
-    recent
+/// Merges the dead letters with the same reason, type and recipient into the most recent of them.
+fn grouped(letters: Vec<RecentEntry>) -> Vec<RecentEntry> {
+    let mut groups: Vec<RecentEntry> = Vec::new();
+    for letter in letters.into_iter().rev() {
+        let is_same = |group: &RecentEntry| {
+            (&group.kind, &group.manifest, &group.target, &group.peer)
+                == (&letter.kind, &letter.manifest, &letter.target, &letter.peer)
+        };
+        if let Some(group) = groups.iter_mut().find(|group| is_same(group)) {
+            group.count = Some(group.count.unwrap_or(1).saturating_add(letter.count.unwrap_or(1)));
+        } else if groups.len() < MAX_ENTRIES {
+            groups.push(letter);
+        }
+    }
+    groups
 }
 
 const NOW: Since = Since { after: None, wait_ms: 0 };
-/// The time between two rounds, at least, and for each member.
-const FASTEST: Duration = Duration::from_secs(1);
-const FOR_EACH: Duration = Duration::from_millis(50);
-/// Members that are asked at a time.
-const AT_A_TIME: usize = 16;
-/// Events, and dead letters, that the page shows.
-const SHOWN: usize = 30;
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(50);
+const MAX_CONCURRENT_QUERIES: usize = 16;
+/// The time for all answers of one member, which may wait a second for its stores.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The number of events, and of groups of dead letters, that the page shows.
+const MAX_ENTRIES: usize = 30;

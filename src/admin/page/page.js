@@ -1,9 +1,10 @@
 "use strict";
-// Shows what /live sends. All of it is text of users, so nothing is ever read as HTML.
+// Renders the updates from /live. They contain users' text, which is never interpreted as HTML.
 
 const at = (id) => document.getElementById(id);
 const address = (node) => node.split("#")[0];
 const place = (node) => address(node).replace(/^.*@/, "");
+const MAX_ROWS = 100;
 const SVG = "http://www.w3.org/2000/svg";
 
 function make(name, text, attributes = {}) {
@@ -14,22 +15,22 @@ function make(name, text, attributes = {}) {
   return made;
 }
 
-function rows(id, all, none) {
-  const made = all.map((cells) => {
+// Fills a table. A table without rows is hidden, together with its section if it has no other content.
+function rows(id, all) {
+  at(id).replaceChildren(...all.map((cells) => {
     const row = make("tr");
     for (const cell of cells) {
       const { text, kind } = typeof cell === "object" && cell !== null ? cell : { text: cell };
       row.append(make("td", text, kind ? { class: kind } : {}));
     }
     return row;
-  });
-  if (made.length === 0) {
-    const row = make("tr");
-    row.append(make("td", none, { colspan: 6 }));
-    made.push(row);
-  }
-  at(id).replaceChildren(...made);
+  }));
+  at(id).closest("section").hidden = all.length === 0;
 }
+
+const number = (value, isBad) => ({ text: value.toLocaleString("en"), kind: isBad ? "n bad" : "n" });
+const count = (value, noun) => `${value} ${noun}${value === 1 ? "" : "s"}`;
+const clock = (entry) => new Date(entry.time_ms).toLocaleTimeString();
 
 function mark(member) {
   if (member.status === "Down") return "✕";
@@ -38,14 +39,6 @@ function mark(member) {
 }
 
 const isBad = (member) => mark(member) !== "✓";
-
-// One of which a single other one complains is reached, unless that one reaches nobody.
-function isUp(member, members) {
-  if (member.is_reachable || member.status !== "Up") return !isBad(member);
-  const [by] = member.unreachable_by;
-  const missed = members.filter((other) => other.unreachable_by.includes(by)).length;
-  return member.unreachable_by.length === 1 && missed + 1 < members.length;
-}
 
 // What the two ends of each pair of members say, as one link.
 function linksOf(now) {
@@ -106,98 +99,166 @@ function draw(now, links) {
     parts.push(node);
   }
   at("map").replaceChildren(...parts);
-  at("map").parentElement.hidden = members.length < 2;
 }
 
-function log(id, recent, none) {
-  const lines = recent.entries.map((entry) => {
-    const time = new Date(entry.time_ms).toLocaleTimeString();
-    return make("li", `${time}  ${entry.text}`);
-  });
-  at(id).replaceChildren(...(lines.length ? lines.reverse() : [make("li", none)]));
+function setHealth(state, headline) {
+  at("health").className = state;
+  at("headline").textContent = headline;
 }
 
-function show(now) {
-  const { node } = now;
-  const up = node.members.filter((member) => isUp(member, node.members)).length;
-  const name = address(node.node);
-  document.title = `${up}/${node.members.length} ${place(name)}`;
-  at("title").textContent = name;
-  // Who is heard to miss others runs.
-  const complains = (one) => node.members.some((other) => other.unreachable_by.includes(one.node));
-  const isParted = node.members.some((one) => one.unreachable_by.length > 1 && complains(one));
-  const how = isParted ? "up and reached by all" : "up";
-  at("state").textContent = node.members.length
-    ? `${up} of ${node.members.length} members are ${how}, as this node sees it.`
-    : `This node is in no cluster: ${node.phase}.`;
-
-  const problems = [...new Set([...node.problems, ...now.seen.flatMap((one) => one.problems)])];
-  const closed = [];
-  for (const one of now.seen) {
-    if (one.is_closed) closed.push(one);
-    else if (one.silent && !problems.some((text) => text.includes(one.by))) problems.push(one.silent);
+// Returns the state for the headline's colour, and the headline.
+function health({ node, problems }) {
+  const all = node.members.length;
+  if (all === 0) {
+    return problems.length ? ["bad", "Not in a cluster"] : ["good", "Healthy: this node is not in a cluster"];
   }
-  const several = `${closed.map((one) => one.by).join(", ")} take no questions of this node`;
-  const who = closed.length > 1 ? [several] : closed.map((one) => one.silent);
-  const unknown = who.map((text) => `${text}: what is wrong there is not known`);
-  const fine = closed.length ? "Nothing is wrong with those that answer" : "Nothing is wrong";
-  at("problems").className = problems.length ? "" : "none";
-  at("problems-title").textContent = problems.length ? "What is wrong" : fine;
-  at("problem-list").replaceChildren(...[...problems, ...unknown].map((text) => make("li", text)));
+  const having = (symbol) => node.members.filter((member) => mark(member) === symbol).length;
+  const are = (some) => `${some} of ${count(all, "member")} ${some === 1 ? "is" : "are"}`;
+  if (having("!")) return ["bad", `Degraded: ${are(having("!"))} unreachable`];
+  if (having("✕")) return ["bad", `Degraded: ${are(having("✕"))} down`];
+  if (problems.length) return ["bad", `Degraded: ${count(problems.length, "problem")}`];
+  return ["good", `Healthy: ${are(having("✓"))} up`];
+}
 
-  const time = performance.now();
-  const links = linksOf(now);
-  draw(now, links);
-  const first = [...node.members].sort((one, other) => isBad(other) - isBad(one));
-  rows("members", first.map((member) => [
-    { text: `${mark(member)} ${member.is_reachable ? member.status : "cannot be reached"}`, kind: isBad(member) ? "bad" : "" },
+// The pending downing decision, with its deadline on this browser's clock.
+let downing;
+
+function showCountdown() {
+  const seconds = downing && Math.max(0, Math.ceil((downing.deadline - performance.now()) / 1000));
+  at("downing").textContent = downing
+    ? `Downing decides in ${seconds} s, and would down ${downing.nodes.map(place).join(", ")}.`
+    : "";
+}
+
+function showHealth(now) {
+  const [state, headline] = health(now);
+  const own = address(now.node.node);
+  setHealth(state, headline);
+  document.title = `${headline} – ${place(own)}`;
+  downing = now.node.downing && { ...now.node.downing, deadline: performance.now() + now.node.downing.due_in_ms };
+  showCountdown();
+
+  const closed = now.seen.filter((member) => member.is_closed).map((member) => place(member.by));
+  const unknown = closed.length ? ` Not included, because they accept no queries from it: ${closed.join(", ")}.` : "";
+  at("viewpoint").textContent = `As seen by ${own}.${unknown}`;
+  at("problems").replaceChildren(...now.problems.map((problem) => {
+    const item = make("li");
+    item.append(make("code", problem.code), problem.text);
+    return item;
+  }));
+}
+
+function showMembers({ node }) {
+  const members = [...node.members].sort((one, other) => isBad(other) - isBad(one));
+  rows("members", members.map((member) => [
+    {
+      text: `${mark(member)} ${mark(member) === "!" ? "Unreachable" : member.status}`,
+      kind: "!✕".includes(mark(member)) ? "bad" : "",
+    },
     place(member.node) + (member.node === node.leader ? " ★" : ""),
     member.roles.join(", "),
     member.app_version,
     member.data_centre,
     member.unreachable_by.map(place).join(", "),
-  ]), "None: this node is in no cluster.");
+  ]));
+}
 
+// One row for each kind and node, and one for the shards that no answering node has.
+function showShards({ seen }) {
+  const kinds = new Map();
+  for (const member of seen) {
+    for (const report of member.entities) {
+      if (!kinds.has(report.kind)) kinds.set(report.kind, []);
+      kinds.get(report.kind).push({ ...report, node: place(member.by) });
+    }
+  }
+  const isComplete = !seen.some((member) => member.is_closed);
+  rows("entities", [...kinds].sort(([one], [other]) => one.localeCompare(other)).flatMap(([kind, reports]) => {
+    const all = Math.max(...reports.map((report) => report.all_shards));
+    const missing = all - reports.reduce((sum, report) => sum + report.shards, 0);
+    const share = (shards) => `${shards} of ${all}`;
+    const hosts = reports.map((report) => [
+      kind, report.node, { text: share(report.shards), kind: "n" },
+      number(report.here), number(report.moving), number(report.waiting),
+    ]);
+    if (missing <= 0) return hosts;
+    const style = isComplete ? "bad" : "";
+    const owner = { text: isComplete ? "unavailable" : "other nodes", kind: style };
+    return [[kind, owner, { text: share(missing), kind: `n ${style}` }, "", "", ""], ...hosts];
+  }));
+}
+
+function showStores({ seen }) {
+  const stores = seen.flatMap((member) => member.stores.map((store) => ({ ...store, node: place(member.by) })));
+  rows("stores", stores.map((store) => [
+    store.node, store.name, number(store.all_journals),
+    store.error ? { text: `✕ ${store.error}`, kind: "bad" } : "✓ writable",
+  ]));
+  const consumers = stores.flatMap((store) => store.journals.flatMap((journal) => {
+    const own = journal.consumers.length ? journal.consumers : [{ name: "none on this node" }];
+    return own.map((consumer) => ({ ...consumer, journal, node: store.node }));
+  }));
+  consumers.sort((one, other) => (other.lag ?? -1) - (one.lag ?? -1));
+  rows("journals", consumers.slice(0, MAX_ROWS).map(({ journal, node, name, lag, is_stalled }) => [
+    journal.name, node, number(journal.last), lag === undefined ? "" : number(lag, is_stalled),
+    is_stalled ? { text: `${place(name)} (stalled)`, kind: "bad" } : place(name),
+  ]));
+}
+
+function showLinks(now) {
+  const time = performance.now();
+  const links = linksOf(now);
+  draw(now, links);
   const order = (link) => (link.up ? 0 : 1e15) + (rate(link, time) ?? 0);
-  rows("links", [...links].sort((one, other) => order(other) - order(one)).slice(0, 100).map((link) => [
+  rows("links", [...links].sort((one, other) => order(other) - order(one)).slice(0, MAX_ROWS).map((link) => [
     link.ends.map(place).join(" – "),
     { text: link.state, kind: link.up ? "" : "bad" },
     { text: link.trip === undefined ? "–" : `${link.trip.toFixed(1)} ms`, kind: "n" },
     { text: rate(link, time) ?? "–", kind: "n" },
-    { text: link.queued, kind: "n" },
+    number(link.queued),
     link.failure,
-  ]), "None.");
+  ]));
   before = { at: time, sent: new Map(links.map((link) => [link.ends.join(" "), link.sent])) };
+}
 
+function showTotals(id, counts) {
+  const totals = Object.entries(counts).map(([reason, total]) => `${total.toLocaleString("en")} ${reason.replaceAll("_", " ")}`);
+  at(id).textContent = `Since the start: ${totals.join(", ")}.`;
+  at(id).closest("section").hidden = totals.length === 0;
+}
+
+function show(now) {
+  showHealth(now);
+  showMembers(now);
+  showShards(now);
+  showStores(now);
+  showLinks(now);
   rows("groups", now.groups.map((group) => [
     group.name,
-    { text: group.size, kind: "n" },
-    group.members.slice(0, 10).map((path) => path.replace(/^.*@/, "")).join(", ") + (group.size > 10 ? " …" : ""),
-  ]), "None.");
-  rows("entities", now.entities.map((one) => [
-    one.kind,
-    { text: one.here, kind: "n" },
-    { text: `${one.shards} of ${one.all_shards}`, kind: "n" },
-    { text: one.moving, kind: "n" },
-    { text: one.waiting, kind: "n" },
-  ]), "None.");
-  const byReason = (counts) => Object.entries(counts).map(([reason, count]) => [
-    reason.replaceAll("_", " "), { text: count, kind: "n" },
-  ]);
-  rows("reasons", byReason(now.counts.dead_letters), "None.");
-  rows("unanswered", byReason(now.counts.unanswered_asks), "None.");
-  log("letters", now.dead_letters, "");
-  log("events", now.events, "Nothing yet.");
+    number(group.size),
+    group.members.slice(0, 10).map(place).join(", ") + (group.size > 10 ? " …" : ""),
+  ]));
+  showTotals("reasons", now.counts.dead_letters);
+  at("reasons").hidden = Object.keys(now.counts.dead_letters).length === 0;
+  rows("letters", now.dead_letters.map((group) => [
+    number(group.count ?? 1), group.kind.replaceAll("_", " "), clock(group), group.text,
+  ]));
+  showTotals("unanswered", now.counts.unanswered_asks);
+  at("events").replaceChildren(...now.events.map((entry) => make("li", `${clock(entry)}  ${entry.text}`)));
   at("explanation").textContent = now.explanation;
+  document.querySelector("main").hidden = false;
 }
 
 function showSilence() {
   document.title = "no answer";
-  at("state").textContent = "What follows is the last that this node has said.";
-  at("problems").className = "";
-  at("problems-title").textContent = "The node does not answer";
-  at("problem-list").replaceChildren();
+  setHealth("bad", "The node does not answer");
+  downing = undefined;
+  showCountdown();
+  at("viewpoint").textContent = document.querySelector("main").hidden ? "" : "The tables show its last answer.";
+  at("problems").replaceChildren();
 }
+
+setInterval(showCountdown, 250);
 
 // The connection to a node that hangs, or is cut off, does not end. A round takes longer with each
 // member that the node asks in vain.

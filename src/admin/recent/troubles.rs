@@ -7,15 +7,17 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::address::Address;
-use crate::admin::problems::met_with;
-use crate::association::handshake::{QUARANTINED, STAYS_OUT};
+use crate::association::AssociationState;
+use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::event::ClusterEvent;
-use crate::membership::explain::{Explanation, Met, Wrong};
+use crate::membership::explain::Explanation;
 use crate::membership::{Member, MemberStatus};
 use crate::node::clock::now;
+use crate::node::cluster::link_error;
 use crate::node::{Node, WeakNode};
 use crate::path::ActorPath;
+use crate::transport::LinkErrorKind;
 
 /// What an operator has to know until it is mended, or long ago.
 #[derive(Default)]
@@ -181,11 +183,11 @@ impl Troubles {
 
     /// Says what is not mended. A node that is in no cluster itself misses nobody, and who asks in
     /// vain to be let in is not missing.
-    pub(in crate::admin) fn said(
+    pub(in crate::admin) fn diagnostics(
         &self,
         node: &Node,
         explanation: Option<&Explanation>,
-    ) -> Vec<Wrong> {
+    ) -> Vec<Diagnostic> {
         // The latest events may not have been taken yet.
         self.mend(&node.cluster().members());
         // Not under the lock, which whoever ends an actor takes.
@@ -231,7 +233,7 @@ impl Troubles {
             (_, None) => true,
         };
         let lately = lately.iter().filter(|(_, trouble)| counts(trouble));
-        Wrong::together(lately.map(|(at, trouble)| trouble.wrong(*at, node, explanation)))
+        lately.map(|(at, trouble)| trouble.diagnostic(*at, node)).collect()
     }
 }
 
@@ -253,8 +255,10 @@ impl Trouble {
     fn is_failed_start(&self, known: &Explanation) -> bool {
         let Self::Panicked(path) = self else { return false };
         let Some(name) = path.local().strip_prefix("/singleton/") else { return false };
-        let said = format!("singleton `{name}`: it does not start here");
-        known.remarks.iter().any(|remark| remark.starts_with(&said))
+        let subject = Subject::singleton(name);
+        let is_reported =
+            |next: &Diagnostic| next.code == Code::SingletonStartFailed && next.subject == subject;
+        known.diagnostics().iter().any(is_reported)
     }
 
     /// Returns whether a later one says the same.
@@ -277,43 +281,43 @@ impl Trouble {
             && old.roles().eq(new.roles())
     }
 
-    fn wrong(&self, since: Instant, node: &Node, explanation: Option<&Explanation>) -> Wrong {
+    fn diagnostic(&self, since: Instant, node: &Node) -> Diagnostic {
         let member = match self {
             Self::Lost { member, .. } => member,
             Self::Panicked(path) => {
-                return format!("{path} panicked, and no other actor has taken its place").into();
+                let subject = Subject::new(SubjectKind::Actor, path);
+                let message = "panicked, and no other actor has taken its place";
+                return Diagnostic::new(Code::ActorPanicked, subject, message);
             }
         };
-        let (address, roles) = (member.node().address(), member.profile().roles());
-        let roles: Vec<_> = roles.map(ToString::to_string).collect();
-        let name = match roles.is_empty() {
-            true => member.node().to_string(),
-            false => format!("{} ({})", member.node(), roles.join(", ")),
-        };
-        let said = [
-            "was declared dead, and is not back".to_owned(),
-            "were declared dead, and are not back".to_owned(),
-        ];
-        let runs_again = node.core().peers.view(address, |peer| {
-            let view = peer.view();
-            // The link that the lost incarnation had may outlast it.
-            let is_new = |began| began > since || view.peer.as_ref() != Some(member.node());
-            view.up_since.is_some_and(is_new) && !view.is_outsider()
-        });
-        let met = met_with(node, address, explanation).why;
-        // The quarantine comes of being declared dead, and is not why it stays away.
-        let why = match met.as_deref() {
-            Some(STAYS_OUT) => Some(RUNS),
-            Some(QUARANTINED) => Some(MAY_RUN),
-            None if runs_again == Some(true) => Some(RUNS),
-            why => why,
-        };
-        Wrong::of_each(
-            address,
-            &name,
-            said,
-            Met { why: why.map(str::to_owned), since: Some(since) },
-        )
+        let address = member.node().address();
+        let mut downed = Diagnostic::new(Code::MemberDowned, address, "downed, and not back");
+        let roles = Vec::from_iter(member.profile().roles().map(ToString::to_string));
+        if !roles.is_empty() {
+            downed = downed.with_detail(format_args!("roles: {}", roles.join(", ")));
+        }
+        let (runs_again, is_quarantined) = node
+            .core()
+            .peers
+            .view(address, |peer| {
+                let view = peer.view();
+                // The link of the downed incarnation may outlast its membership.
+                let is_new = |began| began > since || view.peer.as_ref() != Some(member.node());
+                let runs_again = view.up_since.is_some_and(is_new) && !view.is_outsider();
+                (runs_again, view.state == AssociationState::Quarantined)
+            })
+            .unwrap_or_default();
+        // The quarantine follows from the downing, and is not why the node stays away.
+        match link_error(node.core(), address) {
+            Some(error) if error.code() == Code::LinkQuarantined => {
+                downed.caused_by(error.code()).with_detail(RUNS)
+            }
+            Some(error) if is_quarantined && error.kind() == LinkErrorKind::Closed => {
+                downed.with_detail(MAY_RUN)
+            }
+            None if runs_again => downed.with_detail(RUNS),
+            error => downed.with_link_error(error.as_ref()),
+        }
     }
 }
 

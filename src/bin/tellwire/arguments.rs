@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
+use tellwire::admin::lacks_entity_key;
+use tellwire::diagnostic::Code;
 use tellwire::event::Reason;
-
-use crate::trouble::Trouble;
 
 /// Inspects and manages running tellwire nodes.
 #[derive(Debug, Parser)]
@@ -219,11 +219,11 @@ pub(crate) enum Command {
 
 impl Place {
     /// Returns what helps if no node answers a command, and this is why.
-    pub(crate) fn advice(&self, command: &Command, why: &str) -> &'static str {
-        if self.ca.is_none() && why.contains("speaks TLS") {
+    pub(crate) fn advice(&self, command: &Command, cause: Option<Code>) -> &'static str {
+        if self.ca.is_none() && cause == Some(Code::TlsMismatch) {
             "; to ask it over TLS, give --ca, and mostly --cert and --key too, or TELLWIRE_CA, \
              TELLWIRE_CERT and TELLWIRE_KEY"
-        } else if why.contains("the certificate of the node that calls itself") {
+        } else if cause == Some(Code::TlsNameMismatch) {
             "; to trust such a name, give --allow NAME, or TELLWIRE_ALLOW"
         } else if command.address().is_none() && self.node == USUAL_NODE {
             "; if the node listens at another address, name it: --node HOST:PORT, or TELLWIRE_NODE"
@@ -247,21 +247,16 @@ impl Arguments {
 }
 
 impl Letter {
-    /// Adds what helps if an entity was not reached.
-    pub(crate) fn advise(&self, trouble: Trouble) -> Trouble {
+    /// Returns advice for a message to an entity that has failed for a reason, or with a text.
+    pub(crate) fn advice(&self, reason: Option<Reason>, text: &str) -> &'static str {
         let local = split(&self.path).map_or(&*self.path, |(_, local)| local);
-        let (end, advice) = match self.entity {
-            None => ("does not say for which key it is", ": add --entity KEY"),
-            Some(_) => (
-                Reason::UnknownPath.text(),
-                "; ask a node that runs entities of this kind: `tellwire where` names one",
-            ),
-        };
-        match trouble {
-            Trouble::Refused(why) if local.starts_with("/entity/") && why.ends_with(end) => {
-                Trouble::Refused(why + advice)
+        match self.entity {
+            _ if !local.starts_with("/entity/") => "",
+            None if lacks_entity_key(text) => ": add --entity KEY",
+            Some(_) if reason == Some(Reason::UnknownPath) => {
+                "; ask a node that runs entities of this kind: `tellwire where` names one"
             }
-            trouble => trouble,
+            _ => "",
         }
     }
 }

@@ -106,7 +106,9 @@ async fn of(connection: &Connection, node: Option<String>) -> Result<Admin, Trou
     let admin = connection.to(&node, &report.members).await?;
     if is_outside(&node, &report) {
         admin.ping().await.map_err(|error| match error {
-            AdminError::NotAllowed { node } => Trouble::Refused(closed_outsider(&node, &report)),
+            AdminError::NotAllowed { node } => {
+                Trouble::Refused(closed_outsider(&node, &report).to_string())
+            }
             error => error.into(),
         })?;
     }

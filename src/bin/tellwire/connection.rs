@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tellwire::admin::{Admin, AdminError, MemberReport, find_system};
+use tellwire::admin::{Admin, AdminError, MemberReport, probe_system};
 use tellwire::node::{AssociationSnapshot, NodeBuilder};
-use tellwire::transport::{Identity, Tls};
+use tellwire::transport::{Identity, LinkError, Tls};
 use tellwire::{Address, AssociationState, Endpoint, Node, RemoteRef, SharedSecret};
 use tokio::time::{Instant, sleep};
 
@@ -38,7 +38,15 @@ impl Connection {
         pass.ways.is_for_actors =
             matches!(command, Command::Tell(_) | Command::Ask(_) | Command::Replay { .. });
         let named = command.address().unwrap_or_else(|| place.node.clone());
-        let at = address(&named, &pass).await?;
+        let advise = |trouble, link: Option<LinkError>| match trouble {
+            Trouble::Silent(why) => {
+                Trouble::Silent(why + place.advice(command, link.map(|link| link.code())))
+            }
+            trouble => trouble,
+        };
+        let mut link = None;
+        let at =
+            address(&named, &pass, &mut link).await.map_err(|trouble| advise(trouble, link))?;
         let scheme = at.scheme().to_owned();
         let builder = pass.begin(Node::builder(at.system()).client(), &scheme);
         let builder = match command {
@@ -46,7 +54,9 @@ impl Connection {
             _ => builder.replies_in_json(),
         };
         let node = builder.start().await.map_err(Trouble::usage)?;
-        let address = pass.ways.meet(&node, at).await?;
+        let link = || Admin::new(&node, &at).ok()?.link_error();
+        let met = pass.ways.meet(&node, at.clone()).await;
+        let address = met.map_err(|trouble| advise(trouble, link()))?;
         let admin = Admin::new(&node, &address).map_err(Trouble::usage)?;
         Ok(Self { node, address, admin, wait: place.wait, ways: pass.ways, scheme })
     }
@@ -170,7 +180,11 @@ pub(crate) fn is_meant(named: &str, address: &str) -> bool {
 }
 
 /// Returns the address of a node that is named by host and port as well.
-async fn address(named: &str, pass: &Pass) -> Result<Address, Trouble> {
+async fn address(
+    named: &str,
+    pass: &Pass,
+    link: &mut Option<LinkError>,
+) -> Result<Address, Trouble> {
     let named = tidy(named);
     if named.contains('@') {
         let address: Address = named.parse().map_err(Trouble::usage)?;
@@ -180,7 +194,7 @@ async fn address(named: &str, pass: &Pass) -> Result<Address, Trouble> {
     let endpoint: Endpoint = with_scheme(&named, scheme).parse().map_err(Trouble::usage)?;
     pass.ways.check(endpoint.scheme())?;
     let begin = |builder| pass.begin(builder, endpoint.scheme());
-    let system = find_system(&endpoint, begin).await?;
+    let system = probe_system(&endpoint, begin, link).await?;
     endpoint.with_system(&system).map_err(Trouble::usage)
 }
 

@@ -1,39 +1,48 @@
-//! What is wrong, as several nodes see it: each cause once, said by the one that knows it best.
+//! `tellwire explain`: the diagnostics of several nodes, with each problem reported once.
 
-use std::collections::BTreeMap;
 use std::ops::Not;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::Serialize;
-use tellwire::Address;
-use tellwire::admin::{
-    Admin, AdminError, MemberReport, NodeReport, cause_of, merge_alike, say_once,
-};
-use tellwire::event::Reason;
+use tellwire::admin::{Admin, AdminErrorKind, MemberReport, NodeReport};
+use tellwire::diagnostic::{self, Code, Diagnostic, Subject, deduplicate, group};
 use tokio::time::timeout;
 
 use crate::connection::{Connection, find};
 use crate::output::{json, line, lines};
-use crate::silence::{CANNOT_ASK, Silence, closed_outsider, is_not_allowed, is_outside};
+use crate::silence::{Silence, about, cannot_ask, closed_outsider, is_outside};
 use crate::trouble::Trouble;
 
-/// What one node says.
+/// The answer of one node, as `--json` prints it.
 #[derive(Default, Serialize)]
-struct Said {
+struct Answer {
     node: String,
     problems: Vec<String>,
+    diagnostics: Vec<Diagnostic>,
     #[serde(skip_serializing_if = "Option::is_none")]
     explanation: Option<String>,
-    /// Whether it says nothing, since its program does not let whoever asks do so.
+    /// Whether the node is configured not to answer.
     #[serde(skip_serializing_if = "Not::not")]
     takes_no_questions: bool,
-    /// Why this command has no answer of such a one itself.
+    /// Why a direct query to such a node has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
 }
 
-/// Asks the node at hand, and the others or those that are named, what is wrong.
+/// A diagnostic, with the index of the answer that contains it.
+struct Finding {
+    reporter: usize,
+    diagnostic: Diagnostic,
+}
+
+impl AsRef<Diagnostic> for Finding {
+    fn as_ref(&self) -> &Diagnostic {
+        &self.diagnostic
+    }
+}
+
+/// Queries the connected node, and either the named nodes or all other members.
 pub(crate) async fn explain(
     connection: &Connection,
     nodes: &[String],
@@ -41,87 +50,103 @@ pub(crate) async fn explain(
     as_json: bool,
 ) -> Result<(), Trouble> {
     let first = connection.admin.node().await?;
-    let (own, at_first) = (first.address().to_owned(), found(&first, expect));
-    let mut all = vec![Said::new(&connection.admin, own, at_first.clone(), full).await];
-    // The others may know what this one does not.
-    let mut others = if nodes.is_empty() { others(&first) } else { nodes.to_vec() };
-    let unasked = if nodes.is_empty() { others.len().saturating_sub(MOST_ASKED) } else { 0 };
-    others.truncate(others.len() - unasked);
     let is_named = !nodes.is_empty();
-    for asked in join_all(others.iter().map(|node| ask(connection, &first, node, is_named))).await {
-        let (admin, said) = asked?;
-        let node = admin.address();
-        let why = match said {
-            Ok(problems) => {
-                let problems = unsaid(&mut all, problems);
-                all.push(Said::new(&admin, node, problems, full).await);
-                continue;
-            }
-            Err(Silence::Closed(why)) if !is_named => {
-                let why = Some(why);
-                all.push(Said { node, takes_no_questions: true, why, ..Said::default() });
-                continue;
-            }
-            Err(Silence::Failed(error)) if !is_named => blame(connection, &node, error).await?,
-            Err(Silence::Failed(AdminError::NotAllowed { .. })) if is_outside(&node, &first) => {
-                Some(closed_outsider(&node, &first))
-            }
-            Err(silence) => Some(silence.line(&node)),
-        };
-        // So says the node that has asked it.
-        let problems = unsaid(&mut all, Vec::from_iter(why));
-        all[0].problems.extend(problems);
-    }
-    // A member that does not answer takes seconds, after which the first one may know more.
+    let mut others = if is_named { nodes.to_vec() } else { others(&first) };
+    let unasked = if is_named { 0 } else { others.len().saturating_sub(MOST_ASKED) };
+    others.truncate(others.len() - unasked);
+    let mut answers = vec![Answer::new(&connection.admin, first.address().to_owned(), full).await];
+    let asked = join_all(others.iter().map(|node| ask(connection, &first, node, is_named))).await;
+    // A member that does not answer takes seconds, after which the first node may know more.
     let latest = connection.admin.node().await?;
-    if !is_known_member(&first) || !is_known_member(&latest) {
-        // That may be why they refuse it.
-        all.retain(|said| !said.takes_no_questions);
+
+    let mut findings = Vec::from_iter(found(&latest, expect).into_iter().map(|next| (0, next)));
+    let mut closed = Vec::new();
+    for asked in asked {
+        let (admin, result) = asked?;
+        let node = admin.address();
+        match result {
+            Ok(diagnostics) => {
+                findings.extend(diagnostics.into_iter().map(|next| (answers.len(), next)));
+                answers.push(Answer::new(&admin, node, full).await);
+            }
+            // Members refuse the queries of a node that they no longer take for a member.
+            Err(Silence::Closed(_))
+                if !is_named && !(is_known_member(&first) && is_known_member(&latest)) => {}
+            Err(Silence::Closed(reason)) if !is_named => {
+                let why = Some(reason.message.clone());
+                answers.push(Answer { node, takes_no_questions: true, why, ..Answer::default() });
+                closed.push(reason);
+            }
+            Err(Silence::Failed(_, kind)) if !is_named && is_expected(&latest, &node, kind) => {}
+            Err(Silence::Failed(_, AdminErrorKind::NotAllowed)) if is_outside(&node, &first) => {
+                findings.push((0, closed_outsider(&node, &first)));
+            }
+            Err(Silence::Closed(problem) | Silence::Failed(problem, _)) => {
+                findings.push((0, problem))
+            }
+        }
     }
-    all[0].problems.retain(|problem| !at_first.contains(problem));
-    let problems = unsaid(&mut all, found(&latest, expect));
-    all[0].problems.splice(0..0, problems);
-    let is_fine = all.iter().all(|said| said.problems.is_empty());
+    let finding = |(reporter, diagnostic)| Finding { reporter, diagnostic };
+    let findings = deduplicate(findings.into_iter().map(finding));
     if as_json {
-        json(&all)?;
+        for Finding { reporter, diagnostic } in &findings {
+            answers[*reporter].diagnostics.push(diagnostic.clone());
+        }
+        answers
+            .iter_mut()
+            .for_each(|answer| answer.problems = diagnostic::lines(&answer.diagnostics));
+        json(&answers)?;
     } else {
-        merge_alike(&mut Vec::from_iter(all.iter_mut().map(|it| &mut it.problems)));
-        show(&latest, &all, expect)?;
+        show_headline(&latest)?;
+        show(&answers, &findings, &closed)?;
+        let is_missing = |finding: &Finding| finding.diagnostic.code.is_absence();
+        let is_one_missing = expect > Some(latest.members_up()) || findings.iter().any(is_missing);
+        if is_one_missing && !latest.members.is_empty() {
+            lines(MISSING)?;
+        }
         if unasked > 0 {
             lines(&format!("\nmembers that were not asked: {unasked}; `explain NODE…` asks any"))?;
         }
     }
-    if is_fine { Ok(()) } else { Err(Trouble::Found) }
+    if findings.is_empty() { Ok(()) } else { Err(Trouble::Found) }
 }
 
-/// Asks a node what is wrong, and returns the way to it too. A member that takes no questions of
-/// the node at hand may take those of who asks here.
+/// Queries a node, and returns the route to it as well. A member that accepts no queries from the
+/// connected node may accept them directly.
 async fn ask(
     connection: &Connection,
     first: &NodeReport,
     node: &str,
     is_named: bool,
-) -> Result<(Admin, Result<Vec<String>, Silence>), Trouble> {
-    let question = async |admin: &Admin| match is_named {
-        true => admin.node().await.map(|it| [apart(first, &it), it.problems].concat()),
-        false => admin.problems().await,
+) -> Result<(Admin, Result<Vec<Diagnostic>, Silence>), Trouble> {
+    let query = async |admin: &Admin| {
+        if !is_named {
+            return admin.diagnostics().await;
+        }
+        let report = admin.node().await?;
+        Ok(apart(first, &report).into_iter().chain(report.diagnostics).collect())
     };
     let admin = connection.to(node, &first.members).await?;
-    match question(&admin).await {
-        Err(error) if is_not_allowed(&error) && find(node, &first.members).is_some() => {}
-        said => return Ok((admin, said.map_err(Silence::Failed))),
+    let is_member = find(node, &first.members).is_some();
+    match query(&admin).await {
+        Err(error) if is_member && error.kind() == AdminErrorKind::NotAllowed => {}
+        result => {
+            let result = result.map_err(|error| Silence::of_query(&admin, &error));
+            return Ok((admin, result));
+        }
     }
     let directly = async {
         let direct = connection.to(&admin.address(), &[]).await.ok()?;
-        let said = question(&direct).await.map_err(|error| Silence::of_dial(&error));
-        Some((direct, said))
+        let result = query(&direct).await.map_err(|error| Silence::of_dial(&direct, &error));
+        Some((direct, result))
     };
-    let why = match timeout(DIRECTLY, directly).await {
+    let reason = match timeout(DIRECTLY, directly).await {
         Ok(Some(asked)) => return Ok(asked),
         Ok(None) => "this command cannot dial such an address".to_owned(),
         Err(_) => format!("no answer in {DIRECTLY:?}"),
     };
-    Ok((admin, Err(Silence::Closed(why))))
+    let closed = Silence::Closed(cannot_ask(&admin.address(), &reason));
+    Ok((admin, Err(closed)))
 }
 
 /// Returns the other members that can be asked.
@@ -130,75 +155,56 @@ fn others(first: &NodeReport) -> Vec<String> {
     others.map(|it| it.address().to_owned()).collect()
 }
 
-/// Says that a node is not in the cluster of the first one, which neither of them may find wrong.
-fn apart(first: &NodeReport, other: &NodeReport) -> Vec<String> {
-    let (own, node) = (first.address(), other.address());
+/// Reports that a node is not in the first node's cluster, which neither of them may regard as a
+/// problem.
+fn apart(first: &NodeReport, other: &NodeReport) -> Option<Diagnostic> {
+    let node = other.address();
     if first.cluster.is_none() || first.cluster == other.cluster {
-        Vec::new()
+        None
     } else if other.cluster.is_some() {
-        vec![format!("{node} is in another cluster than {own}: `tellwire join` makes them one")]
-    } else if other.problems.iter().any(|problem| problem.starts_with(node)) {
-        Vec::new()
+        let own = first.address();
+        let message = format!("is in another cluster than {own}: `tellwire join` makes them one");
+        Some(about(Code::ClusterSeparate, node, &message))
+    } else if other.diagnostics.iter().any(|problem| problem.is_about(node)) {
+        None
     } else {
-        vec![format!(
-            "{node} is in no cluster, and looks for none: give it seeds, or `tellwire join`"
-        )]
+        let message = "is in no cluster, and looks for none: give it seeds, or `tellwire join`";
+        Some(about(Code::NodeNotJoined, node, message))
     }
 }
 
-/// Returns what nobody has said yet. Who has said a part of it says that no more.
-fn unsaid(all: &mut [Said], mut new: Vec<String>) -> Vec<String> {
-    say_once(&mut Vec::from_iter(all.iter_mut().map(|it| &mut it.problems)), &mut new);
-    new
-}
-
-/// Returns what the first node that is asked knows to be wrong, or at least not there yet.
-fn found(first: &NodeReport, expect: Option<usize>) -> Vec<String> {
-    let (mut known, up) = (first.problems.clone(), first.members_up());
+/// Returns the problems of the connected node, or else the members that are not up yet.
+fn found(report: &NodeReport, expect: Option<usize>) -> Vec<Diagnostic> {
+    let mut all = report.diagnostics.clone();
+    let up = report.members_up();
     if let Some(expected) = expect.filter(|expected| *expected != up) {
-        known.insert(0, format!("{expected} members are expected to be up, and {up} are"));
+        let message = format!("{expected} members are expected to be up, and {up} are");
+        all.insert(0, Diagnostic::new(Code::ClusterUnexpectedSize, Subject::cluster(), message));
     }
-    if known.is_empty() {
-        // One that has gone is there until it is removed, for which nobody has to reach it.
-        let is_fine = |it: &MemberReport| {
-            it.status == "Exiting" || it.is_reachable && (it.status == "Up" || is_leaving(it))
-        };
-        let on_its_way = first.members.iter().filter(|it| !is_fine(it));
-        known.extend(on_its_way.map(|it| match it.is_reachable {
-            true => format!("{} is {}", it.address(), it.status),
-            false => format!("{} cannot be reached", it.address()),
-        }));
+    if !all.is_empty() {
+        return all;
     }
-    known
+    let problem = |member: &MemberReport| match (&*member.status, member.is_reachable) {
+        // An exiting member is removed whether or not it is reachable.
+        ("Exiting", _) | ("Up" | "Leaving", true) => None,
+        ("Down", _) => Some(about(Code::MemberDowned, member.address(), "is Down")),
+        (status, true) => Some(about(Code::MemberNotUp, member.address(), &format!("is {status}"))),
+        (_, false) => Some(about(Code::MemberUnreachable, member.address(), "cannot be reached")),
+    };
+    report.members.iter().filter_map(problem).collect()
 }
 
-/// Says what is wrong with a member that does not answer: nothing if it is about to leave as it
-/// should, or has done so.
-async fn blame(
-    connection: &Connection,
-    node: &str,
-    error: AdminError,
-) -> Result<Option<String>, Trouble> {
-    // It says so while its actors finish their work. Of what another node was told there are only
-    // the words.
-    if error.to_string().ends_with(&Reason::NodeStopped.to_string()) {
-        return Ok(None);
-    }
-    let now = connection.admin.node().await?;
-    let member = now.members.iter().find(|it| it.address() == node);
-    if member.is_some_and(is_leaving) {
-        return Ok(None);
-    }
-    // It may have been lost meanwhile, which is one cause and not two.
-    let known = now.problems.iter().find(|problem| problem.starts_with(node)).cloned();
-    Ok(known.or_else(|| member.map(|_| Silence::Failed(error).line(node))))
+/// Returns whether a member's silence is normal, because the member is leaving or has left.
+fn is_expected(report: &NodeReport, node: &str, kind: AdminErrorKind) -> bool {
+    let member = report.members.iter().find(|member| member.address() == node);
+    kind == AdminErrorKind::Stopping || member.is_none_or(is_leaving)
 }
 
-/// Returns whether the others take a node for a member, as far as it can tell.
+/// Returns whether the others take a node for a member, as far as the node can tell.
 fn is_known_member(node: &NodeReport) -> bool {
     let is_known = |it: &MemberReport| matches!(&*it.status, "WeaklyUp" | "Up" | "Leaving");
     node.members.iter().any(|it| it.node == node.node && is_known(it))
-        && !node.problems.iter().any(|it| it.contains("may have been removed meanwhile"))
+        && !node.diagnostics.iter().any(|problem| problem.code == Code::NodePaused)
 }
 
 pub(crate) fn is_leaving(member: &MemberReport) -> bool {
@@ -211,73 +217,57 @@ fn is_parted_in_part(node: &NodeReport) -> bool {
     node.members.iter().any(|it| it.unreachable_by.len() > 1 && complains(&it.node))
 }
 
-fn show(first: &NodeReport, all: &[Said], expect: Option<usize>) -> Result<(), Trouble> {
-    let (own, up) = (first.address(), first.members_up());
-    match first.members.len() {
-        0 => line(&format!("{own} is in no cluster: {}", first.phase))?,
-        count => {
-            let and = |what: &str, is: fn(&MemberReport) -> bool| match first
-                .members
-                .iter()
-                .filter(|it| is(it))
-                .count()
-            {
-                0 => String::new(),
-                count => format!(", and {count} {what}"),
-            };
-            let others =
-                and("weakly up", |it| it.status == "WeaklyUp") + &and("leaving", is_leaving);
-            let how = if is_parted_in_part(first) { "up and reached by all" } else { "up" };
-            line(&format!("{up} of {count} members are {how}{others}, as {own} sees it"))?;
-        }
+fn show_headline(report: &NodeReport) -> Result<(), Trouble> {
+    let own = report.address();
+    if report.members.is_empty() {
+        return line(&format!("{own} is in no cluster: {}", report.phase));
     }
-    let mut closed = BTreeMap::<_, Vec<&str>>::new();
-    for said in all.iter().filter(|said| said.takes_no_questions) {
-        closed.entry(said.why.as_deref().unwrap_or_default()).or_default().push(&said.node);
-    }
-    if all.iter().all(|said| said.problems.is_empty()) {
-        let with = if closed.is_empty() { "" } else { " with those that answer" };
-        line(&format!("nothing is wrong{with}"))?;
-    }
-    all.iter().try_for_each(Said::show)?;
-    for (why, closed) in closed {
-        line("")?;
-        let (take, have) = if closed.len() == 1 { ("takes", "has") } else { ("take", "have") };
-        line(&format!(
-            "{} {take} no questions that are passed on, and {have} answered none from here: what \
-             is wrong there is not known ({why})",
-            closed.join(", ")
-        ))?;
-    }
-    let mut problems = all.iter().flat_map(|said| &said.problems);
-    let is_away = |problem: &String| cause_of(problem).parse::<Address>().is_ok();
-    let is_one_missing = expect > Some(up) || problems.any(is_away);
-    match is_one_missing && !first.members.is_empty() {
-        true => lines(MISSING),
-        false => Ok(()),
-    }
+    let also = |what: &str, is_counted: fn(&MemberReport) -> bool| match report
+        .members
+        .iter()
+        .filter(|member| is_counted(member))
+        .count()
+    {
+        0 => String::new(),
+        count => format!(", and {count} {what}"),
+    };
+    let others =
+        also("weakly up", |member| member.status == "WeaklyUp") + &also("leaving", is_leaving);
+    let state = if is_parted_in_part(report) { "up and reached by all" } else { "up" };
+    let (up, all) = (report.members_up(), report.members.len());
+    line(&format!("{up} of {all} members are {state}{others}, as {own} sees it"))?;
+    report.downing.iter().try_for_each(|downing| {
+        let seconds = downing.due_in_ms.div_ceil(1_000);
+        let nodes = tellwire::membership::explain::list(&downing.nodes);
+        line(&format!("downing decides in {seconds} s, and would down {nodes}"))
+    })
 }
 
-impl Said {
-    async fn new(admin: &Admin, node: String, problems: Vec<String>, full: bool) -> Self {
-        let explanation = if full { admin.explain().await.ok() } else { None };
-        Self { node, problems, explanation, ..Self::default() }
+/// Prints each group of problems under the first node that has reported one of them.
+fn show(answers: &[Answer], findings: &[Finding], closed: &[Diagnostic]) -> Result<(), Trouble> {
+    if findings.is_empty() {
+        let scope = if closed.is_empty() { "" } else { " with those that answer" };
+        line(&format!("nothing is wrong{scope}"))?;
     }
+    let groups = group(findings);
+    for (index, answer) in answers.iter().enumerate() {
+        let mut own =
+            groups.iter().filter(|group| findings[group.first].reporter == index).peekable();
+        if own.peek().is_some() {
+            lines(&format!("\n{} says:", answer.node))?;
+        }
+        own.try_for_each(|group| line(&format!("- {} [{}]", group.text, group.code)))?;
+        answer.explanation.iter().try_for_each(|explanation| lines(&format!("\n{explanation}")))?;
+    }
+    diagnostic::lines(closed).iter().try_for_each(|text| {
+        lines(&format!("\n{text}; it takes no questions that are passed on, so what is wrong there is not known"))
+    })
+}
 
-    fn show(&self) -> Result<(), Trouble> {
-        if !self.problems.is_empty() {
-            line("")?;
-            line(&format!("{} says:", self.node))?;
-        }
-        for problem in &self.problems {
-            // Only now, as the words of a refusal are compared with those of nodes.
-            let who = if problem.contains(CANNOT_ASK) { "this command" } else { "this node" };
-            line(&format!("- {}", problem.replace("this node", who)))?;
-        }
-        match &self.explanation {
-            Some(explanation) => lines(&format!("\n{explanation}")),
-            None => Ok(()),
-        }
+impl Answer {
+    async fn new(admin: &Admin, node: String, full: bool) -> Self {
+        let explanation = if full { admin.explain().await.ok() } else { None };
+        Self { node, explanation, ..Self::default() }
     }
 }
 

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use tellwire::admin::{Admin, AdminError, MemberReport, NodeReport};
+use tellwire::admin::{Admin, AdminError, AdminErrorKind, MemberReport, NodeReport};
+use tellwire::diagnostic::{Code, Diagnostic, deduplicate, lines};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::{Connection, is_meant};
 use crate::output::{json, line};
+use crate::silence::about;
 use crate::trouble::Trouble;
 
 /// Tells a node to join, and says what keeps it from that if it takes long.
@@ -17,11 +19,11 @@ pub(crate) async fn join(
 ) -> Result<(), Trouble> {
     let admin = &connection.admin;
     let before = admin.node().await?;
-    admin.join(seeds).await.map_err(|error| match Trouble::from(error) {
-        Trouble::Refused(why) if why.ends_with(REPEATED) && !before.problems.is_empty() => {
-            Trouble::Refused(format!("{why}; {}", before.problems.join("; ")))
+    admin.join(seeds).await.map_err(|error| {
+        if error.kind() == AdminErrorKind::Repeated && !before.problems.is_empty() {
+            return Trouble::Refused(format!("{error}; {}", before.problems.join("; ")));
         }
-        trouble => trouble,
+        error.into()
     })?;
     // Only a member may still turn out to refuse.
     if as_json && before.cluster.is_none() {
@@ -32,12 +34,13 @@ pub(crate) async fn join(
         Some(now) if !now.members.is_empty() => {
             ("it stays in its cluster", apart(connection, seeds, &now).await?)
         }
-        now => ("it is not in yet", now.map(|now| now.problems).unwrap_or_default()),
+        now => ("it is not in yet", now.map(|now| now.diagnostics).unwrap_or_default()),
     };
     // It was told to leave meanwhile.
     let latest = admin.node().await.ok();
-    if let Some(why) = latest.iter().flat_map(|it| &it.problems).find(|it| it.contains(STAYS_OUT)) {
-        return Err(Trouble::Refused(why.clone()));
+    let mut problems = latest.iter().flat_map(|report| &report.diagnostics);
+    if let Some(problem) = problems.find(|problem| problem.code == Code::NodeStaysOut) {
+        return Err(Trouble::Refused(problem.to_string()));
     }
     if as_json {
         return json(&true);
@@ -49,9 +52,9 @@ pub(crate) async fn join(
         return line("it joins; `tellwire members` shows how far it is");
     }
     line(&format!("{state}, and goes on trying:"))?;
-    obstacles.iter().try_for_each(|why| line(&format!("- {why}")))?;
+    lines(&obstacles).iter().try_for_each(|why| line(&format!("- {why}")))?;
     let is_to_form = seeds.first().is_some_and(|seed| is_meant(seed, before.address()));
-    let may_form = !obstacles.iter().any(|why| why.contains("forms no cluster"));
+    let may_form = obstacles.iter().all(|next| next.cause != Some(Code::ClusterFormationBlocked));
     if is_to_form && may_form && before.cluster.is_none() { line(FORMS) } else { Ok(()) }
 }
 
@@ -97,28 +100,25 @@ async fn apart(
     connection: &Connection,
     seeds: &[String],
     member: &NodeReport,
-) -> Result<Vec<String>, Trouble> {
+) -> Result<Vec<Diagnostic>, Trouble> {
     let mut obstacles = Vec::new();
-    let explained = connection.admin.explain().await.unwrap_or_default();
+    let clusters = connection.admin.other_clusters().await.unwrap_or_default();
     let is_between = |letter: char| letter.is_whitespace() || matches!(letter, ',' | ';');
     for seed in seeds.iter().flat_map(|text| text.split(is_between)).filter(|it| !it.is_empty()) {
         let asked = async {
             connection.to(seed, &member.members).await?.node().await.map_err(Trouble::from)
         };
         let asked = timeout(JOINING, asked).await;
-        for why in between(seed, asked.ok().and_then(Result::ok), member, &explained) {
-            if !obstacles.contains(&why) {
-                obstacles.push(why);
-            }
-        }
+        obstacles.extend(between(seed, asked.ok().and_then(Result::ok), member, &clusters));
     }
+    let obstacles = deduplicate(obstacles);
     if obstacles.is_empty() {
         let why =
             format!("{} and {} are in one cluster already", member.address(), seeds.join(", "));
         return Err(Trouble::Refused(why));
     }
-    if obstacles.iter().all(|why| why.ends_with(KEPT_APART)) {
-        return Err(Trouble::Refused(obstacles.join("; ")));
+    if obstacles.iter().all(|next| next.code == Code::ClusterKeptApart) {
+        return Err(Trouble::Refused(lines(&obstacles).join("; ")));
     }
     Ok(obstacles)
 }
@@ -129,45 +129,35 @@ fn between(
     named: &str,
     seed: Option<NodeReport>,
     member: &NodeReport,
-    explained: &str,
-) -> Vec<String> {
+    clusters: &[Diagnostic],
+) -> Vec<Diagnostic> {
     let name = seed.as_ref().map_or(named, NodeReport::address);
     if let Some(seed) = &seed {
         if member.members.iter().any(|it| it.node == seed.node) {
             return Vec::new();
         }
         if seed.members.is_empty() {
-            return vec![format!("{name} is in no cluster; it says: {}", seed.phase)];
+            let message = format!("is in no cluster; it says: {}", seed.phase);
+            return vec![about(Code::NodeNotJoined, name, &message)];
         }
     }
-    // The member may know that cluster by another one of its nodes.
-    let others = Vec::from_iter(explained.lines().filter(|line| line.contains(OTHER_CLUSTER)));
-    let known = member.problems.iter().find(|line| line.contains(name));
-    match (known, &seed) {
-        (Some(line), _) => vec![line.clone()],
-        _ if !others.is_empty() => others.into_iter().map(as_answer).collect(),
-        (_, Some(_)) => vec![format!("{name}{OTHER_CLUSTER}")],
-        (_, None) => vec![format!("{name} has told neither it nor this command of a cluster")],
+    let is_about_seed =
+        |problem: &&Diagnostic| problem.is_about(name) || is_meant(name, &problem.subject.name);
+    match (member.diagnostics.iter().find(is_about_seed), &seed) {
+        (Some(problem), _) => vec![problem.clone()],
+        // The member may know that cluster through another of its nodes.
+        _ if !clusters.is_empty() => clusters.to_vec(),
+        (_, Some(_)) => vec![about(Code::ClusterSeparate, name, "belongs to another cluster")],
+        (_, None) => {
+            vec![about(
+                Code::SeedUnreachable,
+                name,
+                "has told neither it nor this command of a cluster",
+            )]
+        }
     }
 }
 
-/// Returns a line of an explanation as the answer to an order: without the incarnation of its node,
-/// and without a promise.
-fn as_answer(line: &str) -> String {
-    let (node, rest) = line.split_once(' ').unwrap_or((line, ""));
-    let rest =
-        rest.replace(ABOUT_TO, "both are ready; if they stay two, `tellwire explain` says why");
-    format!("{} {rest}", node.split('#').next().unwrap_or(node))
-}
-
-/// How a node refuses an order that changes nothing.
-const REPEATED: &str = "through these seeds already";
-/// What a node says that joins no cluster any more.
-const STAYS_OUT: &str = "it stays out until it is started again";
-/// What a node says of another cluster.
-const OTHER_CLUSTER: &str = " belongs to another cluster";
-const ABOUT_TO: &str = "the two are about to become one";
-const KEPT_APART: &str = "`Islands::KeepApart`";
 /// The time in which a node gets in that nothing keeps out.
 const JOINING: Duration = Duration::from_secs(3);
 /// The time between two looks at whether it is in.

@@ -53,13 +53,7 @@ async fn run(arguments: Arguments) -> Result<(), Trouble> {
         Command::Replay { file, .. } => Some(Recorded::read(file)?),
         _ => None,
     };
-    let connection = Connection::open(&place, &command).await.map_err(|trouble| match trouble {
-        Trouble::Silent(why) => {
-            let advice = place.advice(&command, &why);
-            Trouble::Silent(why + advice)
-        }
-        trouble => trouble,
-    })?;
+    let connection = Connection::open(&place, &command).await?;
     // Who follows events ends so, and says goodbye first.
     let done = tokio::select! { biased;
         done = carry_out(&connection, command, recorded, json) => done,
@@ -83,12 +77,8 @@ async fn carry_out(
     json: bool,
 ) -> Result<(), Trouble> {
     match command {
-        Command::Tell(letter) => {
-            tell::tell(connection, &letter).await.map_err(|trouble| letter.advise(trouble))
-        }
-        Command::Ask(letter) => {
-            tell::ask(connection, &letter, json).await.map_err(|trouble| letter.advise(trouble))
-        }
+        Command::Tell(letter) => tell::tell(connection, &letter).await,
+        Command::Ask(letter) => tell::ask(connection, &letter, json).await,
         Command::Record { peer, to, payloads, seconds } => {
             let wanted = Wanted { peer, payloads, seconds };
             record::record(connection, wanted, to.as_deref(), json).await

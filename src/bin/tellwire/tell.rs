@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use tellwire::RemoteRef;
 use tellwire::admin::entity_at;
 use tellwire::codec::{Bincode, Codec, RemoteMessage};
-use tellwire::node::{Encoded, Observed};
+use tellwire::node::{AskError, Encoded, Observed};
 use tokio::time::timeout;
 
 use crate::arguments::Letter;
@@ -25,10 +25,14 @@ pub(crate) async fn tell(connection: &Connection, letter: &Letter) -> Result<(),
     }
     // The node answers after it has refused what came before, if it has.
     connection.greet().await?;
-    while let Ok(Some(letter)) = timeout(Duration::ZERO, dead_letters.next()).await {
-        if let Observed::Item(letter) = letter {
-            if letter.target.as_ref() == Some(actor.path()) {
-                return Err(Trouble::Refused(letter.to_string()));
+    while let Ok(Some(dead)) = timeout(Duration::ZERO, dead_letters.next()).await {
+        if let Observed::Item(dead) = dead {
+            if dead.target.as_ref() == Some(actor.path()) {
+                let text = dead.to_string();
+                return Err(Trouble::Refused(format!(
+                    "{text}{}",
+                    letter.advice(Some(dead.reason), &text)
+                )));
             }
         }
     }
@@ -47,7 +51,15 @@ pub(crate) async fn ask(
             actor = entity_at(home, key).map_err(Trouble::usage)?;
         }
     }
-    let reply = actor.ask_encoded(&name, &message, connection.wait).await?;
+    let reply = actor.ask_encoded(&name, &message, connection.wait).await.map_err(|error| {
+        let reason = if let AskError::Failed(reason) = error { Some(reason) } else { None };
+        match Trouble::from(error) {
+            Trouble::Refused(text) => {
+                Trouble::Refused(format!("{text}{}", letter.advice(reason, &text)))
+            }
+            trouble => trouble,
+        }
+    })?;
     let Some(value) = reply.to_json() else { return Err(unreadable(&reply)) };
     match as_json {
         true => json(&value),

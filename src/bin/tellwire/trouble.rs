@@ -4,8 +4,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-use tellwire::Address;
-use tellwire::admin::{AdminError, FindError};
+use tellwire::admin::{AdminError, AdminErrorKind, FindError};
 use tellwire::event::{OneLine, Reason};
 use tellwire::node::{AskError, TellError};
 
@@ -56,31 +55,18 @@ impl Trouble {
 
 impl From<AdminError> for Trouble {
     fn from(error: AdminError) -> Self {
-        match error {
-            AdminError::Ask { node, why: AskError::Unreached { why } }
-                if why.starts_with(Reason::NodeStopped.text()) =>
-            {
-                Self::Silent(format!(
-                    "{node} is shutting down, and takes no more questions; if that takes long, \
-                     another member knows whom it waits for"
-                ))
-            }
-            AdminError::Ask { .. } => Self::Silent(error.to_string()),
-            AdminError::Refused { ref why, .. } if is_unreached(why) => {
+        match (error.kind(), &error) {
+            (AdminErrorKind::Stopping, AdminError::Ask { node, .. }) => Self::Silent(format!(
+                "{node} is shutting down, and takes no more questions; if that takes long, \
+                 another member knows whom it waits for"
+            )),
+            (AdminErrorKind::Stopping | AdminErrorKind::Unreached, _) => {
                 Self::Silent(error.to_string())
             }
-            AdminError::Unknown { .. } => Self::Unknown(error.to_string()),
+            (AdminErrorKind::Indeterminate, _) => Self::Unknown(error.to_string()),
             _ => Self::Refused(error.to_string()),
         }
     }
-}
-
-/// Returns whether a node says that it has not reached the member which it was to ask. Of that
-/// there are only the words.
-fn is_unreached(why: &str) -> bool {
-    let unreached = AskError::Unreached { why: String::new() }.to_string();
-    let said = why.split_once(": ").filter(|(node, _)| node.parse::<Address>().is_ok());
-    said.is_some_and(|(_, said)| said.starts_with(&unreached))
 }
 
 impl From<FindError> for Trouble {

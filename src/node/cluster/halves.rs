@@ -7,14 +7,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
-use crate::lease::{Lease, LeaseError, OfNode, Taken};
+use crate::diagnostic::{Code, Diagnostic, Subject};
+use crate::lease::{ASK_EVERY, Holder, Lease, LeaseError, OfNode, Taken};
 use crate::membership::downing::Halves;
 use crate::membership::machine::Membership;
 use crate::node::clock::now;
 use crate::node::core::Core;
-use crate::node::observers::log_trouble;
 
 /// What a node asks its lease for the membership.
 #[derive(Default)]
@@ -23,8 +22,8 @@ pub(crate) struct HalvesAsker {
     asked: JoinSet<(Halves, Result<bool, LeaseError>)>,
     /// Not asked before, since the last try has failed.
     rests_until: Option<Instant>,
-    /// What has kept the last try from an answer.
-    failure: Option<String>,
+    /// Whether the failure of the last attempt is reported.
+    has_failed: bool,
 }
 
 impl HalvesAsker {
@@ -49,8 +48,8 @@ impl HalvesAsker {
         if let Some(whole) = machine.poll_whole() {
             core.tasks.spawn(give_back(Arc::clone(&lease), whole));
         }
-        if machine.poll_halves().is_none() {
-            self.failure = None;
+        if machine.poll_halves().is_none() && std::mem::take(&mut self.has_failed) {
+            core.diagnostics().clear(Code::ClusterTieUnresolved, Subject::cluster());
         }
         if self.poll_timeout(machine).is_some_and(|at| at <= now()) {
             if let Some((_, halves)) = machine.poll_halves() {
@@ -60,7 +59,7 @@ impl HalvesAsker {
     }
 
     /// Waits for the next answer: whether this half goes on, or none if nobody knows. Cancel safe.
-    pub(crate) async fn answered(&mut self) -> Option<(Halves, bool)> {
+    pub(crate) async fn answered(&mut self, core: &Core) -> Option<(Halves, bool)> {
         match self.asked.join_next().await {
             Some(Ok((halves, Ok(is_won)))) => {
                 tracing::warn!(
@@ -70,14 +69,12 @@ impl HalvesAsker {
                 Some((halves, is_won))
             }
             Some(Ok((_, Err(error)))) => {
-                let failure = format!(
-                    "the cluster is in halves, and the lease that decides cannot be asked for, so \
-                     singletons and entities stop on this side: {error}"
-                );
-                if self.failure.is_none() {
-                    log_trouble(&failure);
-                }
-                self.failure = Some(failure);
+                let message = "the cluster is split evenly, and the lease that breaks the tie is \
+                               unavailable, so singletons and entities stop on this side";
+                let problem =
+                    Diagnostic::new(Code::ClusterTieUnresolved, Subject::cluster(), message);
+                core.diagnostics().raise(problem.with_detail(error));
+                self.has_failed = true;
                 self.rests_until = Some(now() + ASK_EVERY);
                 None
             }
@@ -85,19 +82,12 @@ impl HalvesAsker {
             None => std::future::pending().await,
         }
     }
-
-    /// Says what keeps the cluster from a decision.
-    pub(crate) fn remark(&self) -> Option<String> {
-        self.failure.clone()
-    }
 }
 
 /// Takes all names for one side; the other one takes at least one of them as well.
 async fn ask(lease: Arc<dyn Lease>, halves: Halves) -> (Halves, Result<bool, LeaseError>) {
     for name in &halves.names {
-        let late = || Err(LeaseError::late(TO_ANSWER));
-        let taken = timeout(TO_ANSWER, lease.take(name, &halves.side, FOR)).await;
-        match taken.unwrap_or_else(|_| late()) {
+        match Holder::shared(&lease, name, &halves.side).take(FOR).await {
             Ok(Taken::Yours { .. }) => {}
             Ok(Taken::Others { .. }) => return (halves, Ok(false)),
             Err(error) => return (halves, Err(error)),
@@ -110,8 +100,7 @@ async fn ask(lease: Arc<dyn Lease>, halves: Halves) -> (Halves, Result<bool, Lea
 async fn give_back(lease: Arc<dyn Lease>, halves: Halves) {
     for name in &halves.names {
         for _ in 0..TRIES {
-            let given = timeout(TO_ANSWER, lease.give_back(name, &halves.side)).await;
-            if matches!(given, Ok(Ok(()))) {
+            if Holder::shared(&lease, name, &halves.side).give_back().await.is_ok() {
                 break;
             }
             tokio::time::sleep(ASK_EVERY).await;
@@ -121,6 +110,4 @@ async fn give_back(lease: Arc<dyn Lease>, halves: Halves) {
 
 /// Who asks an hour later is still refused.
 const FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-const TO_ANSWER: Duration = Duration::from_secs(2);
-const ASK_EVERY: Duration = Duration::from_secs(1);
 const TRIES: u32 = 60;

@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::address::Address;
+use crate::diagnostic::{Code, Diagnostic};
 use crate::files::{inherit, private, shown};
 use crate::membership::ClusterId;
 use crate::membership::event::StopCause;
@@ -33,7 +33,7 @@ use crate::node::cluster::ClusterView;
 use crate::node::cluster::seeds::{SeedError, SeedRules};
 use crate::node::cluster::seeds_file::{LONGEST, SeedsFile};
 use crate::node::core::Core;
-use crate::node::observers::{log_over, log_trouble};
+use crate::node::observers::log_trouble;
 
 /// What a node remembers of its last cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -208,15 +208,14 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
 
 /// Keeps the file up to date until the node ends.
 pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
-    let (mut view, fault) = (cluster.view(), Arc::new(Mutex::new(Vec::new())));
-    let said = Arc::clone(&fault);
-    cluster.remark(move || said.lock().clone());
+    let mut view = cluster.view();
+    let mut has_failed = false;
+    let resolve = || core.diagnostics().clear(Code::NodeMembersFileFailed, core.address());
     drop(cluster);
     let read = file.read();
     let (mut is_foreign, mut written, mut was_going) = (read.is_err(), read.ok().flatten(), false);
     loop {
         // What could not be written is tried again, also if nobody comes or goes.
-        let has_failed = !fault.lock().is_empty();
         let pause = if has_failed { AGAIN_AFTER } else { Duration::MAX };
         if let Ok(Err(_)) = timeout(pause, view.changed()).await {
             return;
@@ -230,7 +229,8 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
             remember(&view).filter(|_| !is_late)
         };
         if !present.as_ref().is_some_and(|it| it.replaces(written.as_ref())) {
-            fault.lock().clear();
+            has_failed = false;
+            resolve();
             continue;
         }
         let (to, now) = (file.clone(), present.clone());
@@ -244,21 +244,18 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
         writing.spawn_blocking_on(write, &core.tasks.runtime);
         // There is one.
         let Some(done) = writing.join_next().await else { return };
-        match done.unwrap_or_else(|error| Err(io::Error::other(error))) {
+        let result = done.unwrap_or_else(|error| Err(io::Error::other(error)));
+        has_failed = result.is_err();
+        match result {
             Ok(()) => {
                 (written, is_foreign) = (present, false);
-                fault.lock().clear();
-                if has_failed {
-                    log_over("this node remembers its cluster again");
-                }
+                resolve();
             }
             Err(error) => {
                 let path = shown(&file.path);
                 let why = format!("this node cannot remember its cluster yet: {path}: {error}");
-                if !has_failed {
-                    tracing::warn!("{why}");
-                }
-                *fault.lock() = vec![format!("{}: {why}", core.address())];
+                let problem = Diagnostic::new(Code::NodeMembersFileFailed, core.address(), why);
+                core.diagnostics().raise(problem);
             }
         }
     }

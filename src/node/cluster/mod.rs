@@ -26,6 +26,7 @@
 
 pub(crate) mod gossiper;
 pub(crate) mod halves;
+mod handshakes;
 pub(crate) mod inbox;
 pub(crate) mod leaving;
 pub(crate) mod lost;
@@ -51,9 +52,12 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
+#[cfg(feature = "admin")]
+pub(crate) use self::search::link_error;
 pub use self::updates::{ClusterUpdate, ClusterUpdates};
 pub(crate) use self::view::ClusterView;
 use crate::address::{Address, UniqueAddress};
+use crate::diagnostic::{Code, Diagnostic};
 use crate::event::OneLine;
 use crate::membership::event::{ClusterEvent, JoinRefusal, StopCause};
 use crate::membership::explain::{Explanation, JoinProgress};
@@ -120,10 +124,6 @@ struct HandleShared {
     inbox: Arc<GossipInbox>,
     /// The seeds that this node was last told to join through.
     given: watch::Sender<SeedList>,
-    /// Why the seeds of the file are not taken, if that is so.
-    file_fault: watch::Sender<Option<String>>,
-    /// Why nobody says where others are, if that is so.
-    source_fault: watch::Sender<Option<String>>,
     /// Names the source of seeds if its last answer was empty.
     empty_source: watch::Sender<Option<String>>,
     /// What this node says of itself.
@@ -132,11 +132,11 @@ struct HandleShared {
     detection_time: Duration,
     /// The time from the accusation to the decision, in the smallest cluster.
     stable_after: Duration,
-    /// What services of the node add to the explanation.
-    remarks: RwLock<Vec<Remarks>>,
+    /// The services that compute diagnostics from their state.
+    sources: RwLock<Vec<DiagnosticSource>>,
 }
 
-type Remarks = Box<dyn Fn() -> Vec<String> + Send + Sync>;
+type DiagnosticSource = Box<dyn Fn() -> Vec<Diagnostic> + Send + Sync>;
 
 /// Asks the task that keeps the membership for something.
 #[derive(Debug)]
@@ -258,7 +258,7 @@ impl Cluster {
         let generation = Arc::<AtomicU64>::default();
         let inbox = Arc::new(GossipInbox::new(settings.cluster.clone()));
         let events = broadcast::Sender::new(settings.observe.stream_capacity);
-        let (given, file_fault) = (watch::Sender::default(), watch::Sender::default());
+        let given = watch::Sender::default();
         let ends = HandleEnds {
             given: given.clone(),
             commands: receiver,
@@ -267,7 +267,6 @@ impl Cluster {
             events: events.clone(),
             inbox: Arc::clone(&inbox),
         };
-        let source_fault = watch::Sender::default();
         let events = events.downgrade();
         let shared = HandleShared {
             own: machine.own().clone(),
@@ -278,13 +277,11 @@ impl Cluster {
             events,
             inbox,
             given,
-            file_fault,
-            source_fault,
             empty_source: watch::Sender::default(),
             profile: profile.into(),
             detection_time: machine.detection_time(),
             stable_after: machine.stable_after(),
-            remarks: RwLock::default(),
+            sources: RwLock::default(),
         };
         (Self { shared: Arc::new(shared) }, ends)
     }
@@ -299,18 +296,14 @@ impl Cluster {
     ) -> SeekerParts {
         self.shared.given.send_replace(SeedList { begun: given, told: Vec::new() });
         let (commands, view) = (self.shared.commands.clone(), self.shared.view.clone());
-        let (given, file_fault) = (self.shared.given.subscribe(), self.shared.file_fault.clone());
-        let (source_fault, found) = (self.shared.source_fault.clone(), Vec::new());
         SeekerParts {
             commands,
             view,
-            given,
+            given: self.shared.given.subscribe(),
             file,
             filed,
-            file_fault,
             source,
-            found,
-            source_fault,
+            found: Vec::new(),
             empty_source: self.shared.empty_source.clone(),
             settings,
         }
@@ -345,9 +338,12 @@ impl Cluster {
         (missed > self.time_to_be_downed()?).then_some(missed)
     }
 
-    /// Adds to the explanation what a service of the node knows.
-    pub(crate) fn remark(&self, remarks: impl Fn() -> Vec<String> + Send + Sync + 'static) {
-        self.shared.remarks.write().push(Box::new(remarks));
+    /// Adds a service's diagnostics to each explanation.
+    pub(crate) fn add_diagnostics(
+        &self,
+        source: impl Fn() -> Vec<Diagnostic> + Send + Sync + 'static,
+    ) {
+        self.shared.sources.write().push(Box::new(source));
     }
 
     /// Returns what the task last published, for other tasks of the node.
@@ -517,22 +513,19 @@ impl Cluster {
     /// [`NoMembership`] when the node has stopped.
     pub async fn explain(&self) -> Result<Explanation, NoMembership> {
         let mut explanation = self.ask(|done| ClusterCommand::Explain { done }).await?;
-        let own = explanation.own.address();
-        for fault in [&self.shared.file_fault, &self.shared.source_fault] {
-            let fault = fault.borrow().clone();
-            explanation
-                .remarks
-                .extend(fault.map(|why| format!("{own}: {why}; the seeds stay as they were")));
-        }
         if matches!(&explanation.joining, Some(JoinProgress::Asking { seeds, .. }) if seeds.is_empty())
         {
             let source = self.shared.empty_source.borrow().clone();
-            explanation.remarks.extend(source.map(|it| format!("{own} found no seeds in {it}")));
+            if let Some(source) = source {
+                let message = format!("it found no seeds in {source}");
+                let own = explanation.own.address().clone();
+                explanation.report(Diagnostic::new(Code::SeedLookupFailed, &own, message));
+            }
         }
         // That no service gets on without a cluster is no cause of its own.
         if !explanation.is_outside() {
-            let remarks = self.shared.remarks.read();
-            explanation.remarks.extend(remarks.iter().flat_map(|remarks| remarks()));
+            let sources = self.shared.sources.read();
+            sources.iter().flat_map(|source| source()).for_each(|next| explanation.report(next));
         }
         Ok(explanation)
     }

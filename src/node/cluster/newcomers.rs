@@ -145,19 +145,23 @@ fn report(core: &Core, node: &UniqueAddress, error: &LinkError) {
     if let Some(peer) = core.peers.get(node.address()) {
         peer.view().last_error = Some(error.clone());
     }
-    let why = match core.privacy(node.address().scheme()) {
-        // It does answer, and the fault is here.
-        _ if error.kind() == LinkErrorKind::OwnCertificate => error.to_string(),
+    let describe = |reason: &str| match core.privacy(node.address().scheme()) {
+        // The node does answer, and the fault is on this side.
+        _ if error.kind() == LinkErrorKind::OwnCertificate => reason.to_owned(),
         Some(Privacy::Plaintext) => {
-            format!("it wants to be a member, and may not be dialled: {error}")
+            format!("it wants to be a member, and may not be dialled: {reason}")
         }
         _ => {
             format!(
-                "it wants to be a member, and does not answer at its address: {error}; {CAUSES}"
+                "it wants to be a member, and does not answer at its address: {reason}; {CAUSES}"
             )
         }
     };
-    core.observers.refused(node.address(), Some(node.uid()), why);
+    let described = error
+        .clone()
+        .with_message(describe(error.message()))
+        .with_summary(describe(error.summary()), error.detail().map(str::to_owned));
+    core.observers.refused(node.address(), Some(node.uid()), described);
 }
 
 /// What an operator can look at.

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
-use crate::lease::{Lease, LeaseError, OfNode, Taken};
+use crate::diagnostic::{Code, Diagnostic};
+use crate::lease::{ASK_EVERY, FOR, Holder, Lease, LeaseError, OfNode, RENEW_EVERY, Taken};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::machine::{Membership, Phase};
 use crate::node::clock::now;
 use crate::node::core::Core;
-use crate::node::observers::{log_over, log_trouble};
+use crate::node::observers::log_trouble;
 
 /// What a node asks before it forms a cluster, and while it is in one.
 #[derive(Default)]
@@ -38,8 +38,8 @@ pub(crate) struct OneCluster {
     refused_since: Option<Instant>,
     /// Since when an order to form a cluster is held up.
     held_up_since: Option<Instant>,
-    /// What is wrong with the lease of the cluster that it is in.
-    trouble: Option<String>,
+    /// Whether the last answer has raised a problem with the lease of this node's cluster.
+    has_lease_problem: bool,
 }
 
 struct Answer {
@@ -77,6 +77,12 @@ impl OneCluster {
     /// Asks, if it is time: for the cluster that this node would form, or that it is in.
     pub(crate) fn look(&mut self, core: &Arc<Core>, machine: &mut Membership) {
         self.look_at_order(machine);
+        if self.has_lease_problem && machine.phase() != Phase::Member {
+            self.note_renewal(core, None);
+        }
+        if self.other.is_some() && !self.doubts(machine) {
+            self.note_other(core, None);
+        }
         if self.poll_timeout(machine).is_none_or(|at| at > now()) {
             return;
         }
@@ -95,7 +101,7 @@ impl OneCluster {
                 None => None,
             };
             let taken = match lease.filter(|_| is_member || other.is_none()) {
-                Some(lease) => Some(take(&*lease, &name, id).await),
+                Some(lease) => Some(Holder::shared(&lease, &name, &id.to_string()).take(FOR).await),
                 None => None,
             };
             Answer { id, is_member, other, taken }
@@ -125,16 +131,13 @@ impl OneCluster {
     }
 
     /// Waits for the next answer; returns the cluster that may be formed. Cancel safe.
-    pub(crate) async fn answered(&mut self) -> Option<ClusterId> {
+    pub(crate) async fn answered(&mut self, core: &Core) -> Option<ClusterId> {
         let Answer { id, is_member, other, taken } = match self.asked.join_next().await {
             Some(answer) => answer.ok()?,
             None => std::future::pending().await,
         };
-        if let Some(other) = other.as_ref().filter(|_| other != self.other) {
-            log_trouble(other);
-        }
-        self.other = other;
-        self.note_renewal(taken.as_ref().filter(|_| is_member));
+        self.note_other(core, other);
+        self.note_renewal(core, taken.as_ref().filter(|_| is_member));
         self.obstacle = match taken {
             None | Some(Ok(Taken::Yours { .. })) => None,
             Some(Ok(Taken::Others { holder })) => {
@@ -145,54 +148,52 @@ impl OneCluster {
         (self.other.is_none() && self.obstacle.is_none()).then_some(id)
     }
 
-    /// Notes what a member has heard of the lease, and logs what is new of that.
-    fn note_renewal(&mut self, taken: Option<&Result<Taken, LeaseError>>) {
+    /// Records whether another node answers at the address of this node.
+    fn note_other(&mut self, core: &Core, other: Option<String>) {
+        let code = Code::NodeAddressConflict;
+        let problem = other.iter().map(|text| Diagnostic::new(code, core.address(), text));
+        core.diagnostics().set(code, &core.address().into(), problem);
+        self.other = other;
+    }
+
+    /// Records the result of a member's renewal of the lease.
+    fn note_renewal(&mut self, core: &Core, taken: Option<&Result<Taken, LeaseError>>) {
+        let own = core.address();
         let since = self.refused_since.take().unwrap_or_else(now);
-        let trouble = match taken {
+        let problem = match taken {
             None | Some(Ok(Taken::Yours { .. })) => None,
             Some(Ok(Taken::Others { holder })) => {
                 self.refused_since = Some(since);
-                // Until then it may be one that has given itself up for this one.
-                if now() <= since + FOR {
-                    self.trouble = None;
-                    return;
-                }
-                Some(format!(
+                let message = format!(
                     "another cluster, {holder}, has the lease: there are two, or were until \
                      {:?} ago",
                     FOR + RENEW_EVERY
-                ))
+                );
+                // Until the lease has expired, its holder may be a cluster that merged into this one.
+                (now() > since + FOR)
+                    .then(|| Diagnostic::new(Code::ClusterLeaseConflict, own, message))
             }
-            Some(Err(error)) => Some(format!("the lease is out of reach for this node: {error}")),
+            Some(Err(error)) => {
+                let message = format!("the lease is out of reach for this node: {error}");
+                Some(Diagnostic::new(Code::ClusterLeaseUnavailable, own, message))
+            }
         };
-        match &trouble {
-            _ if trouble == self.trouble => {}
-            Some(trouble) => log_trouble(trouble),
-            None if taken.is_some() => log_over("this node renews the lease of its cluster again"),
-            None => {}
+        self.has_lease_problem = problem.is_some();
+        for code in [Code::ClusterLeaseConflict, Code::ClusterLeaseUnavailable] {
+            let current = problem.clone().filter(|problem| problem.code == code);
+            core.diagnostics().set(code, &own.into(), current);
         }
-        self.trouble = trouble;
     }
 
-    /// Says what is wrong with the lease of the cluster that this node is in.
-    pub(crate) fn trouble(&self, machine: &Membership) -> Option<String> {
-        let trouble = self.trouble.as_ref().filter(|_| machine.phase() == Phase::Member)?;
-        Some(format!("{}: {trouble}", machine.own().address()))
-    }
-
-    /// Says what keeps this node from forming a cluster, or others from finding it.
-    pub(crate) fn remark(&self, machine: &Membership) -> Option<String> {
-        let other = self.other.as_ref().filter(|_| self.doubts(machine));
-        if machine.poll_forming().is_none() {
-            return other.cloned();
+    /// Returns why this node does not form a cluster, although it is its turn.
+    pub(crate) fn obstacle(&self, machine: &Membership) -> Option<String> {
+        machine.poll_forming()?;
+        let other = self.other.as_ref().map(|_| "another node answers at its address");
+        let reason = other.or(self.obstacle.as_deref())?;
+        if machine.is_order_held_up() {
+            return Some(format!("{reason}; its order ends within {ORDER_HOLDS:?}"));
         }
-        let why = other.or(self.obstacle.as_ref())?;
-        Some(match machine.is_order_held_up() {
-            true => {
-                format!("this node forms no cluster: {why}; its order ends within {ORDER_HOLDS:?}")
-            }
-            false => format!("this node forms no cluster: {why}"),
-        })
+        Some(reason.to_owned())
     }
 }
 
@@ -206,23 +207,13 @@ fn renew_every(machine: &Membership) -> Duration {
     RENEW_EVERY.saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
 }
 
-async fn take(lease: &dyn Lease, name: &str, id: ClusterId) -> Result<Taken, LeaseError> {
-    let taken = timeout(TO_ANSWER, lease.take(name, &id.to_string(), FOR)).await;
-    taken.unwrap_or_else(|_| Err(LeaseError::late(TO_ANSWER)))
-}
-
 fn words(core: &Core, other: &str) -> String {
     let (bound, own) = (core.bound.first(), core.address().endpoint());
     let node = bound.map_or_else(String::new, |bound| format!(" that listens on {bound}"));
     format!("the node{node} advertises {own}, where {other} answers")
 }
 
-/// After a crash of all members, no cluster is formed for so long.
-const FOR: Duration = Duration::from_secs(15);
-const RENEW_EVERY: Duration = Duration::from_secs(5);
 /// How long an order to form a cluster waits for the lease.
 const ORDER_HOLDS: Duration = FOR.saturating_add(RENEW_EVERY);
 /// Renewals of all members within that time.
 const MOST_RENEWALS: usize = 64;
-const ASK_EVERY: Duration = Duration::from_secs(1);
-const TO_ANSWER: Duration = Duration::from_secs(2);

@@ -11,25 +11,22 @@ use std::time::{Duration, Instant};
 use litemap::LiteMap;
 use tokio::task::JoinSet;
 
-use crate::address::{Address, UniqueAddress};
+use crate::address::UniqueAddress;
+use crate::diagnostic::{Code, Diagnostic};
 use crate::membership::Member;
-use crate::membership::explain::list;
 use crate::membership::machine::Membership;
 use crate::node::clock::now;
 use crate::node::core::Core;
-use crate::node::observers::log_over;
 use crate::transport::{LinkError, Privacy};
 
 /// The members that have yet to answer at their addresses.
 #[derive(Debug, Default)]
 pub(crate) struct OneWay {
-    /// With the dials that have failed, and why the last one has.
-    doubted: LiteMap<UniqueAddress, (u32, String)>,
+    /// Each member with the number of its failed dials.
+    doubted: LiteMap<UniqueAddress, u32>,
     dial: JoinSet<(UniqueAddress, Option<Result<(), LinkError>>)>,
     /// Not dialled again before.
     next: Option<Instant>,
-    /// Whether the log lacks the remark. It gets one for all whose dials fail together.
-    is_news: bool,
 }
 
 impl OneWay {
@@ -58,21 +55,20 @@ impl OneWay {
         if self.next.is_none_or(|at| at > now()) {
             return;
         }
-        self.log_news(core);
         let stays = |node: &UniqueAddress| {
             machine.gossip().member(node).is_some_and(|it| !it.status().is_ending())
         };
-        self.doubted.retain(|node, (failures, _)| {
-            let has_answered = core.was_dialled(node);
-            if has_answered && *failures >= FAILURES {
-                log_over(&format!("the member {} answers at that address now", node.address()));
+        self.doubted.retain(|node, _| {
+            let is_doubted = stays(node) && !core.was_dialled(node);
+            if !is_doubted || !runs(core, node) {
+                core.diagnostics().clear(Code::MemberNotDialable, node.address());
             }
-            stays(node) && !has_answered
+            is_doubted
         });
         self.next = (!self.doubted.is_empty()).then(|| now() + DIAL_EVERY);
         // Who has failed least often goes first, so that all get their turn.
         let mut nodes: Vec<_> = self.doubted.iter().collect();
-        nodes.sort_by_key(|(_, (failures, _))| *failures);
+        nodes.sort_by_key(|(_, failures)| **failures);
         nodes.truncate(MOST_DIALS.saturating_sub(self.dial.len()));
         for (node, _) in nodes {
             let (of, node) = (Arc::clone(core), node.clone());
@@ -90,63 +86,26 @@ impl OneWay {
             return std::future::pending().await;
         };
         if let Ok((node, Some(Err(error)))) = dialled {
-            self.note_failure(core, &node, error.to_string());
-        }
-        if self.dial.is_empty() {
-            self.log_news(core);
+            self.note_failure(core, &node, &error);
         }
     }
 
-    fn note_failure(&mut self, core: &Core, node: &UniqueAddress, why: String) {
+    fn note_failure(&mut self, core: &Core, node: &UniqueAddress, error: &LinkError) {
         // That it has crashed, stands still or is cut off is for the failure detector to say.
         let is_heard = core.peers.view(node.address(), |peer| now() < peer.heard_at() + DIAL_EVERY);
         if is_heard != Some(true) || !runs(core, node) {
             return;
         }
-        if let Some((failures, last)) = self.doubted.get_mut(node) {
-            (*failures, *last) = (failures.saturating_add(1), why);
-            self.is_news |= *failures == FAILURES;
-        }
-    }
-
-    fn log_news(&mut self, core: &Core) {
-        if std::mem::take(&mut self.is_news) {
-            self.remark(core).inspect(|remark| tracing::warn!("{remark}"));
-        }
-    }
-
-    /// Says which members do not answer at their addresses. Of several, this node may be the cause.
-    pub(crate) fn remark(&self, core: &Core) -> Option<String> {
-        let (mut failing, mut reasons) = (Vec::new(), Vec::new());
-        for (node, (failures, why)) in self.doubted.iter() {
-            if *failures >= FAILURES && runs(core, node) && !core.was_dialled(node) {
-                failing.push(node.address());
-                reasons.push(why.as_str());
-            }
-        }
-        let (node, why) = (failing.first()?, together(&failing, &reasons));
-        Some(match failing.len() {
-            1 => format!(
-                "the member {node} runs, and does not answer at that address, so nodes that come \
-                 later may stay out: see what it advertises, and firewalls in between ({why})"
-            ),
-            _ => format!(
-                "{} cannot dial the members {}, which run: see the firewalls on its way out, and \
-                 what they advertise ({why})",
-                core.address(),
-                list(&failing)
-            ),
-        })
-    }
-}
-
-/// Returns the reason of all these nodes, or that of each with its address.
-fn together(nodes: &[&Address], reasons: &[&str]) -> String {
-    match reasons {
-        [first, rest @ ..] if rest.iter().all(|why| why == first) => (*first).to_owned(),
-        _ => {
-            let each = nodes.iter().zip(reasons).map(|(node, why)| format!("{node}: {why}"));
-            list(&Vec::from_iter(each))
+        let Some(failures) = self.doubted.get_mut(node) else { return };
+        *failures = failures.saturating_add(1);
+        if *failures >= FAILURES {
+            let message = format!(
+                "runs, but does not answer at this address when {} dials it, so nodes that join \
+                 later may stay out; check the advertised address and the firewalls in between",
+                core.address()
+            );
+            let problem = Diagnostic::new(Code::MemberNotDialable, node.address(), message);
+            core.diagnostics().raise(problem.with_link_error(Some(error)));
         }
     }
 }
@@ -164,16 +123,3 @@ const FAILURES: u32 = 2;
 /// Dials at the same time, which leave room for other [doubts](crate::node::link).
 const MOST_DIALS: usize = 4;
 const MOST_DOUBTED: usize = 256;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_reason_of_one_member_is_not_given_for_another() {
-        let [one, two] = ["mem://Test@a:1", "mem://Test@b:1"].map(|it| it.parse().unwrap());
-        assert_eq!(together(&[&one, &two], &["refused", "refused"]), "refused");
-        let each = format!("{one}: refused, {two}: no answer");
-        assert_eq!(together(&[&one, &two], &["refused", "no answer"]), each);
-    }
-}

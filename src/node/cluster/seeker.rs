@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::address::Address;
+use crate::diagnostic::{Code, Diagnostic};
 use crate::event::NodeEvent;
 use crate::membership::machine::Phase;
 use crate::membership::seed_list::SeedList;
@@ -30,8 +31,8 @@ use crate::node::cluster::seeds_source::SeedsSource;
 use crate::node::cluster::spellings::{FoundSeeds, Spellings};
 use crate::node::cluster::{ClusterCommand, ClusterView};
 use crate::node::core::Core;
+use crate::node::observers::log_error;
 use crate::node::observers::{EventStream, Observed};
-use crate::node::observers::{log_error, log_over};
 
 /// Keeps track of who the seeds of one node are.
 pub(crate) struct Seeker {
@@ -60,12 +61,9 @@ pub(crate) struct SeekerParts {
     pub(crate) file: Option<SeedsFile>,
     /// The seeds that the file had when it was read last.
     pub(crate) filed: Vec<Address>,
-    /// Why the last try to read it failed, if it did.
-    pub(crate) file_fault: watch::Sender<Option<String>>,
-    /// What else knows seeds, those that it has named last, and why it names none.
+    /// The other source of seeds, and the seeds that it returned last.
     pub(crate) source: Option<SeedsSource>,
     pub(crate) found: Vec<Address>,
-    pub(crate) source_fault: watch::Sender<Option<String>>,
     /// Names the source if its last answer was empty.
     pub(crate) empty_source: watch::Sender<Option<String>>,
     pub(crate) settings: JoinSettings,
@@ -121,12 +119,12 @@ impl Seeker {
                     Ok(Errand::Places(name, places)) => self.place(name, places),
                     Ok(Errand::File(read)) => {
                         self.is_reading = false;
-                        self.read(read, |parts| (&mut parts.filed, &parts.file_fault));
+                        self.read(read, Code::SeedFileFailed, |parts| &mut parts.filed);
                     }
                     Ok(Errand::Found(found)) => {
                         self.is_asking = false;
                         self.note_empty_source(found.as_ref().is_ok_and(Vec::is_empty));
-                        self.read(found, |parts| (&mut parts.found, &parts.source_fault));
+                        self.read(found, Code::SeedLookupFailed, |parts| &mut parts.found);
                     }
                     Err(error) => log_error(&error, "looking for seeds"),
                 },
@@ -210,27 +208,22 @@ impl Seeker {
         self.spellings.place(name, places);
     }
 
-    /// Takes what the file says, or what else knows seeds.
+    /// Stores the seeds from the file or the other source, or raises the problem `code`.
     fn read(
         &mut self,
         read: Result<Vec<Address>, SeedError>,
-        place: impl FnOnce(&mut SeekerParts) -> (&mut Vec<Address>, &watch::Sender<Option<String>>),
+        code: Code,
+        place: impl FnOnce(&mut SeekerParts) -> &mut Vec<Address>,
     ) {
-        let (known, fault) = place(&mut self.parts);
         match read {
             Ok(seeds) => {
-                if fault.send_replace(None).is_some() {
-                    log_over("the seeds can be read again");
-                }
-                *known = seeds;
+                self.core.diagnostics().clear(code, self.core.address());
+                *place(&mut self.parts) = seeds;
                 self.rewrite();
             }
             Err(error) => {
-                // Each fault is logged once.
-                let why = Some(error.to_string());
-                if fault.send_replace(why.clone()) != why {
-                    tracing::warn!(%error, "the seeds stay as they were");
-                }
+                let message = format!("{error}; the seeds stay as they were");
+                self.core.diagnostics().raise(Diagnostic::new(code, self.core.address(), message));
             }
         }
     }

@@ -43,6 +43,7 @@ use crate::node::peer::tap::Heard;
 use crate::node::peer::{Gate, Peer};
 use crate::secret::ProofPdu;
 use crate::transport::PeerNames;
+use crate::transport::{LinkError, LinkErrorKind};
 use crate::wire::{
     ChunkHeader, Failure, FrameDecoder, FrameKind, RawFrame, ReplyHeader, TellHeader,
 };
@@ -339,11 +340,13 @@ impl Dispatcher {
             self.told_outsider = Some(now);
             let why = "it wants to be a member, and has shown a certificate for clients alone: \
                        a member needs one for serverAuth and clientAuth";
-            let why = match self.from.peer.view().calls_from_elsewhere(from.address()) {
-                Some(caller) => format!("{why}; it calls from {caller}"),
-                None => why.to_owned(),
-            };
-            self.core.observers.refused(from.address(), Some(from.uid()), why);
+            let mut error = LinkError::new(LinkErrorKind::PeerCertificate, why);
+            if let Some(caller) = self.from.peer.view().calls_from_elsewhere(from.address()) {
+                let detail = format!("it calls from {caller}");
+                error =
+                    error.with_message(format!("{why}; {detail}")).with_summary(why, Some(detail));
+            }
+            self.core.observers.refused(from.address(), Some(from.uid()), error);
         }
     }
 

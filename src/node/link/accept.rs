@@ -14,25 +14,26 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use super::hello::{HelloError, hello};
 use super::refuse::{
-    ANOTHER_ANSWERS, host_of, note_copied_address, note_other_secret, note_unheard, refuse,
-    refuse_doubted, report, tell_refusal, with_caller,
+    failure_of, host_of, note_copied_address, note_other_secret, note_unheard, refuse,
+    refuse_doubted, report, tell_refusal,
 };
 use crate::address::Address;
 use crate::association::control::{Hello, Refusal, VERSION};
 use crate::backoff::Backoff;
+use crate::diagnostic::{Code, Diagnostic};
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::error::ResolveError;
 use crate::node::link::doubt::Doubt;
 use crate::node::link::{HANDSHAKE_LIMIT, proof};
-use crate::node::observers::{Counters, LogLimit, log_over};
+use crate::node::observers::Counters;
 use crate::node::open_files::{are_kept_from_client, within_open_files};
 use crate::node::peer::Peer;
 use crate::node::peer::input::{
     AcceptedLink, Input, LinkReader, LinkWriter, NewLink, Shown, check_names, listed,
 };
 use crate::node::seats::{Seat, Seats};
-use crate::transport::{Link, Listener, PeerNames, TransportError, with_causes};
+use crate::transport::{Link, LinkError, Listener, PeerNames, TransportError, with_causes};
 use crate::wire::FrameDecoder;
 
 /// Returns the seats for handshakes, which all listeners of a node share.
@@ -46,7 +47,6 @@ pub(crate) fn handshakes(core: &Core) -> Arc<Seats> {
 pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: Box<dyn Listener>) {
     let closing = core.tasks.closing.clone();
     let mut backoff = Backoff::new(SHORTEST_PAUSE, LONGEST_PAUSE);
-    let log = LogLimit::each_minute(core.settings.observe.log_lines_per_second);
     // When accepting has last failed, until that is over.
     let mut failed_at = None;
     loop {
@@ -55,8 +55,7 @@ pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: B
             () = closing.cancelled() => return,
             () = sleep_until(failed_at.map(|at| at + FAILS_FOR)) => {
                 failed_at = None;
-                *core.accept_fault.lock() = None;
-                log_over(&format!("links are accepted at {} again", listener.endpoint()));
+                core.diagnostics().clear(Code::NodeAcceptFailed, core.address());
                 continue;
             }
             accepted = listener.accept() => accepted,
@@ -70,11 +69,9 @@ pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: B
             }
             Err(TransportError::Closed) => return,
             Err(error) => {
-                let (at, why) = (listener.endpoint(), with_causes(&error));
-                if let Some(held_back) = log.admit() {
-                    tracing::error!(%at, why, held_back, "accepting failed; trying again");
-                }
-                *core.accept_fault.lock() = Some(why);
+                let message = format!("accepts no links: {}", with_causes(&error));
+                let problem = Diagnostic::new(Code::NodeAcceptFailed, core.address(), message);
+                core.diagnostics().raise(problem.with_detail(listener.endpoint()));
                 failed_at = Some(now());
                 tokio::time::sleep(backoff.next_delay()).await;
             }
@@ -137,7 +134,7 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
         Ok((hello, Err(refusal))) => {
             note_own_dial(&core, &hello);
             if refusal == Refusal::OwnAddress && hello.to == *core.address() {
-                note_copied_address(&core, &hello, &remote, ANOTHER_ANSWERS);
+                note_copied_address(&core, &hello, &remote, &Doubt::AnotherAnswers);
                 return tell_refusal(&core, &mut writer, refusal).await;
             }
             refuse(&core, &mut writer, (&hello, &remote), refusal).await;
@@ -146,9 +143,10 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
         // The seats have said so.
         Err(HelloError::GaveWay) => Counters::add(&core.observers.counters.handshakes_refused, 1),
         Err(error) => {
-            note_unheard(&core, &remote, &error);
             // Any plain text tells it that a node runs here. A proxy without one hangs up.
-            if error.is_tls() || matches!(error, HelloError::Version(..)) {
+            let is_answered = error.is_tls() || matches!(error, HelloError::Version(..));
+            note_unheard(&core, &remote, error);
+            if is_answered {
                 let refusal = Refusal::Version { min: VERSION, max: VERSION };
                 tell_refusal(&core, &mut writer, refusal).await;
             }
@@ -217,8 +215,9 @@ async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
         Ok(peer) => peer,
         Err((refusal, why)) => {
             let AcceptedLink { hello, mut new, .. } = accepted;
-            let why = with_caller(&core, &hello, new.caller.as_deref().unwrap_or_default(), &why);
-            report(&core, &hello, &refusal, why);
+            let host = new.caller.as_deref().unwrap_or_default();
+            let error = LinkError::new(refusal.error_kind(), why);
+            report(&core, &refusal, failure_of(&core, &hello, host, error));
             return tell_refusal(&core, &mut new.writer, refusal).await;
         }
     };

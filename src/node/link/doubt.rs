@@ -190,7 +190,7 @@ impl Core {
 
     /// Reports that a uid stays with its holder.
     pub(super) fn log_uid_taken(&self, holder: &UniqueAddress, refused: &UniqueAddress) {
-        if let Some(held_back) = self.log.admit_once(&format!("uid {holder} {refused}")) {
+        if let Some(held_back) = self.log.admit_once(format!("uid {holder} {refused}")) {
             tracing::error!(%refused, %holder, held_back, "two live nodes have the same uid");
         }
     }
@@ -257,7 +257,7 @@ impl Core {
                 Err(LinkError::new(LinkErrorKind::Other, format!("{other} answers there")))
             }
             Heard::Refusal(refusal) => {
-                Err(LinkError::new(refusal.error_kind(), format!("it refuses: {refusal}")))
+                Err(refusal.error(refusal.to_string()).context("it refuses"))
             }
             Heard::Nothing => Err(self.no_answer()),
             Heard::Failure(error) => Err(error),
@@ -318,7 +318,7 @@ impl Core {
         let answer = answer.await?;
         if let Heard::Node(node) = &answer {
             check_names(names.as_ref(), node.address())
-                .map_err(|refusal| LinkError::new(refusal.error_kind(), refusal.to_string()))?;
+                .map_err(|refusal| refusal.error(refusal.to_string()))?;
         }
         // It has answered, however the link ends.
         drop(writer.shutdown().await);

@@ -42,9 +42,9 @@ pub(crate) struct Driver {
     /// Whether the association has stopped, and the driver is to end; dials in flight then come to
     /// nothing.
     has_stopped: bool,
-    /// The kind of error for an [`Action::Deactivate`], which carries only the message: the kind of
-    /// the lost link while its loss is handled, and `Closed` when the state machine ends a link.
-    ending: LinkErrorKind,
+    /// The error of a lost link while its loss is handled. [`Action::Deactivate`] carries only the
+    /// message.
+    ending: Option<LinkError>,
 }
 
 impl Driver {
@@ -64,7 +64,7 @@ impl Driver {
             farewell: None,
             let_go_at: None,
             has_stopped: false,
-            ending: LinkErrorKind::Closed,
+            ending: None,
         }
     }
 
@@ -192,8 +192,7 @@ impl Driver {
 
     /// Takes the word of a dialler that this node has not proved who it is.
     fn refused_by_dialler(&mut self, link: LinkId, refusal: &Refusal) {
-        let error =
-            LinkError::new(refusal.error_kind(), format!("it refuses this node: {refusal}"));
+        let error = refusal.error(refusal.to_string()).context("it refuses this node");
         let caller = self.links.get(&link).and_then(|link| link.caller.as_deref());
         self.reporter().refused_by_dialler(caller.unwrap_or_default(), &error);
         self.lost_link(link, error);
@@ -216,10 +215,10 @@ impl Driver {
         if let Some(handle) = self.links.remove(&link) {
             drop(handle.close());
         }
-        self.ending = error.kind();
+        self.ending = Some(error.clone());
         self.machine.handle_link_error(now(), link, error);
         self.carry_out();
-        self.ending = LinkErrorKind::Closed;
+        self.ending = None;
         if self.peer.outbox.is_settled() {
             self.machine.handle_settled();
         }
@@ -491,7 +490,9 @@ impl Driver {
         let reason = if has_told_all { Reason::PeerStopped } else { Reason::LinkLost };
         self.peer.end_asks(reason);
         self.core.losses.restart_large_message(&self.peer);
-        self.reporter().down(LinkError::new(self.ending, why));
+        let error =
+            self.ending.clone().unwrap_or_else(|| LinkError::new(LinkErrorKind::Closed, &why));
+        self.reporter().down(error.with_message(why));
     }
 
     /// Removes the peer's uid from those of live nodes, as it is no longer up.

@@ -210,7 +210,7 @@ fn violation(context: &LinkContext, fault: FrameFault) -> LinkError {
     let peer = &context.peer.address;
     if context.peer.gate().active != Some(context.link) {
         tracing::debug!(%peer, %fault, "no handshake");
-    } else if let Some(held_back) = context.core.log.admit_once(&format!("violation {peer}")) {
+    } else if let Some(held_back) = context.core.log.admit_once(format!("violation {peer}")) {
         tracing::warn!(%peer, %fault, held_back, "protocol violation");
     }
     LinkError::from(fault).context("protocol violation")

@@ -1,6 +1,5 @@
 //! Refusing a dialler: what it is told, and under which name it is reported here.
 
-use std::fmt::Display;
 use std::net::IpAddr;
 
 use tokio::io::AsyncWriteExt;
@@ -8,15 +7,16 @@ use tokio::io::AsyncWriteExt;
 use super::hello::HelloError;
 use crate::address::{Address, UniqueAddress};
 use crate::association::control::{ASKING, ControlPdu, Hello, Refusal};
-use crate::event::{CALLED_FROM, NodeEvent};
+use crate::diagnostic::Code;
 use crate::frame;
 use crate::node::core::Core;
+use crate::node::diagnostics::{Caller, HandshakeFailure};
 use crate::node::link::dial::places;
 use crate::node::link::doubt::Doubt;
-use crate::node::observers::{Counters, NOBODY_ANSWERS, OF_CLIENT, OF_POSER, log_own_fault};
+use crate::node::observers::log_own_fault;
 use crate::node::peer::Peer;
 use crate::node::peer::input::LinkWriter;
-use crate::transport::LinkErrorKind;
+use crate::transport::{LinkError, LinkErrorKind};
 
 /// Refuses a handshake: tells the dialler why, and reports it as an event here.
 pub(super) async fn refuse(
@@ -36,18 +36,18 @@ pub(super) async fn refuse(
         return tell_refusal(core, writer, refusal).await;
     }
     let host = host_of(remote);
+    let mut failure = failure_of(core, hello, host, refusal.error(refusal.to_string()));
     if refusal.is_about_proof() && is_posing(core, &hello.from, host).await {
-        // It has proved nothing, so that says nothing of the node whose address it names.
-        let why = match refusal {
-            Refusal::Certificate { .. } => refusal.to_string(),
-            _ => format!("{refusal}; it calls itself {}", hello.from.address()),
-        };
-        report(core, hello, &refusal, format!("{host}: {why}{OF_POSER}"));
-    } else {
-        let why = with_caller(core, hello, host, &refusal);
-        // Where its address has a name, nobody knows whether that leads there.
-        tracing::warn_span!("dialled", from = host).in_scope(|| report(core, hello, &refusal, why));
+        // The peer is not authenticated, so the failure says nothing about the node that it names.
+        failure.caller = Caller::Anonymous(host.to_owned());
+        if failure.error.detail().is_none() {
+            let claim = format!("it calls itself {}", hello.from.address());
+            failure.error = LinkError::new(refusal.error_kind(), format!("{refusal}; {claim}"))
+                .with_summary(refusal.to_string(), Some(claim));
+        }
     }
+    // If the peer's address has a host name, only the span shows where the connection came from.
+    tracing::warn_span!("dialled", from = host).in_scope(|| report(core, &refusal, failure));
     tell_refusal(core, writer, refusal).await;
 }
 
@@ -58,14 +58,10 @@ pub(super) async fn refuse_doubted(
     from: (&Hello, &str),
     doubt: Doubt,
 ) {
-    let heard = match doubt {
-        Doubt::AnotherAnswers => ANOTHER_ANSWERS,
-        Doubt::NobodyAnswers => NOBODY_ANSWERS,
-        Doubt::Uid | Doubt::Taken => {
-            return refuse(core, writer, from, doubt.refusal()).await;
-        }
-    };
-    note_copied_address(core, from.0, from.1, heard);
+    if matches!(doubt, Doubt::Uid | Doubt::Taken) {
+        return refuse(core, writer, from, doubt.refusal()).await;
+    }
+    note_copied_address(core, from.0, from.1, &doubt);
     tell_refusal(core, writer, doubt.refusal()).await;
 }
 
@@ -84,76 +80,70 @@ pub(super) async fn tell_refusal(core: &Core, writer: &mut LinkWriter, refusal: 
     }
 }
 
-pub(super) fn report(core: &Core, hello: &Hello, refusal: &Refusal, why: String) {
-    Counters::add(&core.observers.counters.handshakes_refused, 1);
-    let event = NodeEvent::HandshakeRefused {
-        peer: Some(hello.from.address().clone()),
-        uid: Some(hello.from.uid()),
-        why,
-    };
-    core.observers.report(event, refusal.is_about_proof() || *refusal == Refusal::TooManyPeers);
-}
-
-/// Adds to a reason from which host the dialler has called, unless its address is known here.
-pub(super) fn with_caller(core: &Core, hello: &Hello, host: &str, why: &dyn Display) -> String {
-    match hello.from.address() {
-        // The address of a client is another one each time.
-        client if client.is_nowhere() => format!("{host}: {why}{OF_CLIENT}"),
-        // So may that of a stranger be.
-        node if core.peers.get(node).is_none() => format!("{why}{CALLED_FROM}{host}"),
-        _ => why.to_string(),
+pub(super) fn report(core: &Core, refusal: &Refusal, failure: HandshakeFailure) {
+    if refusal.is_about_proof() || *refusal == Refusal::TooManyPeers {
+        core.observers.handshake_alarm(failure);
+    } else {
+        core.observers.handshake_notice(failure);
     }
 }
 
-/// Counts and reports a link that has brought no Hello.
-pub(super) fn note_unheard(core: &Core, remote: &str, error: &HelloError) {
-    Counters::add(&core.observers.counters.handshakes_refused, 1);
-    if let Some(protocol) = error.other_protocol() {
-        alarm(core, remote, &protocol);
-    } else if error.is_about_the_peer() {
-        alarm(core, remote, error);
-    } else if let Some(held_back) = admit_line(core, remote, error) {
-        let why = error.to_string();
+/// Returns the failure for a peer that has connected from `host` and has sent its address.
+pub(super) fn failure_of(
+    core: &Core,
+    hello: &Hello,
+    host: &str,
+    error: LinkError,
+) -> HandshakeFailure {
+    let caller = match hello.from.address() {
+        client if client.is_nowhere() => Caller::Client(host.to_owned()),
+        node if core.peers.get(node).is_none() => Caller::Stranger(host.to_owned()),
+        _ => Caller::Known,
+    };
+    let failure = HandshakeFailure::of_peer(hello.from.address(), Some(hello.from.uid()), error);
+    HandshakeFailure { caller, ..failure }
+}
+
+/// Reports a connection that has failed before the peer has sent its address.
+pub(super) fn note_unheard(core: &Core, remote: &str, error: HelloError) {
+    let host = host_of(remote);
+    let is_alarm = error.is_about_the_peer();
+    let protocol = error.other_protocol();
+    let mut error = LinkError::from(error);
+    if let Some(protocol) = protocol {
+        error = LinkError::new(error.kind(), protocol);
+    }
+    if is_alarm {
+        return core.observers.handshake_alarm(HandshakeFailure::of_host(host, error));
+    }
+    if let Some(held_back) = core.log.admit_once((host, error.summary())) {
+        let why = error.message();
         tracing::warn!(remote, why, held_back, "a link ended before the other side said who it is");
     }
+    core.observers.publish_handshake(HandshakeFailure::of_host(host, error));
 }
 
-/// Lets a line about a link that broke through, once a minute for each host and reason. It is an
-/// event too, since it is counted.
-fn admit_line(core: &Core, remote: &str, error: &HelloError) -> Option<Option<u64>> {
-    let why = format!("{}: {error}", host_of(remote));
-    let event = NodeEvent::HandshakeRefused { peer: None, uid: None, why };
-    if core.observers.repeats(&event, false) {
-        return None;
-    }
-    core.observers.publish_event(event);
-    core.log.admit()
-}
-
-/// Warns of a peer that is let in only because the secret is optional, once a minute for each host.
+/// Warns of a peer that is admitted only because the secret is optional, once a minute per host.
 pub(super) fn note_other_secret(core: &Core, hello: &Hello, remote: &str) {
-    let (from, said) = (host_of(remote), "the peer has another shared secret");
-    let why = format!("{from}: {said}");
-    let event = NodeEvent::HandshakeRefused { peer: None, uid: None, why };
-    let line = (!core.observers.repeats(&event, false)).then(|| core.log.admit());
-    if let Some(held_back) = line.flatten() {
-        tracing::warn!(peer = %hello.from, from, held_back, "{said}");
+    let (code, from) = (Code::AuthSecretMismatch, host_of(remote));
+    if let Some(held_back) = core.log.admit_once((code, from)) {
+        tracing::warn!(%code, peer = %hello.from, from, held_back, "the peer has another shared secret");
     }
 }
 
-/// Reports a node that is not at its address, unless it is this one, which looks there.
-pub(super) fn note_copied_address(core: &Core, hello: &Hello, remote: &str, heard: &str) {
+/// Reports a peer that is not at its advertised address, unless the peer is this node itself.
+pub(super) fn note_copied_address(core: &Core, hello: &Hello, remote: &str, doubt: &Doubt) {
     if hello.from != core.local() {
-        Counters::add(&core.observers.counters.handshakes_refused, 1);
-        let at = hello.from.address().endpoint();
-        alarm(core, remote, &format_args!("it advertises {at}, {heard}"));
+        let claimed = hello.from.address();
+        let is_silent = matches!(doubt, Doubt::NobodyAnswers);
+        let heard =
+            if is_silent { "and does not answer there" } else { "where another node answers" };
+        let message = format!("it advertises {}, {heard}", claimed.endpoint());
+        let error = LinkError::new(LinkErrorKind::Refused, message);
+        let failure = HandshakeFailure::of_host(host_of(remote), error);
+        let disputed = is_silent.then(|| claimed.clone());
+        core.observers.handshake_alarm(HandshakeFailure { disputed, ..failure });
     }
-}
-
-/// Reports a dialler of which only the place is known.
-fn alarm(core: &Core, remote: &str, why: &dyn Display) {
-    let why = format!("{}: {why}", host_of(remote));
-    core.observers.alarm(NodeEvent::HandshakeRefused { peer: None, uid: None, why });
 }
 
 /// Leaves the port out, or the number of a process at a Unix socket, so that a dialler who tries
@@ -190,8 +180,6 @@ fn is_elsewhere(address: &Address, host: &str) -> bool {
     let both = ip(address.host()).zip(ip(host));
     both.is_some_and(|(one, other)| one != other && !(one.is_loopback() && other.is_loopback()))
 }
-
-pub(super) const ANOTHER_ANSWERS: &str = "where another node answers";
 
 #[cfg(test)]
 mod tests {

@@ -5,12 +5,12 @@ use std::time::Duration;
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::association::AssociationState;
 use crate::association::control::Refusal;
-use crate::association::handshake::STAYS_OUT;
+use crate::association::handshake::quarantined_peer;
 use crate::event::{NodeEvent, Reason};
 use crate::node::clock::now;
 use crate::node::core::Core;
+use crate::node::diagnostics::{Caller, HandshakeFailure};
 use crate::node::link::LinkHandle;
-use crate::node::observers::{Counters, OF_CLIENT};
 use crate::node::peer::Peer;
 use crate::node::peer::input::DialError;
 use crate::transport::{LinkError, LinkErrorKind, Privacy};
@@ -139,19 +139,19 @@ impl Reporter<'_> {
 
     /// Reports that a peer which has dialled from `host` refuses this node.
     pub(super) fn refused_by_dialler(&self, host: &str, error: &LinkError) {
+        self.failed(error);
+        let mut failure = HandshakeFailure::of_peer(&self.peer.address, None, error.clone());
         if self.peer.address.is_nowhere() {
-            let message = format!("{host}: {error}{OF_CLIENT}");
-            self.handshake_failed(&LinkError::new(error.kind(), message));
-        } else {
-            self.handshake_failed(error);
+            failure.caller = Caller::Client(host.to_owned());
         }
+        self.core.observers.handshake_alarm(failure);
     }
 
     /// Reports a failed handshake: the two sides use different protocols, or one side has rejected
     /// the other side's certificate.
     fn handshake_failed(&self, error: &LinkError) {
         self.failed(error);
-        self.core.observers.refused(&self.peer.address, None, error.to_string());
+        self.core.observers.refused(&self.peer.address, None, error.clone());
     }
 
     /// Reports a link that has ended before its activation. The first interrupted TLS handshake
@@ -175,7 +175,7 @@ impl Reporter<'_> {
     pub(super) fn refused_here(&self, uid: Uid, why: &Refusal) {
         if *why == Refusal::Quarantined {
             // However the last dial has failed, the network is whole again.
-            self.peer.view().last_error = Some(LinkError::new(LinkErrorKind::Refused, STAYS_OUT));
+            self.peer.view().last_error = Some(quarantined_peer());
         }
         self.refusal(Some(uid), why, why.to_string());
     }
@@ -207,11 +207,12 @@ impl Reporter<'_> {
     }
 
     fn refusal(&self, uid: Option<Uid>, refusal: &Refusal, why: String) {
-        let observers = &self.core.observers;
-        Counters::add(&observers.counters.handshakes_refused, 1);
-        let peer = Some(self.peer.address.clone());
-        let event = NodeEvent::HandshakeRefused { peer, uid, why };
-        observers.report(event, refusal.is_about_proof());
+        let failure = HandshakeFailure::of_peer(&self.peer.address, uid, refusal.error(why));
+        if refusal.is_about_proof() {
+            self.core.observers.handshake_alarm(failure);
+        } else {
+            self.core.observers.handshake_notice(failure);
+        }
     }
 
     /// Returns who has answered in place of the peer, if its refusal tells.

@@ -11,10 +11,9 @@ use super::proof::{answer, write};
 use super::refuse::tell_refusal;
 use crate::address::Address;
 use crate::association::control::{ControlPdu, Refusal};
-use crate::event::NodeEvent;
 use crate::frame::{ClusterFrame, FrameFault};
 use crate::node::core::Core;
-use crate::node::observers::Counters;
+use crate::node::diagnostics::HandshakeFailure;
 use crate::node::peer::input::check_names;
 use crate::secret::ProofPdu;
 use crate::transport::{Link, LinkError};
@@ -37,14 +36,8 @@ impl Core {
         let trial = async {
             let link = dial(self, at, limit).await?;
             self.try_over(link, at).await.inspect_err(|error| {
-                // No alarm, nor does it stand for a later one: it is over with the answer.
-                Counters::add(&self.observers.counters.handshakes_refused, 1);
-                let peer = Some(at.clone());
-                let event = NodeEvent::HandshakeRefused { peer, uid: None, why: error.to_string() };
-                if let Some(held_back) = self.log.admit() {
-                    tracing::info!(held_back, "{event}");
-                }
-                self.observers.publish_event(event);
+                // The caller gets the error, so there is no lasting problem to report.
+                self.observers.handshake_notice(HandshakeFailure::of_peer(at, None, error.clone()));
             })
         };
         timeout(limit, trial).await.unwrap_or_else(|_| Err(self.no_answer()))

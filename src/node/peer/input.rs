@@ -10,6 +10,7 @@ use crate::address::{Address, Uid, UniqueAddress};
 use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Hello, Identity, Refusal};
 use crate::association::quarantine::FenceCause;
+use crate::diagnostic::Code;
 use crate::node::peer::Peer;
 use crate::node::seats::Seat;
 use crate::transport::{Link, LinkError, LinkErrorKind, PeerNames, TransportError, how_to_add};
@@ -115,6 +116,9 @@ impl From<DialError> for LinkError {
         match error {
             DialError::Transport(error) => error.into(),
             DialError::Late { .. } => Self::new(LinkErrorKind::Timeout, error.to_string()),
+            DialError::UnknownScheme(_) => {
+                Self::new(LinkErrorKind::Other, error.to_string()).with_code(Code::LinkNoTransport)
+            }
             _ => Self::new(LinkErrorKind::Other, error.to_string()),
         }
     }

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use super::homes::Homes;
 use crate::address::UniqueAddress;
+use crate::diagnostic::Code;
 use crate::membership::explain::list;
 use crate::node::clock::now;
 
@@ -48,6 +49,7 @@ impl FailoverLog {
         if shards > 0 {
             let hosts = list(&Vec::from_iter(hosts));
             tracing::warn!(
+                code = %Code::EntityShardsUnreachable,
                 kind,
                 shards,
                 hosts,

@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
+use super::diagnostics::report;
 use super::kind::{Hosting, Kind};
 use super::run::{Queues, Runs, Stage};
 use super::service::SERVICE_PATH;
 use super::watching;
 use crate::address::UniqueAddress;
 use crate::codec::Bytes;
+use crate::diagnostic::Code;
 use crate::entity::HostStep;
 use crate::entity::pdu::{Body, Cargo, EntityAnswer, EntityPdu, Shards};
 use crate::event::Reason;
@@ -224,8 +226,8 @@ impl Kind {
                     true
                 }
                 Some(Err(error)) => {
-                    let why = format!("a shard stays here: a state cannot go to {to}: {error}");
-                    self.trouble.note(&core, &self.name, &why);
+                    let why = format!("a state cannot go to {to}: {error}");
+                    report(&core, &self.name, Code::EntityStateFailed, "a shard stays here", why);
                     self.act(&core, |host, now, steps| host.cannot_go(now, &[*shard], steps));
                     false
                 }

@@ -10,6 +10,7 @@ use super::reference::{EntityRef, check_key};
 use super::run::{Room, Running, Wrap};
 use super::service::Kinds;
 use super::shard_of;
+use crate::compat::phrase::NO_ENTITY_KEY;
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
 use crate::membership::Phase;
@@ -30,7 +31,8 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Mailbox<M> for Inb
     fn try_deliver(&self, delivery: Delivery<M>) -> Result<(), Refused<M>> {
         let Delivery { message, mut envelope, .. } = delivery;
         let Some(key) = envelope.key.clone() else {
-            refuse(envelope, Reason::NotAccepted, NAMELESS);
+            let why = format!("this is a kind of entities, and the message {NO_ENTITY_KEY}");
+            refuse(envelope, Reason::NotAccepted, &why);
             return Ok(());
         };
         // It would begin here, and not be reached once it has moved.
@@ -143,8 +145,6 @@ fn refuse(mut envelope: Envelope, reason: Reason, why: &str) {
     }
 }
 
-const NAMELESS: &str =
-    "this is a kind of entities, and the message does not say for which key it is";
 /// The time before a message is passed on once more.
 const PAUSE: Duration = Duration::from_millis(50);
 /// What a task takes that waits with a message, roughly.

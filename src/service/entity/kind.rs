@@ -17,12 +17,13 @@ use tokio_util::sync::DropGuard;
 use self::readiness::Readiness;
 #[cfg(feature = "store")]
 pub(super) use self::readiness::Tenure;
+use super::diagnostics::report;
 use super::homes::{Database, Fact, FormerHighest, Home, Homes, OwnFile, Said};
-use super::remarks::Trouble;
 use super::run::Runs;
 use super::shard_of;
 use crate::address::{Address, UniqueAddress};
 use crate::codec::Bytes;
+use crate::diagnostic::Code;
 use crate::entity::pdu::{Cargo, EntityAnswer, Order};
 use crate::entity::{Host, HostStep, Offer, View};
 use crate::event::Reason;
@@ -53,7 +54,6 @@ pub(super) struct Kind {
     pub(super) is_wanted: AtomicBool,
     /// Where this node has said that they run, if not everywhere.
     pub(super) among: Mutex<String>,
-    pub(super) trouble: Arc<Trouble>,
     /// Whether they have run with the file of this node, also in an earlier process.
     pub(super) has_used_file: AtomicBool,
     /// The members whose answers the coordinator waits for, if it runs here.
@@ -146,7 +146,6 @@ impl Kind {
             changes: watch::Sender::default(),
             is_wanted: AtomicBool::new(false),
             among: Mutex::default(),
-            trouble: Arc::default(),
             has_used_file: AtomicBool::new(false),
             missing: Mutex::default(),
             store_checks: Arc::new(Semaphore::new(MAX_STORE_CHECKS)),
@@ -402,7 +401,7 @@ impl Kind {
         let states = hosting.arriving.remove(&which)?.states;
         let read = running.unpack(from.address(), states);
         if let Err(error) = &read {
-            self.trouble.note(core, &self.name, &format!("states cannot move here: {error}"));
+            report(core, &self.name, Code::EntityStateFailed, "states cannot move here", error);
         }
         let sender = read.is_ok().then_some(from);
         let shards = &cargo.shards;

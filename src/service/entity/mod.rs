@@ -10,6 +10,7 @@
 //! one, and how a shard goes from one to the other; here is what carries that out, and what runs.
 
 mod coordinate;
+mod diagnostics;
 mod failover_log;
 #[cfg(feature = "admin")]
 pub(crate) mod figures;
@@ -28,7 +29,6 @@ mod older;
 mod pulse;
 mod recipe;
 mod reference;
-mod remarks;
 mod run;
 mod service;
 #[cfg(feature = "store")]
@@ -460,8 +460,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         let (keep, store, idle) = (None, (0, false), self.idle);
         let recipe = (self.recipe, keep, self.shards);
         let shared = (&core, Arc::clone(&kinds.pulse), Arc::clone(&kinds.waiting));
-        let running =
-            Running::new(shared, (name, whole, Arc::clone(&kind.trouble)), recipe, (bounds, idle));
+        let running = Running::new(shared, (name, whole), recipe, (bounds, idle));
         #[cfg(feature = "store")]
         if self.is_remembered {
             running.remember();

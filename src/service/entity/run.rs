@@ -43,7 +43,6 @@ use super::idle::Idle;
 use super::keep::Keep;
 use super::pulse::Pulse;
 use super::recipe::Recipe;
-use super::remarks::Trouble;
 use super::watch::Watchers;
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
@@ -73,9 +72,6 @@ pub(super) struct Running<T, A> {
     /// Shards for which the store knows a later epoch, with that epoch.
     overtaken: Mutex<Vec<(u16, u64)>>,
     pulse: Arc<Pulse>,
-    trouble: Arc<Trouble>,
-    /// Throttles the log of failed commits. `explain` reports the store's own status instead.
-    unkept: Trouble,
     bounds: Bounds,
     /// One slot for each shard of the kind, empty unless this node owns the shard.
     shards: Box<[Place<T, A>]>,
@@ -126,7 +122,7 @@ pub(super) enum Room {
 impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
     pub(super) fn new(
         (core, pulse, waiting): (&Arc<Core>, Arc<Pulse>, Arc<AtomicUsize>),
-        (kind, path, trouble): (Arc<str>, ActorPath, Arc<Trouble>),
+        (kind, path): (Arc<str>, ActorPath),
         (recipe, keep, of): (Recipe<A>, Option<Keep>, u16),
         (bounds, idle): (Bounds, Idle),
     ) -> Arc<Self> {
@@ -143,8 +139,6 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
             remembered: OnceLock::new(),
             overtaken: Mutex::default(),
             pulse,
-            trouble,
-            unkept: Trouble::default(),
             bounds,
             shards: (0..of).map(|_| Mutex::new(None)).collect(),
             instances: AtomicU64::new(0),

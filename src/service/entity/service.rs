@@ -18,6 +18,7 @@ use super::pulse::{Pulse, UNSURE, is_member};
 use super::watching;
 use crate::address::{Address, UniqueAddress};
 use crate::codec::{Bincode, RemoteMessage};
+use crate::diagnostic::{Code, Diagnostic};
 use crate::entity::pdu::{Body, EntityAnswer, EntityPdu};
 use crate::entity::{Duty, Standing, View};
 use crate::membership::{Member, MemberStatus, Phase};
@@ -100,8 +101,10 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
             listener.upgrade().into_iter().for_each(|kinds| kinds.said.notify_one());
         }
     });
-    let remarks = Arc::downgrade(&kinds);
-    cluster.remark(move || remarks.upgrade().map(|kinds| kinds.remarks()).unwrap_or_default());
+    let weak = Arc::downgrade(&kinds);
+    cluster.add_diagnostics(move || {
+        weak.upgrade().map(|kinds| kinds.diagnostics()).unwrap_or_default()
+    });
     door::handing_over(core, &kinds, |kinds: Arc<Kinds>, time| async move {
         kinds.leave(time).await;
     });
@@ -146,17 +149,17 @@ impl Kinds {
         kind.view(&members)
     }
 
-    /// Says what is not as it should be, one line for each cause and kind.
-    fn remarks(&self) -> Vec<String> {
+    /// Returns the problems of all kinds.
+    fn diagnostics(&self) -> Vec<Diagnostic> {
         let Some(core) = self.core.upgrade() else { return Vec::new() };
         let members = Arc::clone(&self.members.read());
-        let mut lines = Vec::new();
+        let mut all = Vec::new();
         for kind in self.all() {
-            let why = kind.why_homeless(&core, &self.cluster, &members);
-            let remarks = kind.of_hosts(&core).into_iter().chain(kind.of_shards(why));
-            lines.extend(remarks.map(|remark| format!("entities `{}`: {remark}", kind.name)));
+            let obstacle = kind.assignment_obstacle(&core, &self.cluster, &members);
+            all.extend(kind.host_problems(&core));
+            all.extend(kind.shard_problems(obstacle));
         }
-        lines
+        all
     }
 
     /// Takes what another node says, or this one to itself.
@@ -253,7 +256,7 @@ impl Kinds {
             return self.pulse.beat();
         }
         if self.pulse.doubts_anew() {
-            tracing::warn!("this node has stood still: its entities wait until it is known again");
+            tracing::warn!(code = %Code::NodePaused, "this node has stood still: its entities wait until it is known again");
         }
         // Those that are cut off with it would vouch for it.
         if is_missed || self.is_asking.swap(true, Ordering::AcqRel) {

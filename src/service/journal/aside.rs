@@ -10,6 +10,8 @@ use super::outflows::Outflows;
 use super::records::Formats;
 use super::{Journal, JournalError};
 use crate::codec::RemoteMessage;
+#[cfg(feature = "admin")]
+use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::format;
 #[cfg(feature = "admin")]
 use crate::node::core::Core;
@@ -140,7 +142,7 @@ impl Shelf {
 
     /// Says that something was set aside, and how much: in the same words on all nodes that share
     /// the store.
-    pub(crate) async fn problem(&self, core: &Core) -> Option<String> {
+    pub(crate) async fn problem(&self, core: &Core) -> Option<Diagnostic> {
         let Self { store, journal, follower } = self.clone();
         let count = move || store.tables().count_aside(&journal, &follower, AT_A_TIME.0);
         // A store that cannot be read has a line of its own.
@@ -151,12 +153,14 @@ impl Shelf {
             _ if count == AT_A_TIME.0 => "or more records",
             _ => "records",
         };
-        let failed = format!("{follower} has failed with records of the journal `{journal}`");
-        let see = "which are set aside: see `tellwire set-aside`";
-        Some(match store.tables().shared() {
-            Some(_) => format!("{failed}, {see} ({count} {records}; ask {node})"),
-            None => format!("{failed} of {node}, {see}, asked of that node ({count} {records})"),
-        })
+        let mut message = format!("{follower} has failed with records, which are set aside");
+        // All nodes that share a store report the same problem.
+        if store.tables().shared().is_none() {
+            message += &format!(" on {node}");
+        }
+        let detail = format!("{count} {records}; see `tellwire set-aside` on {node}");
+        let subject = Subject::journal(journal);
+        Some(Diagnostic::new(Code::JournalRecordsParked, subject, message).with_detail(detail))
     }
 
     /// Has the follower get what was set aside for it, or one record of that; returns how many.

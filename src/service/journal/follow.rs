@@ -29,6 +29,7 @@ use super::retry::{Crashes, Verdict};
 use super::share::Shared;
 use super::source::{Feed, Source};
 use crate::address::UniqueAddress;
+use crate::backoff::Backoff;
 use crate::event::Reason;
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
@@ -100,7 +101,7 @@ struct Single {
     crashes: (u64, Crashes),
     /// The last [beginning](Source::begun) after which it has got records.
     begun: Option<u64>,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl Follow {
@@ -140,7 +141,7 @@ impl Follow {
             doubts: 0,
             lack: None,
             begun: None,
-            pause: SHORTEST_PAUSE,
+            backoff: BACKOFF,
         };
         Source::feed(core, (store, journal), follower, single)
     }
@@ -369,7 +370,7 @@ impl Single {
         let Handled { through, trouble, took } = answer;
         if records.iter().any(|record| record.number == through) {
             source.confirm(through);
-            self.pause = SHORTEST_PAUSE;
+            self.backoff.reset();
         }
         match (trouble, records.iter().find(|record| record.number > through)) {
             (None, None) => {
@@ -435,7 +436,7 @@ impl Single {
         }
         match source.on_failure(self.actor.path(), record, trouble, &mut self.failed.1).await {
             Verdict::Parked => {
-                self.pause = SHORTEST_PAUSE;
+                self.backoff.reset();
                 source.confirm(record.number);
                 // Otherwise the parked record would be delivered again after a crash.
                 source.save();
@@ -452,8 +453,7 @@ impl Single {
         if source.core.directory.is_closing() {
             return;
         }
-        sleep(self.pause).await;
-        self.pause = (2 * self.pause).min(LONGEST_PAUSE);
+        sleep(self.backoff.next_delay()).await;
     }
 }
 
@@ -540,6 +540,8 @@ const ASK_AGAIN: Duration = Duration::from_secs(5);
 pub(super) const SLOW: Duration = Duration::from_secs(10);
 /// The time between two looks whether the node that has a batch is still there.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The delays between the attempts to deliver a record.
+pub(super) const BACKOFF: Backoff = Backoff::new(SHORTEST_PAUSE, LONGEST_PAUSE);
 /// The pause after a failure, which is doubled after each further one.
 pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(10);

@@ -64,8 +64,8 @@ use crate::node::core::Core;
 use crate::node::door::ServicePlan;
 use crate::node::{Node, NodeBuilder, Peers, RemoteRef};
 use crate::service::group::Group;
-use crate::store::{self, OpenJournal, Outcome, Step};
 pub use crate::store::{Keep, Store, StoreError};
+use crate::store::{OpenJournal, Outcome, Step};
 #[cfg(feature = "entities")]
 pub(crate) use crate::store::{Version, slot_of};
 
@@ -407,7 +407,7 @@ fn other_type<M: RemoteMessage>(journal: &str) -> JournalError {
 
 /// Says which actors of a node have had a record of a journal for long, while others wait.
 #[cfg(feature = "admin")]
-pub(crate) fn slow_actors(core: &Core) -> Vec<String> {
+pub(crate) fn slow_actors(core: &Core) -> Vec<crate::diagnostic::Diagnostic> {
     let followed: Option<Arc<Followed>> = core.slots.get();
     followed.map_or_else(Vec::new, |followed| followed.slow(core))
 }

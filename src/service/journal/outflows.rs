@@ -9,10 +9,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::store::{Store, WeakStore};
+use crate::diagnostic::{Code, Diagnostic, Subject};
+use crate::logging::Condition;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::path::ActorPath;
+use crate::store::{Store, WeakStore};
 
 /// All that the journals of a node pass on.
 #[derive(Default)]
@@ -45,10 +47,7 @@ pub(crate) struct Outflow {
 /// A member of a group that fails with all records.
 struct Failing {
     member: ActorPath,
-    #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the operator"))]
-    why: String,
-    latest: Instant,
-    logged: Instant,
+    condition: Condition,
 }
 
 /// How records are passed on.
@@ -62,13 +61,27 @@ pub(crate) enum Passing {
 /// What keeps a receiver from the next records.
 #[derive(Debug)]
 struct Obstacle {
-    /// The record that it does not get past; 0 if it is none.
+    /// The record that the receiver is stalled at, or 0.
     number: u64,
+    kind: ObstacleKind,
     why: String,
     since: Instant,
     #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the operator"))]
     latest: Instant,
-    logged: Option<Instant>,
+    /// Set once the obstacle has lasted long enough to be logged.
+    condition: Option<Condition>,
+}
+
+/// Distinguishes the obstacles that can end without the receiver handling a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ObstacleKind {
+    /// The group has no member.
+    NoMember,
+    /// This node has not joined a cluster, so it knows no member of the group.
+    NotJoined,
+    /// The receiver's node is silent.
+    SilentNode,
+    Other,
 }
 
 impl Outflows {
@@ -124,7 +137,7 @@ impl Outflows {
         Err(format!("it has no journal `{journal}`{others}{}", listed(opened)))
     }
 
-    pub(super) fn open_stores(&self) -> Vec<Store> {
+    pub(crate) fn open_stores(&self) -> Vec<Store> {
         self.stores.lock().iter().filter_map(WeakStore::upgrade).collect()
     }
 
@@ -216,56 +229,71 @@ impl Outflow {
         self.store.upgrade()
     }
 
-    /// Says what is wrong, if that lasts.
+    /// Returns whether this outflow reads from `store`.
     #[cfg(feature = "admin")]
-    pub(crate) fn problem(&self) -> Option<String> {
-        let (obstacle, now) = (self.obstacle.lock(), now());
-        let lasts = |it: &&Obstacle| now >= it.since + LASTING && now < it.latest + FORGOTTEN;
-        let Obstacle { number, why, .. } = obstacle.as_ref().filter(lasts)?;
-        let (journal, to) = (&self.journal, &self.to);
-        let waiting = match self.waiting() {
-            1 => "1 record waits".to_owned(),
-            waiting => format!("{waiting} records wait"),
-        };
-        Some(match self.by {
-            Passing::Sync => format!("the last sync of the journal `{journal}`: {why} ({waiting})"),
-            _ => not_past(to, (*number, journal), why, &waiting),
-        })
+    pub(crate) fn is_of(&self, store: &Store) -> bool {
+        self.store().is_some_and(|own| own.is(store))
     }
 
-    /// Says which members of a group have lately failed with all records.
+    /// Returns the lasting problems of the receiver. `store_errors` are reported separately.
     #[cfg(feature = "admin")]
-    pub(crate) fn failing_members(&self) -> Vec<String> {
-        let (failing, journal, to) = (self.failing.lock(), &self.journal, &self.to);
-        let line = |Failing { member, why, .. }: &Failing| {
-            format!(
-                "{member} of {to} fails with all records of the journal `{journal}`, and others \
-                 handle them: {why}"
-            )
-        };
-        failing.iter().filter(|it| now() < it.latest + LATELY).map(line).collect()
+    pub(crate) fn diagnostics(&self, store_errors: &[String]) -> Vec<Diagnostic> {
+        let now = now();
+        let obstacle = self.obstacle.lock();
+        let lasting = obstacle.iter().filter(|obstacle| {
+            now >= obstacle.since + LASTING
+                && now < obstacle.latest + FORGOTTEN
+                && !store_errors.contains(&obstacle.why)
+        });
+        let mut all = Vec::from_iter(lasting.map(|last| self.diagnostic(last.number, &last.why)));
+        let failing = self.failing.lock();
+        let failing = failing.iter().filter(|member| member.is_recent());
+        all.extend(failing.map(|member| member.condition.diagnostic().clone()));
+        all
     }
 
-    /// Notes a member that fails with all records. Returns whether it was not logged for a while.
-    pub(super) fn note_failing(&self, member: &ActorPath, why: &str) -> bool {
-        let (mut failing, now) = (self.failing.lock(), now());
-        let logged = failing.iter().find(|it| it.member == *member).map(|it| it.logged);
-        let recent = logged.filter(|at| now < *at + LOG_EVERY);
-        failing.retain(|it| it.member != *member);
-        if failing.len() >= MOST_FAILING {
-            return false;
+    fn diagnostic(&self, number: u64, why: &str) -> Diagnostic {
+        let problem = if self.by == Passing::Sync {
+            let message = format!("the last sync with {} has failed", self.to);
+            Diagnostic::new(Code::JournalSyncFailed, Subject::journal(&self.journal), message)
+                .with_detail(why)
+        } else {
+            stalled(&self.journal, &self.to, number, why)
+        };
+        match self.waiting() {
+            1 => problem.with_detail("1 record waits"),
+            waiting => problem.with_detail(format_args!("{waiting} records wait")),
         }
-        let (member, why, logged) = (member.clone(), why.to_owned(), recent.unwrap_or(now));
-        failing.push(Failing { member, why, latest: now, logged });
-        recent.is_none()
     }
 
-    /// Forgets that members fail with all records, but for some that have done so lately.
+    /// Records that a member of the group fails with all records.
+    pub(super) fn note_failing(&self, core: &Core, member: &ActorPath, why: &str) {
+        let message =
+            format!("{member} of {} fails with all records, and others handle them", self.to);
+        let subject = Subject::journal(&self.journal);
+        let problem =
+            Diagnostic::new(Code::JournalMemberFailing, subject, message).with_detail(why);
+        let mut failing = self.failing.lock();
+        if let Some(known) = failing.iter_mut().find(|known| known.member == *member) {
+            known.condition.repeat(problem, &core.log);
+        } else if failing.len() < MOST_FAILING {
+            let condition = Condition::start(problem, &core.log);
+            failing.push(Failing { member: member.clone(), condition });
+        }
+    }
+
+    /// Forgets the failing members, except those that `is_kept` selects and that failed recently.
     pub(super) fn keep_failing(&self, is_kept: impl Fn(&ActorPath) -> bool) {
-        self.failing.lock().retain(|it| is_kept(&it.member) && now() < it.latest + LATELY);
+        self.failing.lock().retain(|failing| {
+            let stays = is_kept(&failing.member) && failing.is_recent();
+            if !stays {
+                failing.condition.log_end();
+            }
+            stays
+        });
     }
 
-    /// Returns whether that is said of any.
+    /// Returns whether any member is recorded as failing.
     pub(super) fn has_failing(&self) -> bool {
         !self.failing.lock().is_empty()
     }
@@ -275,55 +303,45 @@ impl Outflow {
         self.obstacle.lock().as_ref().map(|it| format!("record {}: {}", it.number, it.why))
     }
 
-    /// Notes what is in the way of a record. Returns whether that lasts for so long, and was not
-    /// logged for a while.
-    pub(super) fn note(&self, number: u64, why: &str, lasting: Duration) -> bool {
-        let (mut obstacle, now) = (self.obstacle.lock(), now());
-        let before = obstacle.take();
-        let since = before.as_ref().map_or(now, |before| before.since);
-        let logged = before.and_then(|before| before.logged);
-        let pause = |at: Instant| (at - since).clamp(LOG_EVERY, LOG_AT_LEAST_EVERY);
-        let is_due = now >= since + lasting && logged.is_none_or(|at| now >= at + pause(at));
-        let logged = if is_due { Some(now) } else { logged };
-        *obstacle = Some(Obstacle { number, why: why.to_owned(), since, latest: now, logged });
-        is_due
+    /// Records what keeps the receiver from a record, and logs it once it has lasted for `lasting`.
+    pub(super) fn note(
+        &self,
+        core: &Core,
+        number: u64,
+        kind: ObstacleKind,
+        why: &str,
+        lasting: Duration,
+    ) {
+        let now = now();
+        let mut obstacle = self.obstacle.lock();
+        let (since, mut condition) =
+            obstacle.take().map_or((now, None), |old| (old.since, old.condition));
+        if now >= since + lasting {
+            Condition::set(&mut condition, Some(self.diagnostic(number, why)), &core.log);
+        }
+        *obstacle =
+            Some(Obstacle { number, kind, why: why.to_owned(), since, latest: now, condition });
     }
 
-    /// Notes what keeps a follower from a record, and says so in the log if it lasts for so long.
-    pub(super) fn warn(&self, core: &Core, number: u64, why: &str, lasting: Duration) {
-        if !self.note(number, why, lasting) {
-            return;
-        }
-        if let Some(held_back) = core.log.admit() {
-            let (journal, follower, waiting) = (&*self.journal, &*self.to, self.waiting());
-            tracing::warn!(
-                journal,
-                follower,
-                number,
-                why,
-                waiting,
-                held_back,
-                "a follower does not get on"
-            );
-        }
-    }
-
-    /// Forgets what was in the way, if that was one of these records.
+    /// Removes the obstacle, if `is_past` selects its record.
     pub(super) fn clear(&self, is_past: impl FnOnce(u64) -> bool) {
         self.end_obstacle(|obstacle| is_past(obstacle.number));
     }
 
-    /// Forgets what was in the way, if that was said with these last words.
-    pub(super) fn clear_why(&self, why: &str) {
-        self.end_obstacle(|obstacle| obstacle.why.ends_with(why));
+    /// Removes the obstacle, if it is of this kind.
+    pub(super) fn clear_kind(&self, kind: ObstacleKind) {
+        self.end_obstacle(|obstacle| obstacle.kind == kind);
     }
 
     fn end_obstacle(&self, is_over: impl FnOnce(&mut Obstacle) -> bool) {
-        let over = self.obstacle.lock().take_if(is_over);
-        if over.is_some_and(|it| it.logged.is_some()) {
-            let (journal, follower) = (&*self.journal, &*self.to);
-            tracing::info!(journal, follower, "what has held these records up is over");
-        }
+        let ended = self.obstacle.lock().take_if(is_over);
+        ended.and_then(|obstacle| obstacle.condition).iter().for_each(Condition::log_end);
+    }
+}
+
+impl Failing {
+    fn is_recent(&self) -> bool {
+        self.condition.last_raised().elapsed() < LATELY
     }
 }
 
@@ -334,18 +352,15 @@ fn listed(names: BTreeSet<impl std::fmt::Display>) -> String {
     names.join(", ")
 }
 
-/// Says what keeps somebody from the records behind one of a journal.
-#[cfg(feature = "admin")]
-pub(super) fn not_past(to: &str, (number, of): (u64, &str), why: &str, waiting: &str) -> String {
-    format!("{to} does not get past record {number} of the journal `{of}`: {why} ({waiting})")
+/// Reports that a follower does not get past a record.
+pub(super) fn stalled(journal: &str, follower: &str, number: u64, why: &str) -> Diagnostic {
+    let message = format!("{follower} is stalled");
+    Diagnostic::new(Code::JournalFollowerStalled, Subject::journal(journal), message)
+        .with_detail(format_args!("record {number}: {why}"))
 }
 
 /// How long something is in the way before anybody is told.
 pub(super) const LASTING: Duration = Duration::from_secs(1);
-/// The time between the first two lines in the log about the same receiver.
-const LOG_EVERY: Duration = Duration::from_secs(10);
-/// What that time grows to while the receiver does not get on.
-const LOG_AT_LEAST_EVERY: Duration = Duration::from_secs(600);
 /// How long it is said that a sync has failed, if nobody begins another one.
 #[cfg(feature = "admin")]
 const FORGOTTEN: Duration = Duration::from_secs(86_400);

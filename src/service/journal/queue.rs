@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::follow::{LONGEST_PAUSE, SHORTEST_PAUSE};
+use super::follow::{BACKOFF, LONGEST_PAUSE};
 use super::retry::{Crashes, RetryPolicy};
 use super::source::MOST_BYTES;
 use crate::store::Record;
@@ -85,10 +85,9 @@ impl Queue {
 
     /// Adds a record that somebody has just failed with, and that rests longer each time.
     pub(super) fn add_failed(&mut self, record: Record, tries: Tries) {
-        let pause =
-            SHORTEST_PAUSE * 2_u32.saturating_pow(tries.count.saturating_sub(1).min(MOST_DOUBLED));
+        let pause = BACKOFF.delay_after(tries.count.saturating_sub(1));
         let pause = if tries.crashes.is_to_blame() { LONGEST_PAUSE } else { pause };
-        let rests_until = Some(Instant::now() + pause.min(LONGEST_PAUSE));
+        let rests_until = Some(Instant::now() + pause);
         self.put(Waiting { record, tries, rests_until });
     }
 
@@ -206,5 +205,3 @@ const MOST_WAITING_BYTES: usize = 4 << 20;
 const LEAST_SPENT: Duration = Duration::from_micros(100);
 /// How long repeated records may go first for the time that untried ones have had.
 const MOST_OWED: Duration = Duration::from_secs(10);
-/// Doublings after which a pause is as long as it may be.
-const MOST_DOUBLED: u32 = 16;

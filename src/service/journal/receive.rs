@@ -17,7 +17,7 @@ use super::pdu::{Batch, Handled, Trouble};
 use super::restored::Remembered;
 use super::subscriptions::{Place, Subscriptions};
 #[cfg(feature = "admin")]
-use super::{follow::SLOW, outflows::not_past, source::still_has};
+use super::{follow::SLOW, outflows::stalled, source::still_has};
 use crate::address::{Address, UniqueAddress};
 use crate::event::Reason;
 use crate::format;
@@ -167,12 +167,13 @@ impl Followed {
 
     /// Says which actors have had a record for so long, in the words of the journal.
     #[cfg(feature = "admin")]
-    pub(super) fn slow(&self, core: &Core) -> Vec<String> {
+    pub(super) fn slow(&self, core: &Core) -> Vec<crate::diagnostic::Diagnostic> {
         let slow = self.subscriptions.lock().slow(SLOW);
         let line = |(subscription, number): (Arc<Subscription>, u64)| {
             let actor = format!("{}{}", core.address(), subscription.follower);
             let journal = subscription.key.split('\0').nth(1).unwrap_or_default();
-            not_past(&actor, (number, journal), &still_has("its actor", SLOW), "others wait")
+            stalled(journal, &actor, number, &still_has("its actor", SLOW))
+                .with_detail("others wait")
         };
         slow.into_iter().map(line).collect()
     }

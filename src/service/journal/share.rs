@@ -14,13 +14,14 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::follow::{LONGEST_PAUSE, PATIENCE, SERVICE_PATH, SHORTEST_PAUSE, SLOW, outcome, paced};
+use super::follow::{BACKOFF, PATIENCE, SERVICE_PATH, SHORTEST_PAUSE, SLOW, outcome, paced};
 use super::outflows::Passing;
 use super::pdu::{Handled, Trouble};
 use super::queue::{MOST_WAITING, Queue, Taker, Tries};
 use super::reach::reach;
 use super::retry::Verdict;
-use super::source::{Feed, NOBODY, Source};
+use super::source::{Feed, Source};
+use crate::backoff::Backoff;
 use crate::node::clock::sleep_until;
 use crate::node::{AskError, RemoteRef};
 use crate::path::ActorPath;
@@ -76,7 +77,7 @@ struct Member {
     made_up: u32,
     /// None unless its last answer was a failure.
     rests_until: Option<Instant>,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl Feed for Shared {
@@ -203,7 +204,7 @@ impl Shared {
         let first = self.queue.first().or(self.again.as_ref().map(|record| record.number));
         match (first, &self.fatal) {
             _ if !there.is_empty() => source.note_somebody(),
-            (Some(_), Some((number, why))) => source.note(*number, format!("{why}, and {NOBODY}")),
+            (Some(_), Some((number, why))) => source.note_nobody_after(*number, why),
             (Some(first), None) => source.note_nobody(first),
             (None, _) => {}
         }
@@ -392,16 +393,7 @@ impl Shared {
         let is_sick = member.is_overtaken && !member.repeats() || member.made_up >= MOST_FAILURES;
         let refusal = handled.trouble.as_ref().filter(|_| member.is_unfit && member.is_overtaken);
         let Some(fault) = fault.filter(|_| is_sick).or(refusal) else { return };
-        let (journal, follower, why) = (&*source.journal, &*source.follower, fault.to_string());
-        if source.outflow.note_failing(path, &why) {
-            tracing::warn!(
-                journal,
-                follower,
-                member = %path,
-                why,
-                "a member fails with all records, and others handle them"
-            );
-        }
+        source.outflow.note_failing(&source.core, path, &fault.to_string());
     }
 
     /// Returns the records that were read and are not handled.
@@ -437,7 +429,7 @@ impl Shared {
 
 impl Member {
     fn new(bit: u64) -> Self {
-        let (has, since, size, pause) = (Vec::new(), Instant::now(), 1, SHORTEST_PAUSE);
+        let (has, since, size) = (Vec::new(), Instant::now(), 1);
         let (is_again, failures, is_overtaken, made_up) = (false, 0, false, 0);
         let rests_until = None;
         Self {
@@ -451,7 +443,7 @@ impl Member {
             is_overtaken,
             made_up,
             rests_until,
-            pause,
+            backoff: BACKOFF,
         }
     }
 
@@ -461,7 +453,7 @@ impl Member {
 
     /// Returns whether it neither hangs nor is out of reach.
     fn is_free_before_long(&self) -> bool {
-        self.pause == SHORTEST_PAUSE && (self.has.is_empty() || self.since.elapsed() < SLOW_ALONE)
+        !self.backoff.has_failed() && (self.has.is_empty() || self.since.elapsed() < SLOW_ALONE)
     }
 
     /// Returns how long it may have what it has before that is said.
@@ -490,7 +482,8 @@ impl Member {
     /// Takes its answer for the records that it has.
     fn learn(&mut self, Handled { through, trouble, took }: &Handled) {
         if *through > 0 {
-            (self.pause, self.failures) = (SHORTEST_PAUSE, 0);
+            self.backoff.reset();
+            self.failures = 0;
             (self.is_overtaken, self.made_up) = (false, 0);
         }
         self.is_unfit = trouble.as_ref().is_some_and(Trouble::is_unfit);
@@ -511,10 +504,9 @@ impl Member {
     /// one that is ending would fail with the next record too.
     fn rest(&mut self, trouble: &Trouble) -> Duration {
         if !trouble.is_its_fault() {
-            let longer = (2 * self.pause).min(LONGEST_PAUSE);
-            return std::mem::replace(&mut self.pause, longer);
+            return self.backoff.next_delay();
         }
-        self.pause = SHORTEST_PAUSE;
+        self.backoff.reset();
         let rests = self.fails_with_all() || trouble.may_have_ended_it();
         if rests { SHORTEST_PAUSE } else { Duration::ZERO }
     }

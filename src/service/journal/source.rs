@@ -20,7 +20,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use self::again::Again;
 use super::follow::{FollowError, Follower};
 use super::missed::Missed;
-use super::outflows::{LASTING, Outflow, Outflows, Passing};
+use super::outflows::{LASTING, ObstacleKind, Outflow, Outflows, Passing};
 use super::pdu::{Batch, Bytes, Trouble};
 use super::reach::is_silent;
 use super::receive::Followed;
@@ -323,7 +323,7 @@ impl Source {
     /// Notes what keeps the follower from a record, until it is past that one, and says so in the
     /// log if it lasts.
     pub(super) fn note(&self, number: u64, why: String) {
-        self.note_lasting(number, why, LASTING);
+        self.note_lasting(number, ObstacleKind::Other, &why, LASTING);
     }
 
     /// Notes that no member of a group is known. A node that is about to join cannot know any, and
@@ -331,15 +331,21 @@ impl Source {
     pub(super) fn note_nobody(&self, number: u64) {
         let followed: Option<Arc<Followed>> = self.core.slots.get();
         if followed.is_some_and(|it| it.cluster.phase() == Phase::Joining) {
-            return self.note_lasting(number, OUTSIDE.to_owned(), SLOW_LASTING);
+            return self.note_lasting(number, ObstacleKind::NotJoined, OUTSIDE, SLOW_LASTING);
         }
-        self.outflow.clear_why(OUTSIDE);
-        self.note(number, NOBODY.to_owned());
+        self.outflow.clear_kind(ObstacleKind::NotJoined);
+        self.note_lasting(number, ObstacleKind::NoMember, NOBODY, LASTING);
+    }
+
+    /// Notes that the group has no member left, after a record has failed for the reason `why`.
+    pub(super) fn note_nobody_after(&self, number: u64, why: &str) {
+        self.note_lasting(number, ObstacleKind::NoMember, &format!("{why}, and {NOBODY}"), LASTING);
     }
 
     /// Notes that there are members.
     pub(super) fn note_somebody(&self) {
-        [NOBODY, OUTSIDE].into_iter().for_each(|why| self.outflow.clear_why(why));
+        self.outflow.clear_kind(ObstacleKind::NoMember);
+        self.outflow.clear_kind(ObstacleKind::NotJoined);
     }
 
     /// Returns whether more than one record waits.
@@ -357,20 +363,21 @@ impl Source {
         (wait, longest): (Duration, Duration),
     ) {
         if is_silent(&self.core, peer) {
-            return self.note(number, SILENT.to_owned());
+            return self.note_lasting(number, ObstacleKind::SilentNode, SILENT, LASTING);
         }
-        self.outflow.clear_why(SILENT);
+        self.outflow.clear_kind(ObstacleKind::SilentNode);
         let longest = if self.has_others_waiting() { longest } else { SLOW_WITH_THE_ONLY };
         if wait >= longest {
-            self.note_lasting(number, still_has(who, longest) + &more(), SLOW_LASTING);
+            let why = still_has(who, longest) + &more();
+            self.note_lasting(number, ObstacleKind::Other, &why, SLOW_LASTING);
         }
     }
 
-    fn note_lasting(&self, number: u64, why: String, lasting: Duration) {
+    fn note_lasting(&self, number: u64, kind: ObstacleKind, why: &str, lasting: Duration) {
         // If the store does not say what is behind the last record, that is its own trouble:
         // nothing waits.
         if number <= self.store.tables().last(&self.journal) {
-            self.outflow.warn(&self.core, number, &why, lasting);
+            self.outflow.note(&self.core, number, kind, why, lasting);
         }
     }
 
@@ -533,7 +540,7 @@ impl Drop for Following {
 /// Says that a node may stand still, or be cut off.
 const SILENT: &str = "nothing is heard of its node";
 /// Says that no member is there.
-pub(super) const NOBODY: &str = "nobody is in the group";
+const NOBODY: &str = "nobody is in the group";
 const OUTSIDE: &str = "this node is in no cluster yet, and knows no member of the group";
 /// How long somebody may have the only record that waits before that is said: long jobs are usual,
 /// but in a quiet journal nothing else would show an actor that hangs.

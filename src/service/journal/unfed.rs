@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::outflows::{LASTING, Outflow, Outflows, Passing};
-use super::store::{Behind, Store, is_snapshot_follower};
+use super::outflows::{LASTING, ObstacleKind, Outflow, Outflows, Passing};
 use crate::node::clock::now;
 use crate::node::core::Core;
+use crate::store::{Behind, Store, is_snapshot_follower};
 
 /// Those of the journals that a node has opened, with the ids of their stores.
 #[derive(Default)]
@@ -62,12 +62,14 @@ impl Unfed {
                 });
                 outflow.pass(it.confirmed);
                 if now() >= since + TO_BEGIN {
-                    outflow.warn(core, it.confirmed + 1, WHY, LASTING);
+                    outflow.note(core, it.confirmed + 1, ObstacleKind::Other, WHY, LASTING);
                 }
                 all.insert(key, (outflow, since));
             }
         }
-        *self.0.lock() = all;
+        let before = std::mem::replace(&mut *self.0.lock(), all.clone());
+        let fed = before.iter().filter(|(key, _)| !all.contains_key(key));
+        fed.for_each(|(_, (outflow, _))| outflow.clear(|_| true));
     }
 }
 

@@ -246,8 +246,12 @@ pub(crate) fn note_failure(core: &crate::node::core::Core, path: &ActorPath, why
 
 /// Says why a singleton runs nowhere, if this node stands by for it and knows.
 #[cfg(feature = "entities")]
-pub(crate) fn why_nowhere(core: &crate::node::core::Core, name: &str) -> Option<String> {
-    core.slots.get::<Singletons>()?.remark(name).filter(|it| ![NOWHERE, UNHEARD].contains(&&**it))
+pub(crate) fn why_nowhere(
+    core: &crate::node::core::Core,
+    name: &str,
+) -> Option<crate::diagnostic::Diagnostic> {
+    let problem = core.slots.get::<Singletons>()?.problem(name)?;
+    (problem.code != crate::diagnostic::Code::SingletonNotRunning).then_some(problem)
 }
 
 debug_by!(SingletonBuilder, |it| it.name);
@@ -259,8 +263,3 @@ pub(super) const SERVICE: ServicePlan = ServicePlan {
     from: Peers::Members,
     start: service::start,
 };
-
-/// What `explain` says of a singleton if it knows no more.
-pub(crate) const NOWHERE: &str = "it runs nowhere at the moment";
-/// What a newcomer says of one of which it knows nothing.
-pub(crate) const UNHEARD: &str = "this node is not up yet, and has not heard where it runs";

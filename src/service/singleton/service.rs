@@ -1,7 +1,7 @@
 //! The service of one node: a task for each singleton that the node would run, which does what the
 //! machine says.
 
-mod remarks;
+mod diagnostics;
 mod runs;
 
 use std::collections::HashMap;
@@ -20,6 +20,7 @@ use super::claim::{Age, Answer, Candidate, Claim, ClusterFacts, Numbers, Step, V
 use super::right::{News, Right};
 use super::{SingletonError, StartRun};
 use crate::address::{Address, UniqueAddress};
+use crate::diagnostic::{Code, Diagnostic};
 use crate::event::Reason;
 use crate::lease::OfNode;
 use crate::membership::{Member, MemberStatus};
@@ -55,7 +56,7 @@ struct Standing {
     /// What was heard of its numbers while there is no task.
     numbers: Numbers,
     /// Why it does not run anywhere, as far as this node knows.
-    remark: Option<String>,
+    problem: Option<Diagnostic>,
     /// Why its actor of another framework has not started, until the task has heard that.
     failure: Option<String>,
 }
@@ -111,7 +112,7 @@ struct Task {
     /// Members that have asked for it and are answered when it has stopped.
     askers: HashMap<UniqueAddress, ReplyTo>,
     /// Why it did not start here the last time.
-    failure: Option<String>,
+    failure: Option<Diagnostic>,
     answers: JoinSet<(UniqueAddress, u64, Option<Answer>)>,
     /// None unless it is leased.
     right: Option<Right>,
@@ -132,8 +133,9 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
     });
     core.slots.put(Arc::clone(&singletons));
     door::before_leaving(core, &singletons, |singletons, _| singletons.step_down());
-    let remarks = Arc::downgrade(&singletons);
-    cluster.remark(move || remarks.upgrade().map(|it| it.remarks()).unwrap_or_default());
+    let weak = Arc::downgrade(&singletons);
+    cluster
+        .add_diagnostics(move || weak.upgrade().map(|all| all.diagnostics()).unwrap_or_default());
     door::takes(&singletons, |singletons, claim, from, asker| {
         if let Some((node, asker)) = from.address().zip(asker) {
             singletons.take(claim, node, asker);
@@ -236,17 +238,18 @@ impl Singletons {
     }
 
     #[cfg(feature = "entities")]
-    pub(super) fn remark(&self, name: &str) -> Option<String> {
-        self.by_name.lock().get(name)?.remark.clone()
+    pub(super) fn problem(&self, name: &str) -> Option<Diagnostic> {
+        self.by_name.lock().get(name)?.problem.clone()
     }
 
-    /// Says which singletons run nowhere, and why.
-    fn remarks(&self) -> Vec<String> {
+    /// Reports the singletons that are not running.
+    fn diagnostics(&self) -> Vec<Diagnostic> {
         let by_name = self.by_name.lock();
-        // Services say by themselves what is wrong with theirs.
+        // Services report the problems of their own singletons.
         let of_users = by_name.iter().filter(|(name, _)| !name.starts_with(OF_SERVICES));
-        let remarks = of_users.filter_map(|(name, it)| Some((name, it.remark.as_ref()?)));
-        remarks.map(|(name, remark)| format!("singleton `{name}`: {remark}")).collect()
+        let mut all = Vec::from_iter(of_users.filter_map(|(_, standing)| standing.problem.clone()));
+        all.sort_by(|one, other| one.subject.name.cmp(&other.subject.name));
+        all
     }
 }
 
@@ -290,13 +293,13 @@ impl Task {
             self.note_stray();
             let facts = self.facts();
             let takes_part = facts.incarnation.is_some();
-            self.remark(takes_part);
+            self.diagnose(takes_part);
             self.candidate.look(now(), self.core.clock.ms(), facts, &mut steps);
             for step in steps {
                 let is_start = matches!(step, Step::Start { .. });
                 self.carry_out(step).await;
                 if is_start {
-                    self.remark(takes_part);
+                    self.diagnose(takes_part);
                 }
             }
         }
@@ -419,16 +422,16 @@ impl Task {
                 self.start_run(number, of_lease);
             }
             (News::Refused { why }, _) => {
-                self.failure = Some(why);
+                self.fail(Code::SingletonLeaseFailed, &why);
                 self.stopped();
             }
             (News::Taken { .. }, _) => self.stopped(),
-            (News::Away { why }, _) => self.failure = Some(why),
+            (News::Away { why }, _) => self.fail(Code::SingletonLeaseFailed, &why),
             (News::Back, _) => self.failure = None,
             (News::Lost, _) => {
                 let (singleton, why) = (&self.plan.name, "its lease could not be renewed");
-                tracing::warn!(singleton, "{why}, so it stops here");
-                self.failure = Some(why.to_owned());
+                tracing::warn!(code = %Code::SingletonLeaseFailed, singleton, "{why}, so it stops here");
+                self.fail(Code::SingletonLeaseFailed, why);
                 // Others may have it in 5 s.
                 self.carry_out(Step::Stop { at_once: true, why }).await;
             }

@@ -50,6 +50,7 @@ use self::writer::Writer;
 use super::Write;
 use super::health::Health;
 use super::{Inner, Journals, MOST_WAITING, Store, StoreError};
+use crate::backoff::Backoff;
 use crate::store::from_thread;
 
 /// A database as this process sees it.
@@ -214,7 +215,7 @@ impl Shared {
         sql: &str,
         args: &[Arg],
     ) -> Result<Vec<Row>, Failure> {
-        let mut backoff = Backoff::new();
+        let mut backoff = BACKOFF;
         let mut failure = Failure::Lost("earlier queries have not been answered".to_owned());
         while let Ok(turn) = timeout_at(deadline.into(), self.turns.acquire()).await {
             let rows = self.rows_within(longest, sql, args).await;
@@ -225,7 +226,8 @@ impl Shared {
                 Err(lost) if lost.is_transient() && !left.is_zero() => failure = lost,
                 rows => return rows,
             }
-            sleep(backoff.next().min(left)).await;
+            let delay = backoff.next_jittered(&mut fastrand::Rng::new());
+            sleep(delay.min(left)).await;
         }
         Err(failure)
     }
@@ -328,24 +330,9 @@ impl Shared {
     }
 }
 
-/// Exponential backoff with jitter between attempts to reach the server.
-struct Backoff(Duration);
-
-impl Backoff {
-    const MIN: Duration = Duration::from_millis(50);
-    /// Short, so that a server that returns just before [`OUTAGE_TIMEOUT`] is still reached.
-    const MAX: Duration = Duration::from_secs(1);
-
-    fn new() -> Self {
-        Self(Self::MIN)
-    }
-
-    fn next(&mut self) -> Duration {
-        let delay = fastrand::u32(1..=8) * self.0 / 8;
-        self.0 = (2 * self.0).min(Self::MAX);
-        delay
-    }
-}
+/// The delays between attempts to reach the server. The maximum is short, so that a server that
+/// returns just before [`OUTAGE_TIMEOUT`] is still reached.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 impl fmt::Display for Shared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

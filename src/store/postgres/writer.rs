@@ -22,7 +22,7 @@ use super::batch::{Batch, Waiting};
 use super::link::{Arg, Failure};
 use super::pool::Connection;
 use super::target::TO_ANSWER;
-use super::{Backoff, OUTAGE_TIMEOUT, Shared};
+use super::{BACKOFF, OUTAGE_TIMEOUT, Shared};
 use crate::store::{MOST_WAITING, Outcome, Step, StoreError, Write};
 
 /// What the task has in hand.
@@ -143,7 +143,7 @@ impl Writer {
         self.number += 1;
         let (names, number) = (batch.journals.clone(), self.number);
         let call = batch.call(&self.name, number);
-        let (mut backoff, mut may_be_done) = (Backoff::new(), false);
+        let (mut backoff, mut may_be_done) = (BACKOFF, false);
         loop {
             let failure = match self.attempt(&mut batch, &call).await {
                 Ok(outcomes) => {
@@ -165,7 +165,8 @@ impl Writer {
             let waits = before.is_none_or(|before| batch.give_up(before, &error));
             let goes_on = !is_refused && waits && self.is_open;
             if goes_on {
-                self.meanwhile(&mut batch, sleep(backoff.next())).await;
+                let delay = backoff.next_jittered(&mut fastrand::Rng::new());
+                self.meanwhile(&mut batch, sleep(delay)).await;
             }
             if !goes_on || !batch.is_awaited() {
                 // If there is one already, this one has not left.

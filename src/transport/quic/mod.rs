@@ -49,6 +49,7 @@ use super::tcp::TcpTransport;
 use super::tls::Identity;
 use super::{Link, Listener, Privacy, Transport, TransportError};
 use crate::address::{Address, Endpoint};
+use crate::diagnostic::Diagnostic;
 
 /// The QUIC transport. Clones share their sockets.
 #[derive(Clone)]
@@ -101,6 +102,10 @@ impl Transport for Quic {
 
     fn concerns(&self, own: &Address) -> Vec<String> {
         self.identity.concerns(own)
+    }
+
+    fn diagnostics(&self, own: &Address) -> Vec<Diagnostic> {
+        self.identity.diagnostics(own)
     }
 
     fn why_no_member(&self) -> Option<String> {

@@ -15,6 +15,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::transport::classify::classify_dial;
+
 /// Connects to the first address that answers; gives all failures if none does.
 ///
 /// Cancel safe: what is under way ends when the future is dropped.
@@ -78,12 +80,17 @@ impl Failures {
             return last;
         }
         let kind = last.kind();
+        let mut error = classify_dial(&last);
         self.0.push((address, last));
         let more = self.0.len().saturating_sub(MOST_NAMED);
         let named = self.0.iter().skip(more).map(|(address, error)| format!("{address}: {error}"));
         let named = named.collect::<Vec<_>>().join("; ");
         let more = if more > 0 { format!("; {more} more") } else { String::new() };
-        io::Error::new(kind, named + &more)
+        let message = named + &more;
+        if self.0.iter().any(|(_, other)| classify_dial(other).summary() != error.summary()) {
+            error = error.with_summary(&message, None);
+        }
+        io::Error::new(kind, error.with_message(message))
     }
 }
 

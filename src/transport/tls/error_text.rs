@@ -7,19 +7,47 @@ use rustls::{AlertDescription, CertificateError, Error};
 use x509_cert::der::DateTime;
 
 use super::identity::Identity;
-use crate::event::CHECKED_AT;
+use crate::diagnostic::Code;
 use crate::transport::{LinkError, LinkErrorKind};
 
 /// Returns the error with the cause in words; those that are not about TLS stay as they are.
 pub(crate) fn explain(error: io::Error, own: &Identity) -> io::Error {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     match tls {
-        Some(tls) => handshake_error(kind_of(tls), in_words(tls, own)),
+        Some(tls) => io::Error::new(io::ErrorKind::PermissionDenied, link_error(tls, own)),
         None => error,
     }
 }
 
-fn handshake_error(kind: LinkErrorKind, message: impl Into<String>) -> io::Error {
+fn link_error(tls: &Error, own: &Identity) -> LinkError {
+    use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+    let kind = kind_of(tls);
+    if let Some(fault) = own_fault(tls, own) {
+        let message =
+            format!("the peer refuses the handshake: the certificate of this node {fault}");
+        return LinkError::new(kind, message)
+            .with_code(Code::NodeCertificate)
+            .with_summary("the peer rejects the certificate of this node", None);
+    }
+    let summary = in_words(tls, own);
+    match tls {
+        Error::InvalidCertificate(
+            ExpiredContext { time, .. } | NotValidYetContext { time, .. },
+        ) => {
+            let checked = format!("was checked at {}", date(*time));
+            LinkError::new(kind, format!("{summary}, and {checked}"))
+                .with_code(Code::TlsCertificateExpired)
+                .with_summary(summary, Some(format!("it {checked}")))
+        }
+        Error::InvalidCertificate(Expired | NotValidYet)
+        | Error::AlertReceived(AlertDescription::CertificateExpired) => {
+            LinkError::new(kind, summary).with_code(Code::TlsCertificateExpired)
+        }
+        _ => LinkError::new(kind, summary),
+    }
+}
+
+fn handshake_error(kind: LinkErrorKind, message: &str) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, LinkError::new(kind, message))
 }
 
@@ -82,21 +110,18 @@ pub(super) fn of_certificate(error: &Error) -> Option<String> {
     }
 }
 
+fn date(time: rustls::pki_types::UnixTime) -> String {
+    let date = DateTime::from_unix_duration(Duration::from_secs(time.as_secs()));
+    date.map_or_else(|_| "an unknown time".to_owned(), |date| date.to_string())
+}
+
 fn of(fault: &CertificateError) -> String {
-    let date = |time: &rustls::pki_types::UnixTime| {
-        let date = DateTime::from_unix_duration(Duration::from_secs(time.as_secs()));
-        date.map_or_else(|_| "an unknown time".to_owned(), |date| date.to_string())
-    };
     match fault {
-        CertificateError::ExpiredContext { time, not_after } => {
-            format!("has expired: it was valid until {}{CHECKED_AT}{}", date(not_after), date(time))
+        CertificateError::ExpiredContext { not_after, .. } => {
+            format!("has expired: it was valid until {}", date(*not_after))
         }
-        CertificateError::NotValidYetContext { time, not_before } => {
-            format!(
-                "is not valid yet: it will be from {}{CHECKED_AT}{}",
-                date(not_before),
-                date(time)
-            )
+        CertificateError::NotValidYetContext { not_before, .. } => {
+            format!("is not valid yet: it will be from {}", date(*not_before))
         }
         CertificateError::UnknownIssuer => OF_STRANGERS.to_owned(),
         CertificateError::BadSignature => {
@@ -139,8 +164,9 @@ pub(super) const BY_INTERMEDIATE: &str = "is signed by an intermediate authority
 /// What is said of a certificate whose authority is not known.
 pub(super) const OF_STRANGERS: &str = "is signed by no authority that this node knows";
 
-/// Says why the peer has ended the handshake, as far as it tells.
-fn refused(alert: AlertDescription, own: &Identity) -> String {
+/// Returns the known fault of this node's certificate that explains a peer's unspecific alert.
+fn own_fault(error: &Error, own: &Identity) -> Option<String> {
+    let &Error::AlertReceived(alert) = error else { return None };
     let is_vague = matches!(
         alert,
         AlertDescription::BadCertificate
@@ -152,9 +178,11 @@ fn refused(alert: AlertDescription, own: &Identity) -> String {
     // That of a client is rightly none of a server, and peers name that fault if they mean it.
     let is_meant =
         |fault: &String| fault != OF_OTHER_USE || alert == AlertDescription::UnsupportedCertificate;
-    if let Some(fault) = own.fault().filter(|it| is_vague && is_meant(it)) {
-        return format!("the peer refuses the handshake: the certificate of this node {fault}");
-    }
+    own.fault().filter(|fault| is_vague && is_meant(fault))
+}
+
+/// Describes the alert with which the peer has ended the handshake.
+fn refused(alert: AlertDescription, own: &Identity) -> String {
     match alert {
         AlertDescription::CertificateExpired => {
             let own = own.dates();

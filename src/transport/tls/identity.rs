@@ -10,11 +10,12 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 
-use super::certificate::{self, Facts};
+use super::certificate::{self, Facts, INVALID};
 use super::keys::{Faults, Keys};
 use super::pem::{Contents, IdentityError, Sources};
 use super::reading::Reading;
 use crate::address::Address;
+use crate::diagnostic::{Code, Diagnostic};
 use crate::transport::peer_names::is_allowed;
 use crate::transport::{MayBe, PeerNames, Proven};
 
@@ -211,9 +212,15 @@ impl Identity {
         keys.is_own_of_client().then(|| format!("the certificate of this node {}", fault()))
     }
 
-    /// Says what is wrong with the certificate, or soon will be. From then on, none is taken that
-    /// does not name the host of the node, unless the former one does not either.
+    /// Returns the messages of the [diagnostics](Self::diagnostics).
     pub(crate) fn concerns(&self, own: &Address) -> Vec<String> {
+        self.diagnostics(own).into_iter().map(|problem| problem.message).collect()
+    }
+
+    /// Returns the current and the imminent problems with the certificate. After this call, a
+    /// reloaded certificate must name the host of `own` if the previous certificate did.
+    pub(crate) fn diagnostics(&self, own: &Address) -> Vec<Diagnostic> {
+        let problem = |message: String| Diagnostic::new(Code::NodeCertificate, own, message);
         self.0.state.lock().note(own);
         let keys = self.keys();
         let State { refused, passed_over, .. } = self.0.state.lock().clone();
@@ -224,7 +231,7 @@ impl Identity {
                 authority.title()
             )
         });
-        let first = refused.into_iter().chain(passed_over).chain(weak);
+        let first = refused.into_iter().chain(passed_over).chain(weak).map(problem);
         let Some(facts) = keys.facts() else { return first.collect() };
         let Faults { dialling, dialled } = match own.is_nowhere() {
             true => keys.faults().whoever_has_signed(),
@@ -235,13 +242,22 @@ impl Identity {
         let of_client = of_client.map(|why| format!("{why}, so this node may not become a member"));
         let dialled = of_client.or(dialled).filter(|_| !own.is_nowhere());
         let fault = dialling.or(dialled);
-        let is_said = |age: &&str| fault.as_ref().is_some_and(|why| why.starts_with(age));
-        let age = facts.age(SystemTime::now()).filter(|age| !is_said(age));
+        let is_invalid = facts.rank(SystemTime::now()) == INVALID;
+        let cause = if is_invalid { Code::TlsCertificateExpired } else { Code::TlsOwnCertificate };
+        // Validation reports wrong dates before any other fault.
+        let age = facts.age(SystemTime::now()).filter(|_| !is_invalid || fault.is_none());
         let age = age.map(|age| format!("{age}: it is {}", facts.dates()));
-        // Whether one that has ended matters depends on the authorities, and is among the faults.
-        let above = keys.ending_intermediate();
-        let all = [fault, age, above, self.0.misnamed(facts, own)].into_iter().flatten();
-        first.chain(all.map(|why| format!("the certificate of this node {why}"))).collect()
+        // Whether an expired intermediate matters depends on the authorities, and is a fault if so.
+        let all = [
+            (fault, Some(cause)),
+            (age, is_invalid.then_some(cause)),
+            (keys.ending_intermediate(), None),
+            (self.0.misnamed(facts, own), Some(Code::TlsNameMismatch)),
+        ];
+        let all = all.into_iter().filter_map(|(text, cause)| {
+            Some(problem(format!("the certificate of this node {}", text?)).caused_by(cause))
+        });
+        first.chain(all).collect()
     }
 }
 

@@ -47,6 +47,7 @@ use self::stream::{Handshake, Stream};
 use super::tcp::{TcpAcceptor, TcpSettings, TcpTransport, own_ip};
 use super::{Link, Listener, PeerNames, Privacy, Transport, TransportError};
 use crate::address::{Address, Endpoint};
+use crate::diagnostic::Diagnostic;
 
 pub use self::identity::Identity;
 pub use self::pem::IdentityError;
@@ -128,6 +129,10 @@ impl Transport for Tls {
 
     fn concerns(&self, own: &Address) -> Vec<String> {
         self.identity.concerns(own)
+    }
+
+    fn diagnostics(&self, own: &Address) -> Vec<Diagnostic> {
+        self.identity.diagnostics(own)
     }
 
     fn why_no_member(&self) -> Option<String> {

@@ -39,6 +39,10 @@ impl DowningStrategy for ByLease {
         self.1.as_deref()
     }
 
+    fn keeps_one_side(&self) -> bool {
+        self.0.keeps_one_side()
+    }
+
     fn counted_role(&self) -> Option<&str> {
         self.0.counted_role()
     }

@@ -81,6 +81,10 @@ impl DowningStrategy for KeepMajority {
         if is_confirmed { Decision::DownUnreachable } else { Decision::DownAll }
     }
 
+    fn keeps_one_side(&self) -> bool {
+        true
+    }
+
     fn counted_role(&self) -> Option<&str> {
         self.role.as_deref()
     }

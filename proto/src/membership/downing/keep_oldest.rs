@@ -103,6 +103,10 @@ impl DowningStrategy for KeepOldest {
         if is_confirmed { Decision::DownUnreachable } else { Decision::DownAll }
     }
 
+    fn keeps_one_side(&self) -> bool {
+        true
+    }
+
     fn counted_role(&self) -> Option<&str> {
         self.role.as_deref()
     }

@@ -100,6 +100,12 @@ pub trait DowningStrategy: fmt::Debug + Send {
         (0, usize::MAX)
     }
 
+    /// Returns whether the strategy downs all members only when it cannot tell which side to keep.
+    #[doc(hidden)]
+    fn keeps_one_side(&self) -> bool {
+        false
+    }
+
     /// Returns whether a lease decides between equal sides: nodes set that themselves.
     #[doc(hidden)]
     fn has_lease(&self) -> bool {

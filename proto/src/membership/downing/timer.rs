@@ -332,7 +332,7 @@ impl Downing {
         let oldest = if view.has_oldest(role) { "with" } else { "without" };
         let strategy = self.strategy.identity();
         // These end all only where this side would stay, were it sure of that.
-        let keeps = strategy.starts_with("KeepMajority") || strategy.starts_with("KeepOldest");
+        let keeps = self.strategy.keeps_one_side();
         let but = if keeps && *decision == Decision::DownAll { UNSURE } else { "" };
         let seen = match view.indirectly_connected().is_empty() {
             _ if *cause == Cause::Unstable => {

@@ -72,7 +72,7 @@ impl fmt::Display for Phase {
 #[non_exhaustive]
 pub enum JoinError {
     /// A second request with the same seeds: nobody's fault; the first one goes on.
-    #[error("this node is joining through these seeds already")]
+    #[error("this node is joining {}", crate::compat::phrase::REPEATED_JOIN)]
     AlreadyJoining,
     /// A request to a member, with seeds that are members too: nothing is left to do.
     #[error("this node is a member already")]

@@ -11,6 +11,7 @@ use litemap::LiteMap;
 
 use super::Membership;
 use crate::address::UniqueAddress;
+use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind, deduplicate};
 use crate::membership::downing::StableAfter;
 use crate::membership::explain::seconds;
 
@@ -58,21 +59,19 @@ impl Membership {
         });
     }
 
-    /// Says whose nodes are held back, a line for each host.
-    pub(super) fn probations(&self, now: Instant) -> Vec<String> {
-        let (time, mut lines) = (self.probation_time(), Vec::new());
-        for (node, since) in &self.probation.since {
-            let line = format!(
-                "nodes of the host {} are lost soon after they have joined, as in a crash loop: \
-                 the next one has to run for a while before it is let in ({})",
-                node.address().host(),
-                seconds(time)
-            );
-            if now < *since + time && !lines.contains(&line) {
-                lines.push(line);
-            }
-        }
-        lines
+    /// Reports the hosts whose nodes are on probation.
+    pub(super) fn probations(&self, now: Instant) -> Vec<Diagnostic> {
+        let time = self.probation_time();
+        let message = format!(
+            "its nodes are lost soon after joining, as in a crash loop; the next node is admitted \
+             once it has run for {}",
+            seconds(time)
+        );
+        let current = self.probation.since.iter().filter(|(_, since)| now < **since + time);
+        deduplicate(current.map(|(node, _)| {
+            let host = Subject::new(SubjectKind::Host, node.address().host());
+            Diagnostic::new(Code::MemberProbation, host, &message)
+        }))
     }
 
     /// Returns whether several members of a host cannot be reached, and one has never come Up.

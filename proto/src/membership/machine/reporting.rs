@@ -1,10 +1,12 @@
 //! What this node knows, as a snapshot for users and as an explanation for operators.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use super::{Membership, Phase};
 use crate::address::UniqueAddress;
+use crate::compat::phrase;
+use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::membership::convergence::Perspective;
 use crate::membership::downing::Cause;
 use crate::membership::explain::{
@@ -32,17 +34,24 @@ impl Membership {
             self.is_still_refused(now) && !self.joiner.is_refusal_over(now, by.address())
         });
         let (lack, waiting) = (self.settings.minimum.lack(&self.gossip), self.waiting(&view));
-        let mut remarks = self.probations(now);
-        self.remark_on_search(now, joining.as_ref().filter(|_| refused.is_none()), &mut remarks);
-        remarks.extend(self.frailty(now, &view));
+        let mut reported = self.probations(now);
+        let search = self.search_obstacles(now, joining.as_ref().filter(|_| refused.is_none()));
+        let own = self.own.address();
+        reported.extend(search.iter().map(|text| Diagnostic::new(Code::NodeNotJoined, own, text)));
+        reported.extend(self.frailty(now, &view));
         if self.is_member() && self.may_be_removed() {
-            remarks.push(IN_DOUBT.to_owned());
+            let message = format!(
+                "the process was paused, and {}; it admits no new members until half of the \
+                 members that it monitors have answered",
+                phrase::MAY_BE_REMOVED
+            );
+            reported.push(Diagnostic::new(Code::NodePaused, own, message));
         }
         let is_at_work = self.phase == Phase::Exiting && self.ending.duties_done_at.is_none();
         if is_at_work && !obstacles.unreachable.is_empty() {
-            remarks.push(HANDS_OVER.to_owned());
+            reported.push(Diagnostic::new(Code::NodeExiting, own, EXITING));
         }
-        remarks.extend(lack.as_ref().and_then(|lack| self.shrinkage(lack, &waiting)));
+        reported.extend(lack.as_ref().and_then(|lack| self.shrinkage(lack, &waiting)));
         Explanation {
             own: self.own.clone(),
             phase: self.phase,
@@ -70,56 +79,51 @@ impl Membership {
             // Of halves, nobody knows before the lease has answered.
             downing: self.forecast(now).filter(|_| self.downing.poll_halves().is_none()),
             refusals: self.refusals.clone(),
-            remarks,
+            remarks: reported.iter().map(Diagnostic::to_string).collect(),
+            reported,
+            link_errors: BTreeMap::new(),
             detection_time: self.detection_time(),
         }
     }
 
-    /// Says what else counts for a node that looks for a cluster. `progress` is none while members
-    /// refuse it, which says more.
-    fn remark_on_search(
-        &self,
-        now: Instant,
-        progress: Option<&JoinProgress>,
-        remarks: &mut Vec<String>,
-    ) {
-        self.joiner.add_uncounted(now, remarks);
+    /// Describes what else delays a node that is looking for its cluster. `progress` is `None`
+    /// while members refuse the node, because the refusal is the more useful reason.
+    fn search_obstacles(&self, now: Instant, progress: Option<&JoinProgress>) -> Vec<String> {
+        let mut remarks = Vec::new();
+        self.joiner.add_uncounted(now, &mut remarks);
         remarks.extend(self.outside_count(now));
         if let (Some(since), Phase::Joining) = (self.can_form_since, self.phase) {
             let time = seconds(self.turn.saturating_sub(now.saturating_duration_since(since)));
             remarks
                 .push(format!("enough are there: it forms a cluster in {time}, if no other does"));
         }
-        let Some(progress) = progress else { return };
+        let Some(progress) = progress else { return remarks };
         let unlike = self.joiner.awaited_seeds(now).or_else(|| self.joiner.unlike_seeds(now));
         remarks.extend(unlike.or_else(|| self.joiner.held_up_by(now)));
         let reaches_none = matches!(progress, JoinProgress::Returning { out_of_reach, .. } if out_of_reach.is_empty());
         if reaches_none && !self.former_centres.is_empty() {
             remarks.push("enough of each data centre are needed, as each goes on alone".to_owned());
         }
+        remarks
     }
 
     /// Says why the cluster would not outlive the loss of a member, if so.
-    fn frailty(&self, now: Instant, view: &Perspective<'_>) -> Option<String> {
+    fn frailty(&self, now: Instant, view: &Perspective<'_>) -> Option<Diagnostic> {
         if !self.is_member() || view.neighbours().nth(1).is_none() {
             return None;
         }
         let flaw = self.downing.flaw(&self.downing_view(now))?;
-        Some(format!("all members go as soon as one is lost: {flaw}"))
+        let message = format!("all members go as soon as one is lost: {flaw}");
+        Some(about_cluster(Code::ClusterFragile, &message))
     }
 
     /// Says what comes of it that the members are too few, unless somebody waits for that: such a
     /// one has a line already.
-    fn shrinkage(&self, lack: &str, waiting: &[Waiting]) -> Option<String> {
+    fn shrinkage(&self, lack: &str, waiting: &[Waiting]) -> Option<Diagnostic> {
         let is_said = waiting.iter().any(|it| it.reason == WaitReason::TooFewMembers);
         let is_up = self.gossip.member(&self.own).is_some_and(|it| it.status() == MemberStatus::Up);
-        (is_up && self.is_member() && !is_said).then(|| {
-            format!(
-                "the cluster is below the setting `minimum` of this node: if the leader has the \
-                 same, a member that is started again does not come Up until there are enough \
-                 ({lack})"
-            )
-        })
+        (is_up && self.is_member() && !is_said)
+            .then(|| about_cluster(Code::ClusterBelowMinimum, BELOW_MINIMUM).with_detail(lack))
     }
 
     fn take_snapshot(&self) -> ClusterState {
@@ -213,9 +217,11 @@ impl Membership {
     }
 }
 
-/// What a node says that has been let go, while it does not reach all members.
-const HANDS_OVER: &str = "this node waits for no decision: it goes once it has handed over its \
-    work, or the time for that is over (`cluster.leave_timeout`, or the deadline of its shutdown)";
-/// What a node says that has stood still, until it knows that it is a member.
-const IN_DOUBT: &str = "this node has stood still, and may have been removed meanwhile: it lets \
-    nobody in until half of the members that it watches have answered";
+fn about_cluster(code: Code, message: &str) -> Diagnostic {
+    Diagnostic::new(code, Subject::cluster(), message)
+}
+
+const EXITING: &str = "leaves without waiting for downing, once it has handed over its work or the \
+    time for that is over (`cluster.leave_timeout`, or the deadline of its shutdown)";
+const BELOW_MINIMUM: &str = "the cluster is below the setting `minimum` of this node: if the leader \
+    has the same setting, a restarted member does not come Up until there are enough members";

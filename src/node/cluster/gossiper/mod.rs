@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::address::{Address, UniqueAddress};
+use crate::diagnostic::Code;
 use crate::membership::event::StopCause;
 use crate::membership::machine::{Membership, Phase};
 use crate::membership::member::{Member, MemberStatus};
@@ -135,10 +136,10 @@ impl Gossiper {
                     let now = self.wake();
                     pdus.into_iter().for_each(|pdu| self.machine.handle_pdu(now, &node, pdu));
                 }
-                answer = self.halves.answered() => answer.into_iter().for_each(|(halves, is_won)| {
+                answer = self.halves.answered(&core) => answer.into_iter().for_each(|(halves, is_won)| {
                     self.machine.handle_halves(now(), halves, is_won);
                 }),
-                may_form = self.one_cluster.answered() => may_form.into_iter().for_each(|id| {
+                may_form = self.one_cluster.answered(&core) => may_form.into_iter().for_each(|id| {
                     self.machine.handle_may_form(now(), id);
                 }),
                 () = self.one_way.dialled(&core) => {}
@@ -226,7 +227,7 @@ impl Gossiper {
                     }
                 }
                 Err(error) => {
-                    if let Some(held_back) = self.core.log.admit_once(&format!("gossip {from}")) {
+                    if let Some(held_back) = self.core.log.admit_once(format!("gossip {from}")) {
                         tracing::warn!(peer = %from, %error, held_back, "gossip that cannot be read");
                     }
                 }
@@ -283,7 +284,8 @@ impl Gossiper {
         // First: an attempt that is about to be given up says more than the next one.
         if self.search.is_due(now, self.machine.phase() == Phase::Joining) {
             let explanation = self.explain().to_string().replace('\n', "; ");
-            tracing::warn!(%explanation, "this node has not found its cluster yet");
+            let code = Code::NodeNotJoined;
+            tracing::warn!(%code, %explanation, "this node has not found its cluster yet");
         }
         if self.machine.poll_timeout().is_some_and(|due| due <= now) {
             self.note_traffic();
@@ -304,11 +306,7 @@ impl Gossiper {
 }
 
 fn warn(words: &dyn std::fmt::Display) {
-    warn_according_to(words, None);
-}
-
-fn warn_according_to(words: &dyn std::fmt::Display, according_to: Option<String>) {
-    tracing::warn!(according_to, "{words}");
+    tracing::warn!("{words}");
 }
 
 /// PDUs that are read before time has its turn.

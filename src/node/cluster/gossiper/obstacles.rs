@@ -2,45 +2,93 @@
 
 use std::time::Instant;
 
-use crate::membership::explain::{Explanation, JoinProgress};
+use super::Gossiper;
+use crate::address::Address;
+use crate::compat::phrase;
+use crate::diagnostic::{Code, Diagnostic, deduplicate};
+use crate::membership::explain::{Explanation, JoinProgress, SilentSeed};
 use crate::membership::machine::Phase;
 use crate::node::clock::now;
+use crate::node::cluster::handshakes::{by_relevance, unresolved};
 use crate::node::cluster::newcomers::advice;
 use crate::node::cluster::search::{
-    UNPROVEN, by_weight, concerns, explain_silence, has_no_voice, hopeless, is_unproven, unheard,
-    unproven, unsaid,
+    has_no_voice, hopeless, is_unproven, link_error, silent_seeds, unheard,
 };
-
-use super::Gossiper;
+use crate::node::diagnostics::HandshakeFailure;
+use crate::transport::LinkError;
 
 impl Gossiper {
     pub(super) fn explain(&self) -> Explanation {
+        let core = &*self.core;
+        let refusals = unresolved(core, &self.machine.state());
         let mut explanation = self.machine.explain(now());
-        explain_silence(&self.core, &self.machine, &mut explanation);
-        // Who has ended asks no more.
-        explanation.turned_away.retain(|(who, _)| self.core.live_incarnation(who).is_some());
-        explanation.unheard = unheard(&self.core, &self.machine);
-        explanation
-            .remarks
-            .extend(self.halves.remark().or(self.one_cluster.trouble(&self.machine)));
-        let obstacle = self.one_cluster.remark(&self.machine);
+        // A node that has stopped is no longer asking to join.
+        explanation.turned_away.retain(|(node, _)| core.live_incarnation(node).is_some());
+        self.add_link_errors(&mut explanation);
+
+        core.check_certificates();
+        core.diagnostics().active().into_iter().for_each(|problem| explanation.report(problem));
+        let blocked = self.one_cluster.obstacle(&self.machine);
         if let Some(JoinProgress::Asking { forms_in, .. }) = &mut explanation.joining {
-            forms_in.take_if(|_| obstacle.is_some());
+            forms_in.take_if(|_| blocked.is_some());
         }
-        explanation.remarks.extend(obstacle);
-        if let Some(why) = &*self.core.accept_fault.lock() {
-            explanation.remarks.push(format!("{} accepts no links: {why}", self.core.address()));
+        let unproven = self.machine.waits_for_proof().then_some(UNPROVEN);
+        for reason in blocked.as_deref().into_iter().chain(unproven) {
+            let message = format!("it {}: {reason}", phrase::FORMS_NO_CLUSTER);
+            explanation.report(Diagnostic::new(
+                Code::ClusterFormationBlocked,
+                core.address(),
+                message,
+            ));
         }
-        explanation.remarks.extend(self.one_way.remark(&self.core));
-        explanation.remarks.extend(advice(&self.core, explanation.joining.as_ref()));
-        explanation.remarks.extend(concerns(&self.core, &explanation));
-        explanation.remarks.extend(self.machine.waits_for_proof().then(|| UNPROVEN.to_owned()));
+        if let Some(advice) = advice(core, explanation.joining.as_ref()) {
+            explanation.report(Diagnostic::new(Code::NodeNotJoined, core.address(), advice));
+        }
+        self.add_refusals(&mut explanation, refusals);
+        explanation
+    }
+
+    /// Adds the reason why there is no link to each node that the explanation mentions.
+    fn add_link_errors(&self, explanation: &mut Explanation) {
+        let accused = explanation.accusations.iter().map(|accusation| accusation.subject.address());
+        let missing = explanation.missing.iter().map(|missing| &missing.node);
+        let centres = explanation.unreachable_data_centres.iter().flat_map(|lost| &lost.addresses);
+        let error = |node: &Address| Some((node.clone(), link_error(&self.core, node)?));
+        explanation.link_errors = accused.chain(missing).chain(centres).filter_map(error).collect();
+
+        let silent = silent_seeds(&self.core, &self.machine, explanation);
+        let unheard = unheard(&self.core, &self.machine);
+        let seed = |(address, error): &(Address, LinkError)| SilentSeed {
+            address: address.clone(),
+            why: error.to_string(),
+        };
+        explanation.silent = silent.iter().map(seed).collect();
+        explanation.unheard = unheard.iter().map(seed).collect();
+        for (seed, error) in silent.into_iter().chain(unheard) {
+            explanation.link_errors.entry(seed).or_insert(error);
+        }
+    }
+
+    /// Adds the failed handshakes, except those that repeat the reason why a seed does not answer.
+    fn add_refusals(&self, explanation: &mut Explanation, refusals: Vec<HandshakeFailure>) {
         let state = self.machine.state();
         let members = state.members().iter().map(|member| member.node().address());
-        let known: Vec<_> = members.chain(self.machine.known_elsewhere()).collect();
-        explanation.unproven =
-            by_weight(unsaid(&explanation, unproven(&self.core, &state)), &known);
-        explanation
+        let known = Vec::from_iter(members.chain(self.machine.known_elsewhere()));
+        let refusals = by_relevance(refusals, &known);
+
+        let silent = explanation.silent.iter().filter(|_| explanation.refused.is_none());
+        let silent = silent.map(|seed| {
+            let error = explanation.link_errors.get(&seed.address);
+            Diagnostic::new(Code::SeedUnreachable, &seed.address, "").with_link_error(error)
+        });
+        let distinct = deduplicate(silent.chain(refusals.iter().map(HandshakeFailure::diagnostic)));
+        for failure in refusals {
+            let diagnostic = failure.diagnostic();
+            if distinct.contains(&diagnostic) {
+                explanation.unproven.push(failure.event());
+                explanation.report(diagnostic);
+            }
+        }
     }
 
     /// Tells whoever waits if no seed will ever let this node in.
@@ -70,6 +118,10 @@ impl Gossiper {
 
     /// Forgets the refusals that are over, while that shows: it does not once their nodes are gone.
     pub(super) fn forget_mended(&self) {
-        unproven(&self.core, &self.machine.state());
+        unresolved(&self.core, &self.machine.state());
     }
 }
+
+/// Why a first seed that the other seeds do not authenticate forms no cluster.
+const UNPROVEN: &str = "its seeds may be in one already; fix the certificates, secrets or schemes, or \
+    tell it to `join` with its own address";

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{Gossiper, warn, warn_according_to};
+use super::{Gossiper, warn};
+use crate::diagnostic::Code;
 use crate::event::NodeEvent;
 use crate::membership::event::{ClusterEvent, StopCause};
 use crate::membership::explain::list;
@@ -12,7 +13,7 @@ use crate::membership::member::MemberStatus;
 use crate::membership::pdu::{self, MembershipPdu};
 use crate::node::clock::now;
 use crate::node::cluster::view::{EventSummary, OwnMembership, loss};
-use crate::node::observers::{log_error, log_over};
+use crate::node::observers::log_error;
 use crate::node::shutdown;
 use crate::settings::WhenDowned;
 
@@ -117,7 +118,7 @@ impl Gossiper {
         for (number, event) in (first..).zip(events) {
             match (event, self.machine.cluster()) {
                 (ClusterEvent::Stopped(StopCause::Left), None) => {
-                    log_over("this node looks for no cluster any more");
+                    tracing::info!("this node looks for no cluster any more");
                 }
                 _ => log(event, self.machine.gossip()),
             }
@@ -152,6 +153,7 @@ impl Gossiper {
 /// Writes a line for each event, whatever else is logged: there are no more of them than changes of
 /// the cluster.
 fn log(event: &ClusterEvent, gossip: &Gossip) {
+    let warn_with = |code: Code| tracing::warn!(%code, "{event}");
     match event {
         // Who leaves in order ends before all others have heard of it.
         ClusterEvent::Unreachable(member)
@@ -165,13 +167,14 @@ fn log(event: &ClusterEvent, gossip: &Gossip) {
         }
         ClusterEvent::Unreachable(member) => {
             let observers = Vec::from_iter(gossip.reachability().observers_of(member.node()));
-            warn_according_to(event, (!observers.is_empty()).then(|| list(&observers)));
+            let according_to = (!observers.is_empty()).then(|| list(&observers));
+            tracing::warn!(code = %Code::MemberUnreachable, according_to, "{event}");
         }
-        ClusterEvent::Downed(_)
-        | ClusterEvent::Island { .. }
-        | ClusterEvent::JoinRefused { .. }
-        | ClusterEvent::DataCentreUnreachable(_)
-        | ClusterEvent::Starved { .. }
+        ClusterEvent::Downed(_) => warn_with(Code::MemberDowned),
+        ClusterEvent::Island { .. } => warn_with(Code::ClusterSeparate),
+        ClusterEvent::JoinRefused { .. } => warn_with(Code::MemberJoinRefused),
+        ClusterEvent::DataCentreUnreachable(_) => warn_with(Code::DataCentreUnreachable),
+        ClusterEvent::Starved { .. }
         | ClusterEvent::Stopped(StopCause::Downed | StopCause::Removed | StopCause::Merged) => {
             warn(&event);
         }

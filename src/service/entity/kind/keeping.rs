@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 
 use super::{Hosting, Kind};
 use crate::node::core::Core;
+use crate::service::entity::diagnostics::UNUSED;
 use crate::service::entity::homes::{Database, OwnFile};
-use crate::service::entity::remarks::UNUSED;
 
 impl Kind {
     /// Offers to run entities, unless their states are in a store that this node lacks.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::{Hosted, Hosting, Kind};
 use crate::address::UniqueAddress;
+use crate::diagnostic::Code;
 use crate::entity::Host;
 use crate::node::ReplyTo;
 use crate::node::core::Core;
@@ -77,7 +78,7 @@ impl Kind {
         match (std::mem::replace(&mut hosted.readiness.tenure, tenure), tenure) {
             (before, _) if before == tenure => return,
             (_, Tenure::HeldByOther) => {
-                tracing::warn!(kind = %self.name, "another cluster runs these entities on the same database; waiting until it stops");
+                tracing::warn!(code = %Code::EntityStoreConflict, kind = %self.name, "another cluster runs these entities on the same database; waiting until it stops");
             }
             (Tenure::HeldByOther, _) => {
                 tracing::info!(kind = %self.name, "the other cluster has released these entities");
@@ -98,7 +99,7 @@ impl Kind {
         // Running turns are waiting for the database, and would delay the handoff for 30 s.
         hosted.running.set_urgent(is_cut_off);
         if is_cut_off {
-            tracing::warn!(kind = %self.name, "store is unreachable from this host only; handing off its shards");
+            tracing::warn!(code = %Code::EntityStoreUnreachable, kind = %self.name, "store is unreachable from this host only; handing off its shards");
         } else {
             tracing::info!(kind = %self.name, "store is reachable again; this host accepts shards");
         }
@@ -106,14 +107,16 @@ impl Kind {
     }
 
     /// Returns why this host takes no shards, for `explain`.
-    pub(in crate::service::entity) fn standby_reason(&self) -> Option<&'static str> {
+    pub(in crate::service::entity) fn standby_reason(&self) -> Option<(Code, &'static str)> {
         match self.hosting.lock().hosted.as_ref()?.readiness {
-            Readiness { is_cut_off: true, .. } => {
-                Some("this node cannot reach its store, and hands its shards to hosts that can")
-            }
-            Readiness { tenure: Tenure::HeldByOther, .. } => {
-                Some("another cluster uses this store; this node waits until that cluster stops")
-            }
+            Readiness { is_cut_off: true, .. } => Some((
+                Code::EntityStoreUnreachable,
+                "this node cannot reach its store, and hands its shards to hosts that can",
+            )),
+            Readiness { tenure: Tenure::HeldByOther, .. } => Some((
+                Code::EntityStoreConflict,
+                "another cluster uses this store; this node waits until that cluster stops",
+            )),
             _ => None,
         }
     }

@@ -13,9 +13,11 @@ use super::Running;
 use super::shard::{Life, Step};
 use super::task::{Absence, Task};
 use crate::backoff::Backoff;
+use crate::diagnostic::Code;
 use crate::node::Actor;
 use crate::node::clock::now;
 use crate::node::core::Core;
+use crate::service::entity::diagnostics::report;
 use crate::service::entity::shard_of;
 use crate::service::journal::slot_of;
 
@@ -60,10 +62,10 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         let backoff = delays.next_delay();
         restarts.insert(Arc::clone(key), Restart { delays, at: now() + backoff, is_pending: true });
         drop(restarts);
-        let note = "remembered entities stopped within the last minute and are being restarted";
-        let admitted = (absence == Absence::Stopped).then(|| self.trouble.admit(core, note));
-        if let Some(held_back) = admitted.flatten() {
-            tracing::warn!(kind = %self.kind, ?key, ?backoff, held_back, "remembered entity stopped and will be restarted");
+        if absence == Absence::Stopped {
+            let message = "remembered entities have stopped and are being restarted";
+            let detail = format!("most recently `{key}`, with a backoff of {backoff:?}");
+            report(core, &self.kind, Code::EntityRestarting, message, detail);
         }
     }
 

@@ -16,11 +16,13 @@ use super::queue::reject;
 use super::shard::Cached;
 use super::task::{Absence, Task};
 use crate::codec::CodecError;
+use crate::diagnostic::Code;
 use crate::event::Reason;
 use crate::node::actor::entity::Handled;
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Actor, Context, Encoded, Entity, Envelope};
+use crate::service::entity::diagnostics::report;
 use crate::service::entity::keep::{NotKept, Stored, Version};
 
 /// Why an entity could not be activated.
@@ -74,9 +76,14 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         handled: Handled,
     ) -> bool {
         if handled == Handled::Failed {
-            self.running
-                .trouble
-                .is_news("one has panicked within the last minute; the log says which");
+            let key = format!("most recently `{}`", self.entity.key);
+            report(
+                &self.core,
+                &self.running.kind,
+                Code::EntityPanicked,
+                "a handler has panicked",
+                key,
+            );
             return false;
         }
         if self.running.keep.is_none() {
@@ -90,14 +97,18 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 cached.version = version;
             }),
             Err(error) => {
-                let running = &self.running;
-                let note = format!("a state cannot be kept: {error}");
-                running.trouble.note(&self.core, &running.kind, &note);
+                report(
+                    &self.core,
+                    &self.running.kind,
+                    Code::EntityStateFailed,
+                    "a state cannot be kept",
+                    &error,
+                );
                 Err(format!("its state cannot be kept: {error}"))
             }
         };
         if let Err(why) = &result {
-            if let Some(held_back) = self.running.unkept.admit(&self.core, why) {
+            if let Some(held_back) = self.core.log.admit_once((&self.running.kind, why)) {
                 tracing::warn!(entity = ?self.entity, why, held_back, "the state of an entity is not kept");
             }
         }
@@ -219,15 +230,13 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         if let Some((state, travel)) = state.zip(self.recipe.travel.as_ref()) {
             return (travel.unpack)(core, state).map_err(|error| {
                 let error = ActivationError::Unreadable(error.to_string());
-                self.trouble.note(core, &self.kind, &error.to_string());
+                report(core, &self.kind, Code::EntityStateFailed, "a state cannot be read", &error);
                 error
             });
         }
         catch_unwind(AssertUnwindSafe(|| (self.recipe.begin)(entity.clone()))).map_err(|_| {
-            let why = "their factory has panicked within the last minute";
-            if let Some(held_back) = self.trouble.admit(core, why) {
-                tracing::error!(?entity, held_back, "the factory of an entity panicked");
-            }
+            let key = format!("most recently for `{}`", entity.key);
+            report(core, &self.kind, Code::EntityPanicked, "their factory has panicked", key);
             ActivationError::Factory
         })
     }

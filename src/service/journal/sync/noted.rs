@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{SyncError, Synced};
 use crate::address::Address;
 use crate::node::core::Core;
-use crate::service::journal::outflows::{LASTING, Outflow, Outflows};
+use crate::service::journal::outflows::{LASTING, ObstacleKind, Outflow, Outflows};
 use crate::store::{Step, Store};
 
 /// Says in the log how many records a sync could not bring to the other node, and how many not to
@@ -72,16 +72,11 @@ impl Noted {
                 self.store.write_later(Step::Done { journal, receiver, done, time: 0 });
             }
             Err(error) => {
-                let (journal, why, waiting) =
-                    (&*self.journal, error.to_string(), outflow.waiting());
                 // What the next try may mend is not worth a line yet.
                 let is_passing =
                     matches!(error, SyncError::Failed { .. } | SyncError::Budget { .. });
                 let lasting = if is_passing { LASTING } else { Duration::ZERO };
-                let is_due = outflow.note(0, &why, lasting);
-                if let Some(held_back) = is_due.then(|| self.core.log.admit()).flatten() {
-                    tracing::warn!(journal, why, waiting, held_back, "a journal is not synced");
-                }
+                outflow.note(&self.core, 0, ObstacleKind::Other, &error.to_string(), lasting);
             }
         }
     }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::remarks::finishes_on;
 use super::{NOTICE, Plan, STOOD_STILL, TICK_INTERVAL, Task};
 use crate::backoff::Backoff;
+use crate::diagnostic::Code;
 use crate::node::clock::now;
 use crate::node::{LocalActor, Node};
 use crate::service::group::service::OF_SERVICES;
@@ -67,8 +67,9 @@ impl Task {
     /// Says why it does not start.
     fn note_failure(&mut self, error: String) {
         let singleton = &self.plan.name;
-        tracing::warn!(singleton, error, "it does not start here; tried again in a second");
-        self.failure = Some(error);
+        let code = Code::SingletonStartFailed;
+        tracing::warn!(%code, singleton, error, "it does not start here; tried again in a second");
+        self.fail(code, &error);
     }
 
     /// Has the factory start the actor.
@@ -90,7 +91,7 @@ impl Task {
         // Nobody tells the singleton of a service anything that would wait.
         if !at_once && !self.plan.name.starts_with(OF_SERVICES) {
             self.groups.begin_hand_over(&self.core, &self.plan.name);
-            self.say(Some(finishes_on(self.core.address())));
+            self.publish(Some(self.finishes_on(self.core.address())));
         }
         let left = self.groups.leave(&self.plan.name, actor.path());
         let mut cut_short = at_once.then_some(why);
@@ -198,8 +199,9 @@ impl Task {
             if let Some(why) = self.singletons.take_failure(&self.plan.name) {
                 self.note_failure(why);
             } else if is_early {
-                tracing::warn!(singleton = self.plan.name, "{ENDS_EARLY}; tried again in a second");
-                self.failure = Some(ENDS_EARLY.to_owned());
+                let code = Code::SingletonStoppedEarly;
+                tracing::warn!(%code, singleton = self.plan.name, "{ENDS_EARLY}; tried again in a second");
+                self.failure = Some(self.problem(code, ENDS_EARLY));
             }
         }
         self.plan.runs.send_replace(None);
@@ -220,7 +222,7 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// frameworks tell.
 const AT_ITS_START: Duration = Duration::from_secs(1);
 /// Says that a run was shorter than that. Not each framework tells which of the two it was.
-pub(super) const ENDS_EARLY: &str = "it has ended right after its start: that has failed, or one of its \
+const ENDS_EARLY: &str = "it has ended right after its start: that has failed, or one of its \
                           first messages has ended it";
 /// Why a run is cut short on a node that leaves.
 const TOO_SLOW: &str = "it has not finished in the time that leaving may take";

@@ -1,0 +1,263 @@
+//! The diagnostics that follow from an [`Explanation`].
+
+use std::time::Duration;
+
+use super::{
+    Explanation, Island, IslandOutlook, LostDataCentre, MOST_LISTED, Missing, SilentSeed,
+    WaitReason, Waiting, list,
+};
+use crate::address::{Address, UniqueAddress};
+use crate::compat::phrase;
+use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind, deduplicate, lines};
+use crate::link_error::{LinkError, LinkErrorKind};
+use crate::membership::event::JoinRefusal;
+use crate::membership::machine::Phase;
+
+impl Explanation {
+    /// Returns the problems that keep this node from being a full member, or its cluster from
+    /// being complete, and the problems of its singletons and entities.
+    #[must_use]
+    pub fn diagnostics(&self) -> Vec<Diagnostic> {
+        if self.is_outside() {
+            // What such a node knows about the members is stale.
+            return self.diagnostics_outside();
+        }
+        let mut all = self.unreachable_members();
+        all.extend(self.unreachable_data_centres.iter().map(|lost| self.lost_centre(lost)));
+        all.extend(self.missing_members());
+        let refused = self.turned_away.iter().filter(|(_, refusal)| {
+            !(self.has_incompatible_island() && matches!(refusal, JoinRefusal::Settings { .. }))
+        });
+        all.extend(refused.map(|(node, refusal)| self.join_refused(node, refusal)));
+        all.extend(self.islands.iter().filter(|island| island.lasts()).map(Island::diagnostic));
+        all.extend(self.waiting.iter().filter_map(|waiting| self.not_up(waiting)));
+        all.extend(self.unreachable_seeds());
+        all.extend(self.reported.iter().cloned());
+        deduplicate(all)
+    }
+
+    /// Returns the [diagnostics](Self::diagnostics) as text, with one line for each cause.
+    #[must_use]
+    pub fn problems(&self) -> Vec<String> {
+        lines(&self.diagnostics())
+    }
+
+    /// Returns whether this node refuses a node's requests to join.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_turned_away(&self, node: &Address) -> bool {
+        self.turned_away.iter().any(|(refused, _)| refused == node)
+    }
+
+    /// Returns whether a member has announced that it has left.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_left(&self, node: &Address) -> bool {
+        self.leavers.iter().any(|leaver| leaver.address() == node)
+    }
+
+    /// Returns whether a node is a member of another cluster that is reported as a problem.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_elsewhere(&self, node: &Address) -> bool {
+        let mut islands = self.islands.iter().filter(|island| island.lasts());
+        islands.any(|island| island.member.address() == node || island.contacts.contains(node))
+    }
+
+    /// Returns whether the cluster has removed a later incarnation of a node than this one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn was_back(&self, node: &UniqueAddress) -> bool {
+        let removed_at = self.removed.get(node);
+        let mut removed = self.removed.iter();
+        removed.any(|(other, at)| other.address() == node.address() && Some(at) > removed_at)
+    }
+
+    /// Returns whether this node is meant to be in a cluster, and is not.
+    #[doc(hidden)]
+    pub fn is_outside(&self) -> bool {
+        matches!(self.phase, Phase::Joining | Phase::Stopped(_))
+    }
+
+    /// Reports a node that is looking for its cluster as one problem, with all obstacles.
+    fn diagnostics_outside(&self) -> Vec<Diagnostic> {
+        if self.refused.is_none() && self.joining.is_none() {
+            return self.reported.clone();
+        }
+        let (refusals, own): (Vec<_>, Vec<_>) =
+            self.reported.iter().partition(|next| next.code == Code::HandshakeRefused);
+        let mut obstacles = match &self.refused {
+            Some((by, refusal)) => vec![format!("{} does not let it in: {refusal}", by.address())],
+            None => self.silent_seeds(),
+        };
+        let is_explained = !obstacles.is_empty();
+        obstacles.extend(own.iter().map(|next| match &next.detail {
+            Some(detail) => format!("{} ({detail})", next.message),
+            None => next.message.clone(),
+        }));
+        let progress = self.progress().filter(|_| self.refused.is_none());
+        obstacles.extend(progress.map(|progress| format!("it {progress}")));
+
+        let message = format!("not in a cluster yet: {}", obstacles.join("; "));
+        let not_joined = Diagnostic::new(Code::NodeNotJoined, self.own.address(), message);
+        let refusals = refusals.into_iter().filter(|_| !is_explained).cloned();
+        [not_joined.caused_by(self.main_obstacle(&own))].into_iter().chain(refusals).collect()
+    }
+
+    /// Returns the code of the obstacle that an operator should look at first.
+    fn main_obstacle(&self, reported: &[&Diagnostic]) -> Option<Code> {
+        let codes = || reported.iter().map(|next| next.code).filter(|c| *c != Code::NodeNotJoined);
+        let blocked = codes().find(|code| *code == Code::ClusterFormationBlocked);
+        let refused = self.refused.as_ref().map(|_| Code::MemberJoinRefused);
+        let links = self.silent.iter().map(|seed| self.seed_error(seed).code());
+        let link = links.rev().max_by_key(|code| code.is_authentication());
+        blocked.or(refused).or(link).or(codes().next())
+    }
+
+    /// Describes the seeds that do not answer, with each reason once.
+    fn silent_seeds(&self) -> Vec<String> {
+        let mut reasons: Vec<(LinkError, Vec<&Address>)> = Vec::new();
+        for seed in &self.silent {
+            let error = self.seed_error(seed);
+            match reasons.iter_mut().find(|(known, _)| known.summary() == error.summary()) {
+                Some((_, seeds)) => seeds.push(&seed.address),
+                None => reasons.push((error, vec![&seed.address])),
+            }
+        }
+        let describe = |(error, seeds): &(LinkError, Vec<_>)| {
+            format!("it cannot talk to {}: {}", list(seeds), error.reason())
+        };
+        reasons.iter().take(MOST_LISTED).map(describe).collect()
+    }
+
+    fn seed_error(&self, seed: &SilentSeed) -> LinkError {
+        let typed = self.link_errors.get(&seed.address).cloned();
+        typed.unwrap_or_else(|| LinkError::new(LinkErrorKind::Other, &seed.why))
+    }
+
+    /// Reports the seeds that may be in another cluster.
+    pub(super) fn unreachable_seeds(&self) -> Vec<Diagnostic> {
+        let report = |seed: &SilentSeed| {
+            let error = self.seed_error(seed);
+            let is_running =
+                matches!(error.kind(), LinkErrorKind::Refused | LinkErrorKind::Authentication);
+            let message = match (is_running, self.members > 1) {
+                (true, _) => "seed refuses links, so it is in another cluster or in none",
+                (false, true) => {
+                    "seed does not answer and is not a member; if it runs, it is in another \
+                     cluster or in none"
+                }
+                (false, false) => {
+                    "seed does not answer, and this node is the only member; if the seed runs, \
+                     there may be two clusters"
+                }
+            };
+            Diagnostic::new(Code::SeedUnreachable, &seed.address, message)
+                .with_link_error(Some(&error))
+        };
+        let mut seeds = Vec::from_iter(self.unheard.iter().map(report));
+        // All members report the same line, in whatever order they list their seeds.
+        seeds.sort_by(|one, other| one.subject.name.cmp(&other.subject.name));
+        seeds
+    }
+
+    fn missing_members(&self) -> impl Iterator<Item = Diagnostic> {
+        self.missing.iter().filter_map(|missing| {
+            use LinkErrorKind::{Connect, Dns, Timeout};
+            let node = &missing.node;
+            let error = self.link_errors.get(node);
+            // Only one member of an incompatible cluster is known; the others may be these nodes.
+            let is_off = error.is_some_and(|error| matches!(error.kind(), Dns | Connect | Timeout));
+            let may_be_elsewhere = self.has_incompatible_island() && !is_off;
+            let is_absent = !may_be_elsewhere && !self.is_elsewhere(node);
+            (is_absent && !self.is_turned_away(node))
+                .then(|| missing.diagnostic().with_link_error(error))
+        })
+    }
+
+    fn has_incompatible_island(&self) -> bool {
+        self.islands.iter().any(|island| matches!(island.outlook, IslandOutlook::Settings { .. }))
+    }
+
+    pub(super) fn join_refused(&self, node: &Address, refusal: &JoinRefusal) -> Diagnostic {
+        let message = format!("not allowed to join: {refusal}");
+        let refused = Diagnostic::new(Code::MemberJoinRefused, node, message);
+        match self.contrasts.iter().find(|(other, _)| other == node) {
+            Some((_, values)) => refused.with_detail(format_args!("it has {values}")),
+            None => refused,
+        }
+    }
+
+    fn lost_centre(&self, lost: &LostDataCentre) -> Diagnostic {
+        let subject = Subject::new(SubjectKind::DataCentre, &lost.name);
+        let message = "unreachable; its members stay until they answer or are downed by hand";
+        let observers = list(&Vec::from_iter(lost.observers.iter().map(UniqueAddress::address)));
+        let errors = lost.addresses.iter().filter_map(|member| self.link_errors.get(member));
+        Diagnostic::new(Code::DataCentreUnreachable, subject, message)
+            .with_detail(format_args!("according to {observers}"))
+            .with_detail(format_args!("members: {}", list(&lost.addresses)))
+            .with_link_error(errors.rev().max_by_key(|error| error.kind().is_authentication()))
+    }
+
+    /// Reports a joining member, unless it waits for something that is reported itself.
+    fn not_up(&self, Waiting { node, status, reason }: &Waiting) -> Option<Diagnostic> {
+        let message = format!("{status}, and not up yet: {reason}");
+        let not_up = Diagnostic::new(Code::MemberNotUp, node.address(), message);
+        match reason {
+            WaitReason::TooFewMembers => {
+                let lack = self.lack.as_deref().unwrap_or_default();
+                let detail = format!("{lack}; singletons and entities wait too");
+                Some(not_up.caused_by(Code::ClusterBelowMinimum).with_detail(detail))
+            }
+            WaitReason::OtherDataCentre if !self.has_unreachable_centre() => Some(not_up),
+            _ => None,
+        }
+    }
+}
+
+impl Missing {
+    pub(super) fn diagnostic(&self) -> Diagnostic {
+        let message = "was a member before this cluster was formed or merged, and is not back; \
+                       restart it, or run `explain` there";
+        let minutes = self.over_in.as_secs().div_ceil(60);
+        Diagnostic::new(Code::MemberMissing, &self.node, message)
+            .with_detail(format_args!("reported for {minutes} more min"))
+    }
+}
+
+impl Island {
+    /// Returns the diagnostic about this cluster, whether or not the clusters are about to merge.
+    #[must_use]
+    pub fn diagnostic(&self) -> Diagnostic {
+        let is_kept_apart = self.outlook == IslandOutlook::KeptApart;
+        let code = if is_kept_apart { Code::ClusterKeptApart } else { Code::ClusterSeparate };
+        let message = format!("{}, {}: {}", phrase::OTHER_CLUSTER, self.cluster, self.prospect());
+        Diagnostic::new(code, self.member.address(), message)
+    }
+
+    /// Describes whether the two clusters will merge.
+    pub(super) fn prospect(&self) -> String {
+        match (&self.outlook, &self.speakers) {
+            (IslandOutlook::Reuniting, Some((own, other))) if self.lasts() => {
+                format!("{OVERDUE}, first of all {} and {}", own.address(), other.address())
+            }
+            (IslandOutlook::Reuniting, None) if self.lasts() => OVERDUE.to_owned(),
+            (outlook, _) => outlook.to_string(),
+        }
+    }
+
+    /// Returns whether the cluster is a problem: it is not about to merge with this one, and was
+    /// not merely contacted by a `join` command that has been withdrawn.
+    fn lasts(&self) -> bool {
+        match self.outlook {
+            IslandOutlook::Reuniting => self.known_for >= MERGE_TIMEOUT,
+            IslandOutlook::KeptApart => self.is_sought,
+            _ => true,
+        }
+    }
+}
+
+/// The time after which a pending merge of two clusters is reported.
+const MERGE_TIMEOUT: Duration = Duration::from_secs(15);
+const OVERDUE: &str =
+    "the two should be one by now; all their members have to reach, and let in, each other";

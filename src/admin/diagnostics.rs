@@ -1,0 +1,116 @@
+//! Collects a node's diagnostics: those of its explanation, and those that only the admin service
+//! can see.
+
+use super::answer::{is_ready, why_not_ready};
+use super::journals;
+use super::recent::Records;
+use super::silence::silent_actors;
+use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind, deduplicate};
+use crate::membership::MemberStatus;
+use crate::membership::explain::{Explanation, list};
+use crate::membership::machine::Phase;
+use crate::node::{Node, WeakNode};
+
+/// Returns the active problems of a node; `None` once the node has stopped.
+pub(super) async fn current(node: &WeakNode) -> Option<Vec<Diagnostic>> {
+    // The node is not held while the membership answers, because it stops with its last handle.
+    let cluster = node.upgrade()?.cluster();
+    let explanation = cluster.explain().await.ok();
+    Some(diagnostics(&node.upgrade()?, explanation.as_ref()).await)
+}
+
+/// Returns the active problems of a node, each once.
+pub(super) async fn diagnostics(node: &Node, explanation: Option<&Explanation>) -> Vec<Diagnostic> {
+    let records = Records::of(node);
+    let own = node.core().address();
+    let mut all = match explanation {
+        Some(explanation) => explanation.diagnostics(),
+        None => node.core().diagnostics().active(),
+    };
+    all.extend(records.troubles.diagnostics(node, explanation));
+    let is_explained = all.iter().any(|known| known.subject == own.into());
+    let not_ready = not_ready(node).filter(|next| next.code == Code::NodeStaysOut || !is_explained);
+    all.splice(0..0, not_ready);
+
+    let silent = silent_actors(node, &records.awaited).into_iter();
+    all.extend(silent.filter(|actor| explanation.is_none_or(|known| is_relevant(known, actor))));
+    all.extend(journals::diagnostics(node).await);
+    all.extend(mismatches(node));
+    deduplicate(bounded(all))
+}
+
+/// Reports that the node takes no part in a cluster, unless it was told to leave or to stop.
+fn not_ready(node: &Node) -> Option<Diagnostic> {
+    let cluster = node.cluster();
+    let is_leaving = cluster.phase() == Phase::Member
+        && cluster.self_member().is_some_and(|own| own.status() == MemberStatus::Leaving);
+    if is_ready(node)
+        || is_leaving
+        || cluster.phase() == Phase::Exiting
+        || node.core().is_stopping()
+    {
+        return None;
+    }
+    let stays_out = cluster.stays_out() && cluster.phase() != Phase::Member;
+    let code = if stays_out { Code::NodeStaysOut } else { Code::NodeNotReady };
+    let message = format!("takes no part: {}", why_not_ready(node));
+    Some(Diagnostic::new(code, node.core().address(), message))
+}
+
+/// Returns whether an actor's silence is informative. It is not if this node cannot reach the
+/// actor's node, or is outside the cluster and so has stale information about other nodes.
+fn is_relevant(explanation: &Explanation, actor: &Diagnostic) -> bool {
+    if explanation.is_outside() {
+        return actor.is_about(explanation.own.address().as_str());
+    }
+    !explanation.accusations.iter().any(|accusation| {
+        accusation.observers.contains(&explanation.own)
+            && actor.is_about(accusation.subject.address().as_str())
+    })
+}
+
+/// Reports the linked nodes whose message schemas or optional shared secrets differ.
+fn mismatches(node: &Node) -> Vec<Diagnostic> {
+    let own = node.core().address();
+    let mut schemas = std::collections::BTreeMap::<String, Vec<_>>::new();
+    let mut secrets = Vec::new();
+    let peers = node.core().peers.linked();
+    for peer in peers.iter().filter(|peer| !peer.address.is_nowhere()) {
+        for name in peer.negotiation.mismatches() {
+            schemas.entry(name).or_default().push(&peer.address);
+        }
+        secrets.extend(peer.view().has_other_secret.then_some(&peer.address));
+    }
+    let report = |code, subject, message: &str, peers: &[_]| {
+        let detail = format!("{own} differs from {}", list(peers));
+        Diagnostic::new(code, subject, message).with_detail(detail)
+    };
+    let schemas = schemas.iter().map(|(name, peers)| {
+        let subject = Subject::new(SubjectKind::Message, name);
+        let message = "has different fields on some nodes, which refuse it from each other";
+        report(Code::MessageSchemaMismatch, subject, message, peers)
+    });
+    let secrets = (!secrets.is_empty()).then(|| {
+        let message = "some nodes have different shared secrets, and will refuse each other once \
+                       the secrets are required";
+        report(Code::AuthSecretMismatch, Subject::cluster(), message, &secrets)
+    });
+    schemas.chain(secrets).collect()
+}
+
+/// Limits the number of diagnostics for each code, and reports how many were omitted.
+fn bounded(mut all: Vec<Diagnostic>) -> Vec<Diagnostic> {
+    let total = all.len();
+    let mut counts = std::collections::HashMap::<Code, usize>::new();
+    all.retain(|next| {
+        *counts.entry(next.code).and_modify(|n| *n += 1).or_insert(1) <= MAX_PER_CODE
+    });
+    if all.len() < total {
+        let truncated =
+            Diagnostic::new(Code::Truncated, Subject::cluster(), Code::Truncated.title());
+        all.push(truncated.with_detail(total - all.len()));
+    }
+    all
+}
+
+const MAX_PER_CODE: usize = 256;

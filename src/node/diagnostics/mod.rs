@@ -1,0 +1,10 @@
+//! The problems that a node's components report: the [`Registry`], and failed handshakes.
+//!
+//! Problems that follow from current state, such as an unreachable member, are not stored here.
+//! They are computed on request, and have the same type.
+
+mod handshake;
+mod registry;
+
+pub(crate) use self::handshake::{Caller, HandshakeFailure};
+pub(crate) use self::registry::{MAX_PER_ORIGIN, Registry};
