@@ -3,12 +3,14 @@
 
 use std::time::Duration;
 
-use tellwire::admin::Admin;
+use tellwire::diagnostic::{Code, Diagnostic};
 use tellwire::node::{Context, LocalActor, Peers};
 use tellwire::service::journal::{Follow, Follower, Journal, Store};
 use tellwire::testkit::Network;
 use tellwire::{Node, NodeBuilder};
 use tokio::time::{sleep, timeout};
+
+use crate::diagnostics::{assert_mentions, reported};
 
 struct Shop {
     _network: Network,
@@ -61,11 +63,13 @@ impl Shop {
         follower
     }
 
-    /// Returns the line about who does not get on, after so many seconds.
-    async fn said_after(&self, seconds: u64) -> String {
+    /// Waits, and returns the diagnostic about the stalled follower, if there is one.
+    async fn stall_after(&self, seconds: u64) -> Option<Diagnostic> {
         sleep(Duration::from_secs(seconds)).await;
-        let said = Admin::new(&self.node, &self.node.address()).unwrap().problems().await.unwrap();
-        said.into_iter().find(|it| it.contains("does not get past")).unwrap_or_default()
+        let mut all = reported(&self.node).await;
+        all.retain(|problem| problem.code == Code::JournalFollowerStalled);
+        assert!(all.len() <= 1, "{all:#?}");
+        all.pop()
     }
 }
 
@@ -84,34 +88,38 @@ async fn a_record_that_has_just_failed_does_not_wait_for_all_that_are_tried_agai
 }
 
 #[tokio::test(start_paused = true)]
-async fn they_count_as_waiting_and_what_keeps_them_is_said() {
+async fn retried_records_count_as_waiting_and_their_obstacle_is_reported() {
     for (is_shared, why) in [(true, "nobody is in the group"), (false, "no actor at this path")] {
         let shop = Shop::open().await;
         let follower = shop.set_aside(10, is_shared).await;
         shop.orders.try_again(follower.name(), ..).await.unwrap();
-        let said = shop.said_after(25).await;
-        assert!(said.ends_with(&format!("{why} (10 records wait)")), "{said}");
+        let stall = shop.stall_after(25).await.unwrap();
+        assert_mentions(&stall, why);
+        assert_mentions(&stall, "10 records");
         shop.printer("/user/printer", |order| (order != 4).then_some(Ok(())));
-        let said = shop.said_after(if is_shared { 65 } else { 25 }).await;
-        assert!(said.contains("record 4 ") && said.ends_with("s (7 records wait)"), "{said}");
+        let stall = shop.stall_after(if is_shared { 65 } else { 25 }).await.unwrap();
+        assert_mentions(&stall, "record 4:");
+        assert_mentions(&stall, "7 records");
+        assert!(!stall.to_string().contains(why), "{stall}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_that_works_is_not_said_to_be_empty_nor_what_it_has_handled_to_wait() {
+async fn working_group_is_not_reported_and_handled_records_do_not_wait() {
     let shop = Shop::open().await;
     shop.orders.append_all(&(1..=30).collect::<Vec<_>>()).await.unwrap();
     let follower = shop.follow(true).start().unwrap();
-    assert!(shop.said_after(5).await.contains("nobody is in the group"));
+    assert_mentions(&shop.stall_after(5).await.unwrap(), "nobody is in the group");
     for path in ["/user/one", "/user/other"] {
         shop.printer(path, |order| (order != 1).then_some(Ok(())));
     }
-    assert_eq!(shop.said_after(20).await, "");
+    assert_eq!(shop.stall_after(20).await, None);
     follower.stop();
     for path in ["/user/one", "/user/other"] {
         shop.node.group("printers").leave(path).unwrap();
     }
     let _again = shop.follow(true).start().unwrap();
-    let said = shop.said_after(5).await;
-    assert!(said.ends_with("nobody is in the group (1 record waits)"), "{said}");
+    let stall = shop.stall_after(5).await.unwrap();
+    assert_mentions(&stall, "nobody is in the group");
+    assert_mentions(&stall, " 1 record ");
 }

@@ -62,7 +62,11 @@ async fn a_data_centre_that_has_left_behind_a_cut_is_removed_when_it_says_so() {
 
 #[cfg(feature = "admin")]
 #[tokio::test(start_paused = true)]
-async fn both_sides_say_that_one_has_left_behind_a_cut_while_another_is_missed() {
+async fn leave_during_partition_is_reported_by_both_sides() {
+    use tellwire::diagnostic::Code;
+
+    use crate::diagnostics::{assert_mentions, expect_one, reported};
+
     let network = parted(&[0, 1], &[2, 3]).await;
     let [first, leaver] = [0, 2].map(|it| network.node(it).unwrap());
     let admin = |node: &tellwire::Node| tellwire::admin::Admin::new(node, &node.address()).unwrap();
@@ -74,8 +78,10 @@ async fn both_sides_say_that_one_has_left_behind_a_cut_while_another_is_missed()
     network.crash(2).await.unwrap();
     network.recover();
     sleep(Duration::from_secs(30)).await;
-    let said = admin(&first).problems().await.unwrap().join("\n");
-    assert!(said.contains(&format!("{}: it says that it has left", last.address())), "{said}");
+    let all = reported(&first).await;
+    let lost = expect_one(&all, Code::DataCentreUnreachable, "south");
+    assert_mentions(lost, last.address().as_str());
+    assert_mentions(lost, "has left");
     let refused = admin(&first).of(&last.address()).ping().await.unwrap_err().to_string();
     assert!(refused.contains("says that it has left"), "{refused}");
 }

@@ -233,7 +233,11 @@ async fn all_members_that_hang_are_named() {
 
 #[cfg(feature = "admin")]
 #[tokio::test(start_paused = true)]
-async fn a_member_that_takes_no_such_records_is_named_while_others_handle_them() {
+async fn member_that_rejects_all_records_is_reported_while_others_handle_them() {
+    use tellwire::diagnostic::Code;
+
+    use crate::diagnostics::{assert_mentions, reported, summary};
+
     let open = |_, builder: tellwire::NodeBuilder| builder.admin(tellwire::node::Peers::Any);
     let network = Network::builder(1).seeds([0]).each(open).start().await.unwrap();
     let node = network.node(0).unwrap();
@@ -248,13 +252,11 @@ async fn a_member_that_takes_no_such_records_is_named_while_others_handle_them()
         orders.append(&order).await.unwrap();
         sleep(Duration::from_secs(1)).await;
     }
-    let said =
-        tellwire::admin::Admin::new(&node, &node.address()).unwrap().problems().await.unwrap();
-    let named = "/user/reader of group printers fails with all records";
-    assert!(
-        matches!(&said[..], [it] if it.contains(named) && it.contains("not accepted")),
-        "{said:?}"
-    );
+    let all = reported(&node).await;
+    assert_eq!(summary(&all), [(Code::JournalMemberFailing, "orders")]);
+    for value in ["/user/reader", "printers", "not accepted"] {
+        assert_mentions(&all[0], value);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use tellwire::Node;
 use tellwire::address::UniqueAddress;
+use tellwire::diagnostic::{Code, Diagnostic};
 use tellwire::lease::{Lease, LeaseError, Taken};
 use tellwire::node::{Context, NodeBuilder};
 use tellwire::service::singleton::{Singleton, SingletonError};
 use tellwire::settings::Preset;
 use tellwire::testkit::{Leases, Network};
 use tokio::time::{Instant, sleep};
+
+use crate::diagnostics::{assert_mentions, expect_one, explained, has};
 
 /// A cluster whose members each have a way of their own to the same leases.
 struct Leased {
@@ -98,7 +101,7 @@ async fn a_larger_side_needs_no_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_younger_one_of_two_goes_on_when_the_older_one_crashes_as_soon_as_the_engine_answers() {
+async fn younger_of_two_survives_crash_of_older_once_the_lease_answers() {
     for is_away in [false, true] {
         let cluster = Leased::start(2, 1).await;
         cluster.ways[1].set_away(is_away);
@@ -106,10 +109,13 @@ async fn the_younger_one_of_two_goes_on_when_the_older_one_crashes_as_soon_as_th
         if is_away {
             sleep(Duration::from_secs(60)).await;
             assert!(cluster.goes_on(1, 2), "nothing is decided");
-            let explained = cluster.network.node(1).unwrap().cluster().explain().await.unwrap();
-            let words = "and entities stop on this side: the leases of the test are away";
-            assert!(explained.to_string().contains(words), "{explained}");
-            assert_eq!(explained.downing, None, "nobody knows what will be decided");
+            let explanation = cluster.network.node(1).unwrap().cluster().explain().await.unwrap();
+            let all = explanation.diagnostics();
+            assert_mentions(
+                expect_one(&all, Code::ClusterTieUnresolved, ""),
+                "of the test are away",
+            );
+            assert_eq!(explanation.downing, None, "nobody knows what will be decided");
             cluster.ways[1].set_away(false);
         }
         let took = until("it to go on", || cluster.goes_on(1, 1)).await;
@@ -178,7 +184,7 @@ async fn two_clusters_with_the_same_leases_have_one_leased_singleton() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_first_seeds_that_are_cut_off_one_forms_a_cluster_and_the_other_one_joins_it() {
+async fn only_one_of_two_partitioned_first_seeds_forms_a_cluster() {
     for seed in 0..5 {
         let leases = Leases::new();
         let each = move |_, builder: NodeBuilder| builder.preset(Preset::Lan).lease(leases.clone());
@@ -192,8 +198,9 @@ async fn of_two_first_seeds_that_are_cut_off_one_forms_a_cluster_and_the_other_o
         sleep(Duration::from_secs(60)).await;
         assert_eq!(members(0) + members(1), 1, "seed {seed}");
         let waiting = network.node(usize::from(members(0) == 1)).unwrap();
-        let explained = waiting.cluster().explain().await.unwrap().to_string();
-        assert!(explained.contains("forms no cluster"), "{explained}");
+        let all = explained(&waiting).await;
+        let not_joined = expect_one(&all, Code::NodeNotJoined, waiting.address().as_str());
+        assert_eq!(not_joined.cause, Some(Code::ClusterFormationBlocked), "{not_joined}");
         network.recover();
         let other = network.node(usize::from(members(0) == 0)).unwrap();
         waiting.cluster().join([other.address()]).await.unwrap();
@@ -201,12 +208,12 @@ async fn of_two_first_seeds_that_are_cut_off_one_forms_a_cluster_and_the_other_o
     }
 }
 
-async fn problems(cluster: &Leased, node: usize) -> String {
-    cluster.network.node(node).unwrap().cluster().explain().await.unwrap().problems().concat()
+async fn problems(cluster: &Leased, node: usize) -> Vec<Diagnostic> {
+    explained(&cluster.network.node(node).unwrap()).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_member_keeps_the_lease_of_its_cluster_and_says_if_it_cannot() {
+async fn any_member_renews_the_cluster_lease_and_reports_failure() {
     let (cluster, long) = (Leased::start(4, 1).await, Duration::from_secs(60));
     cluster.network.isolate(0).unwrap();
     let first = cluster.network.restart(0).await.unwrap();
@@ -215,18 +222,20 @@ async fn any_member_keeps_the_lease_of_its_cluster_and_says_if_it_cannot() {
     sleep(long).await;
     assert_eq!(first.cluster().members(), []);
     for node in 1..4 {
-        assert_eq!(problems(&cluster, node).await.contains("of the test are away"), node < 3);
+        let all = problems(&cluster, node).await;
+        assert_eq!(has(&all, Code::ClusterLeaseUnavailable), node < 3, "{all:#?}");
     }
     // Nothing tells a cluster of which nobody reaches the engine from one that has ended.
     cluster.ways[3].set_away(true);
     sleep(long).await;
     cluster.ways.iter().for_each(|way| way.set_away(false));
     sleep(long).await;
-    let said = problems(&cluster, 1).await;
-    assert!(said.contains("another cluster") && !said.contains("are away"), "{said}");
+    let all = problems(&cluster, 1).await;
+    assert!(has(&all, Code::ClusterLeaseConflict), "{all:#?}");
+    assert!(!has(&all, Code::ClusterLeaseUnavailable), "{all:#?}");
     cluster.network.recover();
     sleep(long).await;
-    assert_eq!(problems(&cluster, 1).await, "");
+    assert_eq!(problems(&cluster, 1).await, []);
 }
 
 /// An engine that gives all, or fails for a reason.
@@ -245,7 +254,7 @@ impl Lease for Failing {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leased_singleton_says_what_keeps_it_from_its_lease_at_present() {
+async fn leased_singleton_reports_the_latest_lease_error() {
     let engine = Failing::default();
     let way = engine.clone();
     let network = Network::builder(1).seeds([0]).each(move |_, node| node.lease(way.clone()));
@@ -256,26 +265,29 @@ async fn a_leased_singleton_says_what_keeps_it_from_its_lease_at_present() {
     for why in ["nobody listens", "wrong password"] {
         *engine.0.lock().unwrap() = Some(why);
         sleep(Duration::from_secs(30)).await;
-        let said = node.cluster().explain().await.unwrap().problems().concat();
-        assert!(said.contains(&format!("its lease cannot be asked for: {why}")), "{said}");
+        assert_mentions(
+            expect_one(&explained(&node).await, Code::SingletonLeaseFailed, "only"),
+            why,
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_leaves_a_singleton_to_another_says_no_more_that_the_engine_is_away() {
+async fn lease_error_is_cleared_on_node_that_yields_the_singleton() {
     let cluster = Leased::start(2, 1).await;
     let _singletons = Vec::from_iter(cluster.network.nodes().iter().map(start_leased));
     cluster.ways.iter().for_each(|way| way.set_away(true));
     let long = Duration::from_secs(60);
     sleep(long).await;
-    assert!(problems(&cluster, 1).await.contains("its lease cannot be asked for"));
+    expect_one(&problems(&cluster, 1).await, Code::SingletonLeaseFailed, "only");
     cluster.ways[0].set_away(false);
     cluster.ways[0].take("run/Test/only", "somebody", 10 * long).await.unwrap();
     sleep(long).await;
     cluster.ways[1].set_away(false);
     sleep(long).await;
-    let said = problems(&cluster, 1).await;
-    assert!(said.contains("singleton") && !said.contains("are away"), "{said}");
+    let all = problems(&cluster, 1).await;
+    assert!(all.iter().any(|problem| problem.subject.name == "only"), "{all:#?}");
+    assert!(!all.iter().any(|problem| problem.to_string().contains("are away")), "{all:#?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use tellwire::diagnostic::Code;
 use tellwire::membership::ClusterSettings;
 use tellwire::membership::downing::StableAfter;
 use tellwire::membership::event::StopCause;
@@ -14,6 +15,10 @@ use tellwire::settings::{Preset, WhenDowned};
 use tellwire::testkit::Network;
 use tellwire::{Node, Settings};
 use tokio::time::sleep;
+
+#[cfg(feature = "admin")]
+use crate::diagnostics::reported;
+use crate::diagnostics::{assert_mentions, expect_one, explained, summary};
 
 /// Starts a cluster with the times of a real network, so that a lost member is missed for a while
 /// before it is declared dead.
@@ -196,7 +201,7 @@ async fn who_leaves_as_others_are_declared_dead_does_not_remember_these() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_former_members_says_which_of_them_may_have_been_told_to_leave() {
+async fn rejoining_node_names_linked_member_that_does_not_answer() {
     let network = cluster(3, WhenDowned::Rejoin).await;
     let [ada, bob] = [0, 1].map(|it| network.node(it).unwrap());
     network.split(&[&[0], &[1], &[2]]).unwrap();
@@ -204,26 +209,25 @@ async fn who_waits_for_former_members_says_which_of_them_may_have_been_told_to_l
     network.recover();
     network.isolate(2).unwrap();
     sleep(Duration::from_secs(30)).await;
-    let said = bob.cluster().explain().await.unwrap().problems().join("\n");
-    let mute =
-        format!("{}: there is a link, and no answer, as from a node that was told", ada.address());
-    assert!(said.contains(&mute), "{said}");
+    let all = explained(&bob).await;
+    let not_joined = expect_one(&all, Code::NodeNotJoined, bob.address().as_str());
+    assert_mentions(not_joined, &format!("{}: there is a link", ada.address()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn so_does_who_waits_for_its_first_seed() {
+async fn joining_node_names_linked_seed_that_does_not_answer() {
     let network = cluster(3, WhenDowned::Rejoin).await;
     network.node(0).unwrap().cluster().leave().await.unwrap();
     network.crash(2).await.unwrap();
     let bob = network.restart(1).await.unwrap();
     sleep(Duration::from_secs(30)).await;
-    let said = bob.cluster().explain().await.unwrap().problems().join("\n");
-    let mute = format!("{}: there is a link, and no answer", network.address(0).unwrap());
-    assert!(said.contains(&mute), "{said}");
+    let all = explained(&bob).await;
+    let not_joined = expect_one(&all, Code::NodeNotJoined, bob.address().as_str());
+    assert_mentions(not_joined, &format!("{}: there is a link", network.address(0).unwrap()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_former_members_misses_no_seed_that_had_left_before() {
+async fn rejoining_node_does_not_wait_for_seed_that_left() {
     let network = cluster(6, WhenDowned::Rejoin).await;
     assert_eq!(network.node(0).unwrap().cluster().leave().await, Ok(StopCause::Left));
     let waiting = network.node(1).unwrap();
@@ -234,14 +238,16 @@ async fn who_waits_for_former_members_misses_no_seed_that_had_left_before() {
     sleep(Duration::from_secs(60)).await;
     let explanation = waiting.cluster().explain().await.unwrap();
     let lost = [3, 4, 5].map(|node| network.address(node).unwrap().to_string()).join(", ");
-    for said in [explanation.problems().join("\n"), explanation.to_string()] {
-        assert!(said.contains(&format!("; missing: 3 ({lost}); only if these are gone")), "{said}");
+    let all = explanation.diagnostics();
+    assert_eq!(summary(&all), [(Code::NodeNotJoined, waiting.address().as_str())]);
+    for text in [all[0].to_string(), explanation.to_string()] {
+        assert!(text.contains(&format!("3 ({lost})")), "{text}");
     }
 }
 
 #[cfg(feature = "admin")]
 #[tokio::test(start_paused = true)]
-async fn members_that_were_declared_dead_and_then_told_to_leave_are_one_line() {
+async fn downed_members_that_then_leave_share_one_line() {
     let network = cluster(5, WhenDowned::Rejoin).await;
     let first = network.node(0).unwrap();
     // The one is told before it begins anew, the other one after.
@@ -254,15 +260,16 @@ async fn members_that_were_declared_dead_and_then_told_to_leave_are_one_line() {
         cluster.leave().await.unwrap();
     }
     sleep(Duration::from_secs(60)).await;
-    let admin = tellwire::admin::Admin::new(&first, &first.address()).unwrap();
-    let said = admin.problems().await.unwrap();
-    let both = "were declared dead, and are not back (the process runs; `explain` there";
-    assert!(matches!(&said[..], [it] if it.contains(both)), "{said:#?}");
+    let all = reported(&first).await;
+    let downed = [3, 4].map(|node| network.address(node).unwrap());
+    assert_eq!(summary(&all), downed.each_ref().map(|node| (Code::MemberDowned, node.as_str())));
+    assert_eq!(tellwire::diagnostic::lines(&all).len(), 1, "{all:#?}");
+    all.iter().for_each(|problem| assert_mentions(problem, "(the process runs"));
 }
 
 #[cfg(feature = "admin")]
 #[tokio::test(start_paused = true)]
-async fn who_comes_back_misses_whom_the_cluster_has_lost_and_not_whom_its_own_side_has() {
+async fn rejoined_node_reports_only_members_that_the_cluster_downed() {
     let network = cluster(6, WhenDowned::Rejoin).await;
     let (away, left) = (network.node(4).unwrap(), network.node(1).unwrap());
     network.crash(5).await.unwrap();
@@ -275,41 +282,38 @@ async fn who_comes_back_misses_whom_the_cluster_has_lost_and_not_whom_its_own_si
     until(|| network.node(0).unwrap().cluster().members().len() == 3).await;
     network.recover();
     sleep(Duration::from_secs(60)).await;
-    let admin = tellwire::admin::Admin::new(&away, &away.address()).unwrap();
-    let said = admin.problems().await.unwrap();
-    let crashed = format!("{} was declared dead", network.address(5).unwrap());
-    assert!(matches!(&said[..], [it] if it.starts_with(&crashed)), "{said:#?}");
+    let crashed = network.address(5).unwrap();
+    assert_eq!(summary(&reported(&away).await), [(Code::MemberDowned, crashed.as_str())]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_members_that_do_not_reach_each_other_all_say_both_ways() {
+async fn cut_between_two_members_is_one_diagnostic_that_names_both() {
     let network = cluster(5, WhenDowned::Rejoin).await;
     network.cut(1, 2).unwrap();
     until(|| network.node(0).unwrap().cluster().state().unreachable().len() == 2).await;
     sleep(Duration::from_secs(3)).await;
-    let other = format!("(nor does it reach {}", network.address(2).unwrap());
+    let [one, other] = [1, 2].map(|node| network.address(node).unwrap());
     for node in network.nodes() {
-        let said = node.cluster().explain().await.unwrap().problems();
-        assert!(matches!(&said[..], [it] if it.contains(&other)), "{said:#?}");
+        let all = explained(&node).await;
+        assert_eq!(summary(&all), [(Code::MemberUnreachable, one.as_str())]);
+        assert_mentions(&all[0], &format!("reach {other}"));
     }
 }
 
 #[cfg(feature = "admin")]
 #[tokio::test(start_paused = true)]
-async fn both_sides_say_why_a_node_that_was_started_again_is_not_let_in_while_another_is_missed() {
+async fn restarted_node_that_awaits_removal_is_reported_by_both_sides() {
     let network = cluster(5, WhenDowned::Rejoin).await;
-    let problems = async |node: usize| {
-        let node = network.node(node).unwrap();
-        let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
-        admin.problems().await.unwrap().join("\n")
-    };
     lose_the_last(&network).await;
     network.crash(3).await.unwrap();
     network.restart(3).await.unwrap();
     sleep(Duration::from_secs(2)).await;
-    let (of_member, own) = (problems(0).await, problems(3).await);
-    assert!(of_member.contains("is not back (the process runs; `explain` there"), "{of_member}");
-    assert!(own.contains("the members first remove that run"), "{own}");
+    let restarted = network.address(3).unwrap();
+    let of_member = reported(&network.node(0).unwrap()).await;
+    let downed = expect_one(&of_member, Code::MemberDowned, restarted.as_str());
+    assert_mentions(downed, "(the process runs");
+    let own = reported(&network.node(3).unwrap()).await;
+    assert_mentions(expect_one(&own, Code::NodeNotJoined, restarted.as_str()), "first remove");
 }
 
 /// The greeting of the others is for its former incarnation, and the next one answers it.
@@ -340,7 +344,7 @@ async fn clusters_that_only_talk_stay_two_though_a_node_is_started_again_at_once
 
 #[cfg(feature = "admin")]
 #[tokio::test(start_paused = true)]
-async fn who_is_declared_dead_while_it_leaves_is_not_missed() {
+async fn member_downed_while_leaving_is_not_reported() {
     let network = cluster(5, WhenDowned::Rejoin).await;
     let [ada, bob] = [0, 1].map(|it| network.node(it).unwrap());
     // While one of them is missed, nobody can finish leaving.
@@ -352,9 +356,8 @@ async fn who_is_declared_dead_while_it_leaves_is_not_missed() {
         ada.cluster().down(dead).await.unwrap();
     }
     sleep(Duration::from_secs(60)).await;
-    let said = tellwire::admin::Admin::new(&ada, &ada.address()).unwrap().problems().await.unwrap();
-    let is_of_last = |it: &str| it.starts_with(network.address(4).unwrap().as_str());
-    assert!(matches!(&said[..], [it] if is_of_last(it)), "{said:?}");
+    let lost = network.address(4).unwrap();
+    assert_eq!(summary(&reported(&ada).await), [(Code::MemberDowned, lost.as_str())]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -470,15 +473,16 @@ async fn who_reaches_no_member_does_not_say_that_it_misses_only_some() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_has_ended_is_not_said_to_be_kept_out() {
+async fn join_refusal_is_cleared_when_the_refused_node_stops() {
     let each = |number, node: NodeBuilder| node.preset([Preset::Lan, Preset::Wan][number / 2]);
     let network = Network::builder(3).seeds([0]).each(each).start().await.unwrap();
-    let said = async || network.node(0).unwrap().cluster().explain().await.unwrap().problems();
+    let seed = network.node(0).unwrap();
     sleep(Duration::from_secs(10)).await;
-    assert!(said().await.concat().contains("is not let in"));
+    let refused = network.address(2).unwrap();
+    expect_one(&explained(&seed).await, Code::MemberJoinRefused, refused.as_str());
     network.node(2).unwrap().shutdown(Duration::from_secs(5)).await;
     sleep(Duration::from_secs(2)).await;
-    assert_eq!(said().await, [""; 0]);
+    assert_eq!(explained(&seed).await, []);
 }
 
 #[tokio::test(start_paused = true)]

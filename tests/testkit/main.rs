@@ -8,6 +8,7 @@ mod aside;
 mod barriers;
 mod centres;
 mod clocks;
+mod diagnostics;
 #[cfg(feature = "entities")]
 mod entities;
 mod invariants;

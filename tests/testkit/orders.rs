@@ -12,6 +12,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use tellwire::Node;
 use tellwire::admin::Admin;
+use tellwire::diagnostic::Code;
 use tellwire::membership::downing::{
     Alone, DownAll, KeepMajority, KeepOldest, StableAfter, StaticQuorum, Unstable,
 };
@@ -645,9 +646,12 @@ impl Story {
         sleep(LONG).await;
         self.are_one_cluster().await;
         for node in self.staying().values() {
-            let mut problems = Admin::new(node, &node.address()).unwrap().problems().await.unwrap();
+            let mut problems =
+                Admin::new(node, &node.address()).unwrap().diagnostics().await.unwrap();
             // Two nodes have no quorum with one to spare.
-            problems.retain(|it| self.size >= 3 * self.centres || !it.contains("the quorum"));
+            problems.retain(|problem| {
+                self.size >= 3 * self.centres || problem.code != Code::ClusterFragile
+            });
             self.require(problems.is_empty(), &(node.address(), problems));
         }
     }

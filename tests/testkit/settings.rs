@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::admin::Admin;
+use tellwire::diagnostic::{Code, Diagnostic, lines};
 use tellwire::membership::Phase;
 use tellwire::membership::downing::{DownAll, KeepMajority, StaticQuorum, Unstable};
 use tellwire::membership::settings::{ClusterSettings, Islands};
@@ -16,6 +17,8 @@ use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tellwire::{Node, NodeBuilder};
 use tokio::time::sleep;
+
+use crate::diagnostics::{assert_mentions, expect_one, has, reported, summary};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -44,9 +47,8 @@ async fn form_another(network: &Network) {
     assert_eq!(network.node(0).unwrap().cluster().members().len(), 1);
 }
 
-async fn said(network: &Network, node: usize) -> Vec<String> {
-    let node = network.node(node).unwrap();
-    Admin::new(&node, &node.address()).unwrap().problems().await.unwrap()
+async fn problems(network: &Network, node: usize) -> Vec<Diagnostic> {
+    reported(&network.node(node).unwrap()).await
 }
 
 fn others(network: &Network) -> Vec<impl PartialEq + std::fmt::Debug + use<>> {
@@ -80,7 +82,7 @@ async fn so_it_does_when_it_meets_the_last_member_of_one_that_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_clusters_that_are_too_small_become_one_and_say_that_in_one_line() {
+async fn merged_cluster_below_minimum_is_one_line() {
     let network = start(3, |_, node| at_least(4, node)).await;
     form_another(&network).await;
     network.recover();
@@ -88,13 +90,19 @@ async fn two_clusters_that_are_too_small_become_one_and_say_that_in_one_line() {
     let _only = network.node(2).unwrap().singleton::<u32, _>("only", idle).start().unwrap();
     sleep(2 * LONG).await;
     assert!(network.nodes().iter().all(|node| node.cluster().members().len() == 3));
-    let said = said(&network, 2).await;
-    let words = "`minimum` (3 of 4; singletons wait for that)";
-    assert!(matches!(&said[..], [it] if it.ends_with(words)), "{said:#?}");
+    let all = problems(&network, 2).await;
+    assert_eq!(lines(&all).len(), 1, "{all:#?}");
+    for problem in &all {
+        assert_eq!(
+            (problem.code, problem.cause),
+            (Code::MemberNotUp, Some(Code::ClusterBelowMinimum))
+        );
+        assert_mentions(problem, "3 of 4");
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_cluster_that_is_too_small_to_come_up_the_larger_side_goes_on_alone() {
+async fn larger_side_of_cluster_below_minimum_survives_partition() {
     let network = start(5, |_, node| at_least(6, node)).await;
     let before = others(&network);
     network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
@@ -102,8 +110,8 @@ async fn of_a_cluster_that_is_too_small_to_come_up_the_larger_side_goes_on_alone
     let members = || Vec::from_iter(network.nodes().iter().map(|it| it.cluster().members().len()));
     assert_eq!(members(), [0, 0, 3, 3, 3]);
     assert_eq!(others(&network)[1..], before[1..]);
-    let said = said(&network, 2).await.concat();
-    assert!(said.contains(network.address(0).unwrap().as_str()), "it is missed: {said}");
+    let lost = network.address(0).unwrap();
+    expect_one(&problems(&network, 2).await, Code::MemberDowned, lost.as_str());
     network.recover();
     sleep(LONG).await;
     assert_eq!(members(), [5; 5]);
@@ -141,7 +149,7 @@ async fn a_first_seed_whose_secret_was_refused_takes_no_silence_for_the_end_of_t
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_in_a_cluster_that_stays_apart_is_not_missed_as_well() {
+async fn member_of_cluster_kept_apart_is_not_reported_as_absent() {
     let apart = |_, node: NodeBuilder| {
         let mut settings = ClusterSettings::default();
         settings.islands = Islands::KeepApart;
@@ -151,34 +159,38 @@ async fn who_is_in_a_cluster_that_stays_apart_is_not_missed_as_well() {
     form_another(&network).await;
     network.recover();
     sleep(LONG).await;
-    let said = said(&network, 1).await;
-    assert!(matches!(&said[..], [it] if it.contains("another cluster")), "{said:#?}");
+    let other = network.address(0).unwrap();
+    assert_eq!(summary(&problems(&network, 1).await), [(Code::ClusterKeptApart, other.as_str())]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_strategy_that_can_keep_no_side_is_wrong_before_anybody_is_lost() {
+async fn strategy_that_can_keep_no_side_is_reported_before_any_failure() {
     let by_role = |number, node: NodeBuilder| {
         node.roles((number == 2).then_some("db")).downing(KeepMajority::new().with_role("db"))
     };
     let network = start(3, by_role).await;
-    assert_eq!(said(&network, 0).await, [""; 0]);
+    assert_eq!(problems(&network, 0).await, []);
     network.node(2).unwrap().shutdown(LONG).await;
-    assert!(said(&network, 0).await.concat().contains("the role `db`, and none has it"));
+    assert_mentions(expect_one(&problems(&network, 0).await, Code::ClusterFragile, ""), "`db`");
 
-    for (nodes, lines) in [(3, 0), (4, 1)] {
+    for (nodes, count) in [(3, 0), (4, 1)] {
         let network =
             start(nodes, |_, node| node.downing(StaticQuorum::new(2.try_into().unwrap()))).await;
-        assert_eq!(said(&network, 0).await.concat().matches("3 at most").count(), lines);
+        let all = problems(&network, 0).await;
+        assert_eq!(summary(&all), vec![(Code::ClusterFragile, ""); count]);
+        all.iter().for_each(|problem| assert_mentions(problem, "3 at most"));
     }
-    for (nodes, lines) in [(4, 0), (3, 1), (2, 1)] {
+    for (nodes, count) in [(4, 0), (3, 1), (2, 1)] {
         let network =
             start(nodes, |_, node| node.downing(StaticQuorum::new(3.try_into().unwrap()))).await;
-        assert_eq!(said(&network, 0).await.concat().matches("3 at least").count(), lines);
+        let all = problems(&network, 0).await;
+        assert_eq!(summary(&all), vec![(Code::ClusterFragile, ""); count]);
+        all.iter().for_each(|problem| assert_mentions(problem, "3 at least"));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_is_over_with_the_cluster_that_has_refused() {
+async fn join_refusal_is_cleared_when_the_refusing_cluster_ends() {
     let unlike = |number, node: NodeBuilder| match number {
         2 => node.downing(KeepMajority::new().with_role("db")),
         _ => node,
@@ -190,8 +202,9 @@ async fn a_refusal_is_over_with_the_cluster_that_has_refused() {
         sleep(Duration::from_millis(100)).await;
     }
     sleep(Duration::from_secs(3)).await;
-    let said = said(&network, 2).await.concat();
-    assert!(said.contains("cannot talk to") && !said.contains("does not let it in"), "{said}");
+    let all = problems(&network, 2).await;
+    let not_joined = expect_one(&all, Code::NodeNotJoined, network.address(2).unwrap().as_str());
+    assert_eq!(not_joined.cause, Some(Code::LinkConnect), "{not_joined}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -255,12 +268,12 @@ async fn a_mistyped_order_to_a_node_without_seeds_is_no_seed_that_is_missed() {
         network.node(1).unwrap().cluster().join([network.address(seed).unwrap()]).await.unwrap();
         sleep(LONG).await;
     }
-    assert_eq!(said(&network, 1).await, [""; 0]);
+    assert_eq!(problems(&network, 1).await, []);
 }
 
 #[cfg(feature = "entities")]
 #[tokio::test(start_paused = true)]
-async fn actors_and_entities_that_are_stuck_are_named_though_nobody_asks_them() {
+async fn stuck_actors_and_entities_are_reported_without_asks() {
     let network = start(2, |_, node| node).await;
     let node = network.node(0).unwrap();
     let wait = async |minutes: u32, _: &mut Context| sleep(minutes * LONG).await;
@@ -272,15 +285,16 @@ async fn actors_and_entities_that_are_stuck_are_named_though_nobody_asks_them() 
         node.entity("k", "ada").tell(&minutes).unwrap();
     }
     sleep(LONG / 4 + Duration::from_millis(500)).await;
-    assert_eq!(said(&network, 0).await, [""; 0], "this question is no ask that waits for them");
+    assert_eq!(problems(&network, 0).await, [], "this question is no ask that waits for them");
     sleep(LONG * 3 / 4).await;
-    let lines = said(&network, 0).await;
-    assert!(
-        matches!(&lines[..], [one, other] if one.contains("`ada`") && other.contains("/user/slow")),
-        "{lines:?}"
-    );
+    let all = problems(&network, 0).await;
+    let [entity, actor] = &all[..] else { panic!("{all:#?}") };
+    assert_eq!((entity.code, entity.cause), (Code::EntityUnresponsive, Some(Code::ActorBusy)));
+    assert_mentions(entity, "`ada`");
+    assert_eq!((actor.code, actor.cause), (Code::ActorUnresponsive, Some(Code::ActorBusy)));
+    assert_eq!(actor.subject.name, format!("{}/user/slow", node.address()));
     sleep(LONG).await;
-    assert_eq!(said(&network, 0).await, [""; 0]);
+    assert_eq!(problems(&network, 0).await, []);
 }
 
 /// Starts nodes of which the first has another strategy once it is started again.
@@ -295,7 +309,7 @@ async fn start_with_a_change(nodes: usize) -> Network {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_cluster_is_named_by_a_member_that_it_still_has() {
+async fn separate_cluster_is_named_by_a_current_member() {
     for (leaver, staying) in [(1, 2), (2, 1)] {
         let network = start_with_a_change(3).await;
         form_another(&network).await;
@@ -303,16 +317,13 @@ async fn another_cluster_is_named_by_a_member_that_it_still_has() {
         sleep(LONG).await;
         network.node(leaver).unwrap().shutdown(LONG).await;
         sleep(LONG).await;
-        let said = said(&network, 0).await.concat();
-        assert!(
-            said.contains(&format!("{} belongs to", network.address(staying).unwrap())),
-            "{said}"
-        );
+        let member = network.address(staying).unwrap();
+        expect_one(&problems(&network, 0).await, Code::ClusterSeparate, member.as_str());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_member_of_another_cluster_is_missed_though_only_one_of_them_is_named() {
+async fn members_of_separate_cluster_are_not_reported_as_absent() {
     let was_started = [const { AtomicBool::new(false) }; 5];
     let each = move |number: usize, node: NodeBuilder| {
         let is_changed = was_started[number].swap(true, Relaxed);
@@ -329,20 +340,22 @@ async fn no_member_of_another_cluster_is_missed_though_only_one_of_them_is_named
     sleep(LONG).await;
     assert_eq!(moved.cluster().members().len(), 2);
     for _ in 0..60 {
-        let said = said(&network, 2).await.concat();
-        assert!(said.contains("belongs to another") && !said.contains("not back"), "{said}");
+        let all = problems(&network, 2).await;
+        assert!(has(&all, Code::ClusterSeparate), "{all:#?}");
+        assert!(!has(&all, Code::MemberDowned) && !has(&all, Code::MemberMissing), "{all:#?}");
         sleep(Duration::from_secs(1)).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_not_let_in_is_named_so_before_its_former_run_is_removed() {
+async fn join_refusal_is_reported_before_old_incarnation_is_removed() {
     let network = start_with_a_change(5).await;
     network.isolate(4).unwrap();
     network.restart(0).await.unwrap();
     sleep(Duration::from_secs(8)).await;
-    let said = said(&network, 1).await.concat();
-    assert!(said.contains("is not let in") && !said.contains("is not back"), "{said}");
+    let all = problems(&network, 1).await;
+    expect_one(&all, Code::MemberJoinRefused, network.address(0).unwrap().as_str());
+    assert!(!has(&all, Code::MemberDowned) && !has(&all, Code::MemberMissing), "{all:#?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -410,10 +423,10 @@ async fn an_order_to_join_leads_nobody_into_a_cluster_that_any_member_keeps_apar
             network.node(1).unwrap().cluster().join([network.address(4).unwrap()]).await.unwrap();
             sleep(LONG / 6).await;
         }
-        let said = [said(&network, 1).await, said(&network, 4).await].concat();
+        let all = [problems(&network, 1).await, problems(&network, 4).await].concat();
         comes_home(&network, 4).await;
         comes_home(&network, 1).await;
-        assert_eq!(said, [""; 0], "{apart:?}");
+        assert_eq!(all, [], "{apart:?}");
     }
 }
 
@@ -435,7 +448,7 @@ async fn who_only_talks_to_a_cluster_that_is_kept_apart_does_not_name_it() {
     let other = Admin::new(&network.node(1).unwrap(), &network.address(4).unwrap()).unwrap();
     other.ping().await.unwrap();
     sleep(LONG / 2).await;
-    assert_eq!([said(&network, 1).await, said(&network, 4).await].concat(), [""; 0]);
+    assert_eq!([problems(&network, 1).await, problems(&network, 4).await].concat(), []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -487,10 +500,10 @@ async fn a_mistaken_order_to_join_is_over_when_its_node_was_started_again() {
     for (node, seed) in [(0, 0), (2, 1), (2, 0)] {
         join(node, seed).await;
     }
-    assert_eq!(said(&network, 0).await.len(), 1);
+    assert_eq!(lines(&problems(&network, 0).await).len(), 1);
     network.restart(2).await.unwrap();
     join(2, 1).await;
-    assert_eq!([said(&network, 0).await, said(&network, 2).await].concat(), [""; 0]);
+    assert_eq!([problems(&network, 0).await, problems(&network, 2).await].concat(), []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -509,8 +522,8 @@ async fn who_came_back_and_left_while_a_node_was_out_is_not_missed_by_that_one()
         }
         network.recover();
         sleep(LONG).await;
-        let said = said(&network, 4).await;
-        assert_eq!(said.is_empty(), was_back, "{said:?}");
+        let all = problems(&network, 4).await;
+        assert_eq!(all.is_empty(), was_back, "{all:?}");
     }
 }
 
@@ -561,8 +574,8 @@ async fn who_is_shut_down_between_the_clusters_of_a_merge_is_not_missed() {
             false => network.crash(3).await.unwrap(),
         }
         sleep(LONG).await;
-        let said = said(&network, 4).await;
-        assert_eq!(said.is_empty(), is_in_order, "{said:?}");
+        let all = problems(&network, 4).await;
+        assert_eq!(all.is_empty(), is_in_order, "{all:?}");
     }
 }
 
@@ -605,7 +618,7 @@ async fn the_singleton_that_goes_on_has_a_higher_number_than_that_of_a_cluster_t
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_member_whose_process_runs_on_is_said_to_also_by_a_cluster_that_is_formed_anew() {
+async fn reformed_cluster_reports_that_downed_member_still_runs() {
     let network = start(3, |_, node| node.preset(Preset::Lan)).await;
     let nodes = network.nodes();
     nodes[0].cluster().down(&nodes[0].address()).await.unwrap();
@@ -615,12 +628,13 @@ async fn a_lost_member_whose_process_runs_on_is_said_to_also_by_a_cluster_that_i
         nodes[1].cluster().down(&nodes[node].address()).await.unwrap();
     }
     sleep(LONG).await;
-    let said = said(&network, 1).await;
-    assert!(matches!(&said[..], [it] if it.contains("is not back (the process runs")), "{said:?}");
+    let all = problems(&network, 1).await;
+    assert_eq!(summary(&all), [(Code::MemberDowned, nodes[0].address().as_str())]);
+    assert_mentions(&all[0], "(the process runs");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_second_cluster_of_one_names_its_silent_seeds_though_another_one_runs_beside_it() {
+async fn lone_member_reports_unreachable_seed_while_another_seed_runs() {
     let each = |_, node: NodeBuilder| node.preset(Preset::Lan).admin(Peers::Any);
     let network = Network::builder(5).seeds([0, 1, 2]).each(each).invariants(Vec::new());
     let network = network.start().await.unwrap();
@@ -629,9 +643,9 @@ async fn a_second_cluster_of_one_names_its_silent_seeds_though_another_one_runs_
     network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
     network.restart(0).await.unwrap();
     sleep(LONG).await;
-    let (said, silent) = (said(&network, 0).await, network.address(2).unwrap());
-    let line = format!("do not answer: {silent}; if they run, there are two clusters");
-    assert!(matches!(&said[..], [it] if it.contains(&line)), "{said:?}");
+    let all = problems(&network, 0).await;
+    assert_eq!(summary(&all), [(Code::SeedUnreachable, network.address(2).unwrap().as_str())]);
+    assert_mentions(&all[0], "two clusters");
 
     let outside = network.restart(1).await.unwrap();
     outside.cluster().leave().await.unwrap();
@@ -657,7 +671,7 @@ async fn a_node_that_joins_finds_in_a_group_only_who_takes_it_for_a_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_is_cut_off_while_it_leaves_is_not_said_to_be_in_no_cluster() {
+async fn isolated_exiting_member_is_not_reported_as_outside_the_cluster() {
     let network = start(3, |_, node| node.preset(Preset::Lan)).await;
     let node = network.node(2).unwrap();
     let slow = |_| async |_: u32, _: &mut Context| sleep(LONG).await;
@@ -668,17 +682,19 @@ async fn a_member_that_is_cut_off_while_it_leaves_is_not_said_to_be_in_no_cluste
     let leaving = tokio::spawn(async move { cluster.leave().await });
     sleep(LONG / 15).await;
     network.isolate(2).unwrap();
-    let mut all = String::new();
+    let mut all = Vec::new();
     while !leaving.is_finished() && node.cluster().phase() == Phase::Exiting {
-        all += &said(&network, 2).await.join("\n");
+        all.extend(problems(&network, 2).await);
         sleep(LONG / 120).await;
     }
-    assert!(all.contains("others may go on without it") && !all.contains("no cluster"), "{all}");
+    assert!(summary(&all).contains(&(Code::SingletonSuspended, "one")), "{all:#?}");
+    assert!(!has(&all, Code::NodeNotJoined), "{all:#?}");
+    assert!(!lines(&all).concat().contains("no cluster"), "{all:#?}");
 }
 
 #[cfg(feature = "store")]
 #[tokio::test(start_paused = true)]
-async fn an_actor_that_holds_up_many_journals_has_one_line_as_long_as_they_wait() {
+async fn actor_that_stalls_many_journals_is_one_line_while_they_wait() {
     let network = start(3, |_, node| node).await;
     let (host, sender) = (network.node(0).unwrap(), network.node(2).unwrap());
     let hang = async |_: u64, _: &mut Context| std::future::pending::<()>().await;
@@ -692,15 +708,20 @@ async fn an_actor_that_holds_up_many_journals_has_one_line_as_long_as_they_wait(
     }
     sleep(LONG).await;
     let of_journals = async |node| {
-        Vec::from_iter(said(&network, node).await.into_iter().filter(|it| it.contains("journal")))
+        let mut all = problems(&network, node).await;
+        all.retain(|problem| problem.subject.kind == tellwire::diagnostic::SubjectKind::Journal);
+        all
     };
     for node in [0, 2] {
-        let said = of_journals(node).await;
-        let is_it = |it: &str| it.contains("`j10`") && it.ends_with("of 39 more journals)");
-        assert!(matches!(&said[..], [it] if is_it(it)), "{said:?}");
+        let all = of_journals(node).await;
+        for name in 10..50 {
+            let stall = expect_one(&all, Code::JournalFollowerStalled, &format!("j{name}"));
+            assert_mentions(stall, "/user/printer");
+        }
+        assert_eq!(lines(&all).len(), 1, "{all:#?}");
     }
     sender.shutdown(LONG).await;
-    assert_eq!(of_journals(0).await, [""; 0]);
+    assert_eq!(of_journals(0).await, []);
 }
 
 #[tokio::test(start_paused = true)]

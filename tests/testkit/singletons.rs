@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tellwire::diagnostic::Code;
 use tellwire::event::Reason;
 use tellwire::membership::Phase;
 use tellwire::node::{Actor, Context, NodeBuilder};
@@ -13,6 +14,8 @@ use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tellwire::{Node, Settings};
 use tokio::time::{Instant, sleep};
+
+use crate::diagnostics::{assert_mentions, expect_one, explained, has};
 
 /// What all runs have in common.
 #[derive(Debug, Default)]
@@ -453,7 +456,7 @@ async fn one_that_finishes_its_work_stops_at_once_too_when_its_process_has_stood
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_is_cut_off_after_it_was_let_go_says_what_it_waits_for() {
+async fn exiting_node_is_reported_only_once_it_is_isolated() {
     let patient = |_, node: NodeBuilder| node.preset(Preset::Lan);
     let network = Network::builder(3).seed(1).seeds([0]).each(patient).start().await.unwrap();
     network.members().all_up(3).await;
@@ -462,10 +465,7 @@ async fn one_that_is_cut_off_after_it_was_let_go_says_what_it_waits_for() {
     node.group("only").tell_any(&600_u64).unwrap();
     let (leaver, cluster) = (node.cluster(), node.cluster());
     tokio::spawn(async move { leaver.leave().await });
-    let waits = async || {
-        let said = cluster.explain().await.unwrap().problems();
-        said.iter().any(|it| it.contains("it goes once it has handed over its work"))
-    };
+    let waits = async || has(&explained(&node).await, Code::NodeExiting);
     while cluster.phase() != Phase::Exiting {
         sleep(Duration::from_millis(10)).await;
     }
@@ -713,7 +713,7 @@ async fn a_sender_that_goes_waits_for_a_long_hand_over_if_somebody_stays_to_take
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_say_that_it_finishes_on_a_node_that_leaves() {
+async fn all_nodes_report_the_host_that_is_handing_over() {
     let network = Network::builder(3).seeds([0]).start().await.unwrap();
     network.members().all_up(3).await;
     let (nodes, books) = (network.nodes(), Arc::default());
@@ -727,8 +727,9 @@ async fn all_say_that_it_finishes_on_a_node_that_leaves() {
     let end = tokio::spawn(async move { ending.shutdown(Duration::from_secs(30)).await });
     sleep(Duration::from_secs(3)).await;
     for node in nodes.iter().rev() {
-        let said = node.cluster().explain().await.unwrap().problems().join("\n");
-        assert!(said.contains("it finishes on"), "{}: {said}", node.address());
+        let all = explained(node).await;
+        let waiting = expect_one(&all, Code::SingletonWaiting, "only");
+        assert_mentions(waiting, &format!("finishes on {}", nodes[0].address()));
     }
     sleep(Duration::from_secs(9)).await;
     assert!(end.is_finished() && end.await.unwrap().is_whole());

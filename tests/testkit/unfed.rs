@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use tellwire::Node;
 use tellwire::admin::Admin;
+use tellwire::diagnostic::{Code, Diagnostic};
 use tellwire::node::{Context, Peers};
 use tellwire::service::journal::{Follower, Journal, Store};
 use tellwire::testkit::Network;
 use tokio::time::sleep;
+
+use crate::diagnostics::{assert_mentions, summary};
 
 /// A node whose printer has had the first order, and refused it if it is 0. It follows no more.
 struct Shop {
@@ -43,41 +46,40 @@ impl Shop {
         self.orders.follow(&self.node.resolve("/user/printer").unwrap()).tries(1).start().unwrap()
     }
 
-    async fn problems_after(&self, seconds: u64) -> Vec<String> {
+    async fn problems_after(&self, seconds: u64) -> Vec<Diagnostic> {
         sleep(Duration::from_secs(seconds)).await;
-        self.admin.problems().await.unwrap()
+        self.admin.diagnostics().await.unwrap()
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_for_which_records_wait_is_named_until_it_is_fed_or_forgotten() {
+async fn inactive_follower_is_reported_until_resumed_or_forgotten() {
     for is_forgotten in [false, true] {
         let shop = Shop::after(1).await;
         let mut total = shop.orders.fold(0_u64, |total, order| *total += order.message);
         assert_eq!(*total.state().await.unwrap(), 1);
-        assert_eq!(shop.problems_after(60).await, [""; 0], "nothing waits");
+        assert_eq!(shop.problems_after(60).await, [], "nothing waits");
         shop.orders.append_all(&[2, 3]).await.unwrap();
-        assert_eq!(shop.problems_after(9).await, [""; 0], "its program may be about to start");
-        let said = format!(
-            "{} does not get past record 2 of the journal `orders`: no running node has called \
-             `follow` or `share` for it; if it is gone for good, see `tellwire forget` (2 records wait)",
-            shop.printer
-        );
-        assert_eq!(shop.problems_after(16).await, [said]);
+        assert_eq!(shop.problems_after(9).await, [], "its program may be about to start");
+        let all = shop.problems_after(16).await;
+        assert_eq!(summary(&all), [(Code::JournalFollowerStalled, "orders")]);
+        for value in [shop.printer.as_str(), "record 2:", "2 records", "`tellwire forget`"] {
+            assert_mentions(&all[0], value);
+        }
         match is_forgotten {
             true => shop.admin.forget("orders", &shop.printer).await.unwrap(),
             false => assert!(shop.follow().when_confirmed(3).await),
         }
-        assert_eq!(shop.problems_after(0).await, [""; 0]);
-        assert_eq!(shop.problems_after(60).await, [""; 0]);
+        assert_eq!(shop.problems_after(0).await, []);
+        assert_eq!(shop.problems_after(60).await, []);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_set_aside_for_one_is_shown_and_tried_again() {
+async fn parked_records_of_inactive_follower_are_listed_and_retried() {
     let shop = Shop::after(0).await;
     let problems = shop.problems_after(1).await;
-    assert!(matches!(&problems[..], [it] if it.contains("are set aside")), "{problems:?}");
+    assert_eq!(summary(&problems), [(Code::JournalRecordsParked, "orders")]);
     let aside = shop.admin.set_aside().await.unwrap();
     assert!(matches!(&aside[..], [it] if it.follower == shop.printer), "{aside:?}");
     assert_eq!(shop.admin.try_again("orders", None).await.unwrap(), 1);

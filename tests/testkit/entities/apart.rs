@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use tellwire::diagnostic::{Code, Diagnostic, SubjectKind};
 use tellwire::node::NodeBuilder;
 use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tokio::time::sleep;
 
 use super::{WAIT, add, add_to, counts, host, settle, start};
+use crate::diagnostics::explained;
 
 /// Starts three nodes in the north, and two in the south, of which 3 is the older one.
 async fn north_and_south() -> Network {
@@ -71,30 +73,34 @@ async fn what_a_member_has_ended_for_fear_runs_again_if_it_stays_after_all() {
     assert_eq!(add_to(&network.node(6).unwrap(), 50, 1).await, [1; 50]);
 }
 
-/// Returns what all nodes say of entities.
-async fn said(network: &Network) -> Vec<String> {
-    let mut lines = Vec::new();
+/// Returns the diagnostics of all nodes about entities.
+async fn entity_problems(network: &Network) -> Vec<Diagnostic> {
+    let mut all = Vec::new();
     for node in network.nodes() {
-        lines.extend(node.cluster().explain().await.unwrap().problems());
+        all.extend(explained(&node).await);
     }
-    lines.retain(|line| line.starts_with("entities"));
-    lines
+    all.retain(|problem| problem.subject.kind == SubjectKind::Entities);
+    all
 }
 
 #[tokio::test(start_paused = true)]
-async fn that_their_only_host_is_not_up_is_said() {
+async fn shards_waiting_for_their_only_host_to_come_up_are_reported() {
     let network = north_and_south().await;
     network.crash(3).await.unwrap();
     network.restart(4).await.unwrap();
     let _host = host(&network.node(4).unwrap());
     sleep(12 * WAIT).await;
-    let said = said(&network).await;
-    let has_reason = |it: &String| it.contains("hosts is Up (") && it.ends_with("is WeaklyUp)");
-    assert!(said.iter().any(has_reason), "{said:#?}");
+    let all = entity_problems(&network).await;
+    let host = network.address(4).unwrap();
+    let waits_for_host = |problem: &Diagnostic| {
+        (problem.code, problem.cause) == (Code::EntityShardsWaiting, Some(Code::MemberNotUp))
+            && problem.to_string().contains(host.as_str())
+    };
+    assert!(all.iter().any(waits_for_host), "{all:#?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn whom_they_wait_for_after_a_power_cut_is_said_until_they_run() {
+async fn shards_waiting_after_power_cut_are_reported_until_assigned() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().to_owned();
     let remember = move |number: usize, node: NodeBuilder| {
@@ -112,11 +118,14 @@ async fn whom_they_wait_for_after_a_power_cut_is_said_until_they_run() {
     let hosts = Vec::from_iter(network.nodes().iter().map(host));
     network.members().all_up(2).await;
     sleep(Duration::from_secs(1)).await;
-    let lines = said(&network).await;
-    assert!(lines.iter().any(|it| it.contains("waits for a former member")), "{lines:#?}");
+    let all = entity_problems(&network).await;
+    let waits_for_former_member = |problem: &Diagnostic| {
+        problem.code == Code::EntityShardsWaiting && problem.to_string().contains("former member")
+    };
+    assert!(all.iter().any(waits_for_former_member), "{all:#?}");
     settle(&hosts, &[32, 32]).await;
     sleep(WAIT).await;
-    assert_eq!(said(&network).await, [""; 0]);
+    assert_eq!(entity_problems(&network).await, []);
 }
 
 #[cfg(feature = "admin")]

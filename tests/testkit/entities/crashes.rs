@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tellwire::diagnostic::Code;
 use tellwire::node::NodeBuilder;
 use tellwire::service::entity::EntityRef;
 use tellwire::settings::Preset;
@@ -9,6 +10,7 @@ use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 
 use super::{SLOW, WAIT, add, add_to, counts, forget_all, host, join, settle, start};
+use crate::diagnostics::{assert_mentions, expect_one, explained};
 
 #[tokio::test(start_paused = true)]
 async fn what_a_crashed_node_had_begins_anew_and_all_else_goes_on() {
@@ -174,7 +176,7 @@ async fn after_two_clusters_have_become_one_all_numbers_are_higher_than_those_of
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_lost_data_centre_has_waits_and_what_another_one_has_for_itself_goes_on() {
+async fn shards_in_unreachable_data_centre_are_reported_and_others_keep_running() {
     let centre = |node, builder: NodeBuilder| {
         builder.preset(Preset::Lan).data_centre(if node < 2 { "north" } else { "south" })
     };
@@ -200,11 +202,12 @@ async fn what_a_lost_data_centre_has_waits_and_what_another_one_has_for_itself_g
             let entity = node.entity("k", &key.to_string());
             assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(1));
         }
-        let why = node.cluster().explain().await.unwrap().to_string();
-        let line = why.lines().find(|line| line.contains("entities `k`")).unwrap_or(&why);
-        let names = |node: &tellwire::Node| line.contains(node.address().as_str());
-        assert!(nodes[2..].iter().all(names) && line.contains("32 of 64"), "{why}");
-        assert!(!why.contains("entities `n`"), "{why}");
+        let all = explained(node).await;
+        let unreachable = expect_one(&all, Code::EntityShardsUnreachable, "k");
+        for value in [nodes[2].address().as_str(), nodes[3].address().as_str(), "32 of 64"] {
+            assert_mentions(unreachable, value);
+        }
+        assert!(all.iter().all(|problem| problem.subject.name != "n"), "{all:#?}");
     }
     let waiting = nodes[0].entity("k", &lost[0].to_string());
     let waiting = tokio::spawn(async move { waiting.ask::<u64, u64>(&1, 100 * WAIT).await });

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::diagnostic::{Code, Diagnostic};
 use tellwire::event::Reason;
 use tellwire::node::{AskError, Context};
 use tellwire::service::entity::{Entities, EntitiesBuilder, EntitiesError, Entity};
@@ -14,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use tellwire::testkit::Network;
 
 use super::{WAIT, settle, start};
+use crate::diagnostics::{assert_mentions, expect_one, explained, has, summary};
 
 /// Adds up; forgets at 100, panics at 200.
 async fn count(sum: &mut u64, number: u64, cx: &mut Context) {
@@ -68,7 +70,7 @@ async fn who_rests_ends_and_goes_on_from_its_state_and_who_forgets_begins_anew()
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_a_store_each_one_node_has_all_and_explain_says_why() {
+async fn host_with_another_store_runs_no_shards_and_is_reported() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
     let mut hosts = vec![host(&nodes[0], &Store::in_memory())];
@@ -76,12 +78,12 @@ async fn with_a_store_each_one_node_has_all_and_explain_says_why() {
     hosts.push(host(&nodes[1], &Store::in_memory()));
     sleep(Duration::from_secs(10)).await;
     settle(&hosts, &[0, 64]).await;
-    let why = nodes[1].cluster().explain().await.unwrap().to_string();
-    assert!(why.contains("in a file of"), "{why}");
+    let all = explained(&nodes[1]).await;
+    assert_mentions(expect_one(&all, Code::EntityHostMismatch, "s"), nodes[0].address().as_str());
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_the_node_with_the_file_is_away_nobody_begins_them_anew() {
+async fn entities_wait_while_the_node_with_their_file_is_away() {
     let (network, _hosts) = start(2).await;
     let (store, nodes) = (Store::in_memory(), network.nodes());
     let first = host(&nodes[0], &store);
@@ -96,8 +98,7 @@ async fn while_the_node_with_the_file_is_away_nobody_begins_them_anew() {
     });
     sleep(Duration::from_secs(20)).await;
     assert_eq!(other.shards(), []);
-    let why = nodes[1].cluster().explain().await.unwrap().to_string();
-    assert!(why.contains("is away"), "{why}");
+    expect_one(&explained(&nodes[1]).await, Code::EntityStoreUnreachable, "s");
     network.crash(0).await.unwrap();
     let _first = host(&network.restart(0).await.unwrap(), &store);
     assert_eq!(asking.await.unwrap(), 2);
@@ -224,7 +225,7 @@ async fn a_coordinator_that_is_cut_off_alone_takes_nothing_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_clusters_with_one_store_have_an_entity_in_turn_and_lose_nothing() {
+async fn two_clusters_on_one_store_report_the_conflict_and_lose_nothing() {
     let store = Store::in_memory();
     let ((one, _one), (other, _other)) = (start(1).await, start(1).await);
     let nodes = [one.node(0).unwrap(), other.node(0).unwrap()];
@@ -232,15 +233,14 @@ async fn two_clusters_with_one_store_have_an_entity_in_turn_and_lose_nothing() {
     // Nodes of two simulations have the same ids, and so may have the same numbers at the same time.
     sleep(Duration::from_millis(10)).await;
     let _other_host = host(&nodes[1], &store);
-    let (mut answered, mut last, mut has_said) = ([0, 0], 0, false);
-    while answered.iter().any(|count| *count < 20) || !has_said {
+    let (mut answered, mut last, mut is_reported) = ([0, 0], 0, false);
+    while answered.iter().any(|count| *count < 20) || !is_reported {
         for (node, answered) in nodes.iter().zip(&mut answered) {
             if let Ok(sum) = node.entity("s", "1").ask::<u64, u64>(&1, WAIT).await {
                 assert!(sum > last, "{sum} after {last}");
                 (last, *answered) = (sum, *answered + 1);
             }
-            let why = node.cluster().explain().await.unwrap().to_string();
-            has_said |= why.contains("another cluster uses this store");
+            is_reported |= has(&explained(node).await, Code::EntityStoreConflict);
         }
         sleep(Duration::from_millis(100)).await;
     }
@@ -248,7 +248,7 @@ async fn two_clusters_with_one_store_have_an_entity_in_turn_and_lose_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_the_end_of_all_nodes_the_states_are_there_and_nobody_else_is_blamed() {
+async fn full_restart_keeps_states_and_reports_no_conflict() {
     let ((network, _hosts), store) = (start(3).await, Store::in_memory());
     let _all: Vec<_> = network.nodes().iter().map(|node| host(node, &store)).collect();
     for key in 0..30 {
@@ -268,8 +268,8 @@ async fn after_the_end_of_all_nodes_the_states_are_there_and_nobody_else_is_blam
         assert_eq!(add(&node, key, 1).await, 2);
     }
     assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
-    let why = node.cluster().explain().await.unwrap().to_string();
-    assert!(!why.contains("another cluster"), "{why}");
+    let all = explained(&node).await;
+    assert!(!has(&all, Code::EntityStoreConflict) && !has(&all, Code::ClusterSeparate), "{all:#?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -350,7 +350,7 @@ tellwire::remote_messages! {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_state_that_cannot_be_encoded_fails_its_message_and_the_last_one_stays() {
+async fn unencodable_state_fails_its_message_and_keeps_the_last_state() {
     let (network, _hosts) = start(1).await;
     let node = network.node(0).unwrap();
     let count = async |Fussy(sum): &mut Fussy, number: u64, cx: &mut Context| {
@@ -363,10 +363,9 @@ async fn a_state_that_cannot_be_encoded_fails_its_message_and_the_last_one_stays
     let failed = node.entity("s", "1").ask::<u64, u64>(&1, WAIT).await.unwrap_err().to_string();
     assert!(failed.contains("its state cannot be kept"), "{failed}");
     assert_eq!(add(&node, 1, 2).await, 14);
-    let explained = async || node.cluster().explain().await.unwrap().to_string();
-    assert!(explained().await.contains("a state cannot be kept"), "{}", explained().await);
+    expect_one(&explained(&node).await, Code::EntityStateFailed, "s");
     sleep(Duration::from_secs(61)).await;
-    assert!(!explained().await.contains("state"), "{}", explained().await);
+    assert_eq!(explained(&node).await, []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -393,7 +392,7 @@ async fn a_reply_before_a_panic_never_leaves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_says_if_the_states_in_its_file_are_passed_over_for_an_empty_one() {
+async fn states_in_an_unused_file_are_reported() {
     let (store, (before, _hosts)) = (Store::in_memory(), start(1).await);
     let _host = host(&before.node(0).unwrap(), &store);
     assert_eq!(add(&before.node(0).unwrap(), 1, 5).await, 5);
@@ -405,14 +404,15 @@ async fn a_node_says_if_the_states_in_its_file_are_passed_over_for_an_empty_one(
     settle(&first, &[64]).await;
     let _others = [host(&nodes[1], &store), host(&nodes[2], &Store::in_memory())];
     sleep(Duration::from_secs(10)).await;
-    let said = async |node: usize| nodes[node].cluster().explain().await.unwrap().problems();
-    let is_unused = async |node| said(node).await.concat().contains("are not used");
-    assert_eq!([is_unused(1).await, is_unused(2).await], [true, false]);
+    let is_unused = |problem: &Diagnostic| {
+        problem.code == Code::EntityHostMismatch && problem.message.contains("not used")
+    };
+    assert!(explained(&nodes[1]).await.iter().any(is_unused));
+    assert!(!explained(&nodes[2]).await.iter().any(is_unused));
 
     nodes[0].shutdown(Duration::from_secs(10)).await;
     sleep(Duration::from_secs(60)).await;
-    let said = said(2).await;
-    assert!(matches!(&said[..], [it] if it.ends_with("which is away")), "{said:?}");
+    assert_eq!(summary(&explained(&nodes[2]).await), [(Code::EntityStoreUnreachable, "s")]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,6 +3,7 @@
 #[path = "../../common/log.rs"]
 mod log;
 
+use tellwire::diagnostic::Code;
 use tokio::time::sleep;
 use tracing::Level;
 
@@ -21,7 +22,7 @@ async fn survivors_log_the_start_and_the_end_of_a_failover_once() {
     sleep(WAIT).await;
     let text = log.text();
     for event in [
-        format!("their host is unreachable kind=\"k\" shards={lost} "),
+        format!("code={} kind=\"k\" shards={lost} ", Code::EntityShardsUnreachable),
         format!("taking over entity shards kind=\"k\" shards={lost} "),
         format!("available again kind=\"k\" shards={lost} moved={lost} elapsed="),
     ] {

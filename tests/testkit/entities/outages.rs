@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::diagnostic::Code;
 use tellwire::node::Context;
 use tellwire::service::entity::Entities;
 use tellwire::testkit::{DatabaseConnection, Network, SimulatedDatabase};
 use tokio::time::{Instant, sleep};
 
 use super::{WAIT, dead_letters, settle, start};
+use crate::diagnostics::{expect_one, explained};
 
 const KEYS: usize = 40;
 
@@ -35,10 +37,6 @@ fn tell_all(node: &Node, times: u64) {
     }
 }
 
-async fn explain(node: &Node) -> String {
-    node.cluster().explain().await.unwrap().to_string()
-}
-
 /// Starts two hosts, and gives every key the sum 1.
 async fn start_two() -> (Network, Vec<Entities>, [DatabaseConnection; 2]) {
     let (network, _hosts) = start(2).await;
@@ -60,7 +58,7 @@ async fn host_without_its_database_hands_off_its_shards_and_queues() {
     tell_all(&nodes[0], 10);
     settle(&hosts, &[0, 16]).await;
     assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
-    assert!(explain(&nodes[1]).await.contains("cannot reach its store"));
+    expect_one(&explained(&nodes[1]).await, Code::EntityStoreUnreachable, "s");
 
     // Only the turns that were waiting for their commit have failed.
     let sums = add_to_all(&nodes[0], 0).await;
@@ -126,7 +124,7 @@ async fn second_cluster_waits_until_the_first_has_stopped() {
         sleep(6 * WAIT).await;
         assert_eq!(add_to_all(&blue_node, 1).await, [2; KEYS]);
         assert_eq!(green_host.shards(), []);
-        assert!(explain(&green_node).await.contains("another cluster uses this store"));
+        expect_one(&explained(&green_node).await, Code::EntityStoreConflict, "s");
 
         if is_graceful {
             assert!(blue_node.shutdown(2 * WAIT).await.is_whole());

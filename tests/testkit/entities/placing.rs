@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tellwire::diagnostic::Code;
 use tellwire::node::NodeBuilder;
 use tellwire::service::entity::EntitiesError;
 use tellwire::service::group::AskAnyError;
@@ -10,6 +11,7 @@ use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 
 use super::{WAIT, add, add_to, counts, host, join, settle, start};
+use crate::diagnostics::{assert_mentions, expect_one, explained};
 
 #[tokio::test(start_paused = true)]
 async fn a_node_in_no_cluster_runs_none() {
@@ -78,7 +80,7 @@ async fn only_members_with_the_role_run_them_and_all_reach_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_counts_shards_otherwise_runs_none_and_explain_says_so() {
+async fn host_with_another_shard_count_runs_none_and_is_reported() {
     let network = Network::builder(3).seeds([0, 1]).start().await.unwrap();
     network.members().all_up(3).await;
     let nodes = network.nodes();
@@ -87,8 +89,11 @@ async fn who_counts_shards_otherwise_runs_none_and_explain_says_so() {
     hosts.push(nodes[2].entities_with("k", 0_u64, add).shards(128).start().unwrap());
     sleep(Duration::from_secs(5)).await;
     assert_eq!(counts(&hosts), [32, 32, 0]);
-    let why = nodes[2].cluster().explain().await.unwrap().to_string();
-    assert!(why.contains("128") && why.contains("64"), "{why}");
+    let all = explained(&nodes[2]).await;
+    let mismatch = expect_one(&all, Code::EntityHostMismatch, "k");
+    for value in [nodes[2].address().as_str(), "128", "64"] {
+        assert_mentions(mismatch, value);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -150,13 +155,12 @@ async fn short_standstills_do_not_let_entities_go_on_behind_a_cut() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn explain_names_the_role_that_no_member_has() {
+async fn role_that_no_member_has_is_reported() {
     let (network, _hosts) = start(1).await;
     let node = network.node(0).unwrap();
     let _none = node.entities_with("r", 0_u64, add).role("bakend").start().unwrap();
     assert!(node.entity("r", "a").tell(&1_u64).is_err());
-    let explained = node.cluster().explain().await.unwrap().to_string();
-    assert!(explained.contains("no member with the role `bakend` runs any"), "{explained}");
+    assert_mentions(expect_one(&explained(&node).await, Code::EntityNoHost, "r"), "`bakend`");
 }
 
 #[tokio::test(start_paused = true)]

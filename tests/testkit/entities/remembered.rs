@@ -5,12 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::diagnostic::Code;
 use tellwire::node::{Actor, Context};
 use tellwire::service::entity::{Entities, Entity};
 use tellwire::service::journal::Store;
 use tokio::time::sleep;
 
 use super::{WAIT, start};
+use crate::diagnostics::{expect_one, explained};
 
 /// What the factory has done, and how often it is still to fail.
 #[derive(Debug, Default)]
@@ -79,7 +81,7 @@ async fn failing_factory_is_retried_with_backoff_and_reported() {
     sleep(Duration::from_secs(20)).await;
     let attempts = factory.lock().unwrap().starts["a"];
     assert!((3..=5).contains(&attempts), "{attempts}");
-    assert!(!node.cluster().explain().await.unwrap().problems().is_empty());
+    expect_one(&explained(&node).await, Code::EntityPanicked, "device");
     sleep(Duration::from_secs(100)).await;
     assert_eq!((factory.lock().unwrap().starts["a"], devices.here()), (7, 1));
 }

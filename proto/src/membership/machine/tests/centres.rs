@@ -3,9 +3,10 @@
 use super::restarting::renew;
 use super::{
     BTreeSet, ClusterEvent, MemberStatus, Phase, Profile, StopCause, World, address, label,
-    settings,
+    settings, singleton_on, subject,
 };
-use crate::membership::explain::{Met, out_of_reach};
+use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind, group};
+use crate::link_error::{LinkError, LinkErrorKind};
 
 /// Forms a cluster of nodes here and on the moon.
 fn formed(here: &[u16], moon: &[u16]) -> World {
@@ -41,7 +42,7 @@ const LOST: &str = "data centre moon cannot be reached";
 const FOUND: &str = "data centre moon can be reached again";
 
 #[test]
-fn a_lost_data_centre_is_told_explained_and_not_downed() {
+fn unreachable_data_centre_is_reported_and_not_downed() {
     let mut world = formed(&[1, 2, 3], &[11, 12]);
     world.cut_off(&[1, 2, 3], &[11, 12]);
     world.run(8);
@@ -51,16 +52,22 @@ fn a_lost_data_centre_is_told_explained_and_not_downed() {
         let state = world.nodes[&n].state();
         assert_eq!(state.unreachable_data_centres().len(), 1, "by {n}");
     }
-    let explanation = world.nodes[&1].explain(world.now);
+    let mut explanation = world.nodes[&1].explain(world.now);
     let [lost] = &explanation.unreachable_data_centres[..] else { panic!("{explanation}") };
     assert_eq!((lost.name.as_str(), lost.members, lost.observers.len()), ("moon", 2, 3));
     assert_eq!(explanation.downing, None);
     let text = explanation.to_string();
     assert!(text.contains("converged") && text.contains("data centre moon cannot"), "{text}");
-    let met =
-        |at: &_| Met { why: (*at == address(11)).then(|| "no route".to_owned()), since: None };
-    let line = explanation.causes(&met)[0].to_string();
-    assert!(line.ends_with(&format!("({}: no route; {})", address(11), address(12))), "{line}");
+    explanation.link_errors.insert(address(11), LinkError::new(LinkErrorKind::Connect, "no route"));
+    let [problem] = &explanation.diagnostics()[..] else { panic!("{explanation}") };
+    assert_eq!(
+        (problem.code, problem.cause),
+        (Code::DataCentreUnreachable, Some(Code::LinkConnect))
+    );
+    assert_eq!(problem.subject, Subject::new(SubjectKind::DataCentre, "moon"));
+    for value in [address(11).as_str(), address(12).as_str(), "no route"] {
+        assert!(problem.to_string().contains(value), "{problem}");
+    }
     world.run(3_600);
     assert_eq!(world.members(1).len(), 5);
     world.heal();
@@ -253,13 +260,13 @@ fn who_declares_a_member_of_another_centre_dead_hears_that_it_never_gives_up() {
 }
 
 #[test]
-fn who_was_declared_dead_is_not_said_to_stay_with_its_lost_centre() {
+fn downed_member_is_not_listed_with_its_unreachable_data_centre() {
     let mut world = formed(&[1, 2], &[11, 12]);
     world.cut_off(&[1, 2], &[11, 12]);
     world.run(10);
     world.with(1, |node, now| node.handle_down(now, &address(12)).unwrap());
-    let said = world.nodes[&1].explain(world.now).problems().concat();
-    assert!(said.contains("its members (1) stay"), "{said}");
+    let text = world.only_problem(1, Code::DataCentreUnreachable).to_string();
+    assert!(text.contains(address(11).as_str()) && !text.contains(address(12).as_str()), "{text}");
 }
 
 #[test]
@@ -291,7 +298,7 @@ fn a_data_centre_that_has_ended_behind_a_cut_waits_for_the_others() {
     members_after(&mut world, 30);
     start_on_moon(&mut world, 11, &[1, 2]);
     assert_eq!(members_after(&mut world, 60), 3);
-    let said = world.nodes[&12].explain(world.now).problems().concat();
+    let said = world.only_problem(12, Code::NodeNotJoined).message;
     assert!(said.contains("enough of each data centre"), "{said}");
 
     // The others end as well, and enough of each are left.
@@ -306,32 +313,27 @@ fn a_data_centre_that_has_ended_behind_a_cut_waits_for_the_others() {
 }
 
 #[test]
-fn a_cut_between_two_members_of_different_data_centres_is_one_line_wherever_it_is_asked() {
+fn cut_between_members_of_two_data_centres_is_reported_alike_by_all() {
     let mut world = formed(&[1, 2, 3], &[11, 12]);
     world.cut_off(&[2], &[12]);
     world.run(30);
-    let said: BTreeSet<_> =
-        world.nodes.values().map(|it| it.explain(world.now).problems()).collect();
-    let is_it = |line: &str| {
-        line.contains("is unreachable according to") && line.contains("for that (nor does it reach")
-    };
-    assert!(
-        matches!(&Vec::from_iter(said.iter().flatten())[..], [line] if is_it(line)),
-        "{said:#?}"
-    );
-    assert_eq!(said.len(), 1, "{said:#?}");
+    let report = |n: &u16| world.only_problem(*n, Code::MemberRemoteUnreachable).to_string();
+    let lines: BTreeSet<_> = world.nodes.keys().map(report).collect();
+    let [line] = &Vec::from_iter(&lines)[..] else { panic!("{lines:#?}") };
+    assert!([2, 12].iter().all(|n| line.contains(address(*n).as_str())), "{line}");
+    assert!(line.contains("nor does it reach"), "{line}");
 }
 
 #[test]
-fn the_dead_for_whom_guests_wait_are_one_line_that_says_what_to_do() {
+fn crashed_member_that_blocks_newcomers_is_reported_once_with_remedy() {
     let mut world = formed(&[1, 2], &[11, 12, 13]);
     [11, 12, 13].into_iter().for_each(|n| world.crash(n));
     [11, 12].into_iter().for_each(|n| start_on_moon(&mut world, n, &[1, 2]));
     world.run(60);
     for n in [1, 11] {
-        let said = world.nodes[&n].explain(world.now).problems();
-        let is_it = |line: &str| line.starts_with(address(13).as_str()) && line.contains("by hand");
-        assert!(matches!(&said[..], [line] if is_it(line)), "{n}: {said:#?}");
+        let problem = world.only_problem(n, Code::MemberRemoteUnreachable);
+        assert_eq!(problem.subject, subject(13), "on node {n}");
+        assert!(problem.message.contains("by hand"), "on node {n}: {problem}");
     }
 }
 
@@ -401,28 +403,27 @@ fn a_cut_between_two_data_centres_is_said_by_these_alone() {
 }
 
 #[test]
-fn what_waits_for_an_operator_is_said_so_in_full_and_with_its_singleton() {
+fn member_that_needs_manual_downing_does_not_suppress_its_singleton() {
     let mut world = formed(&[1, 2], &[11, 12]);
     [11, 12].into_iter().for_each(|n| world.crash(n));
     start_on_moon(&mut world, 11, &[1, 2]);
     world.run(60);
     let mut explanation = world.nodes[&1].explain(world.now);
     assert!(!explanation.to_string().contains("blocks nothing"), "{explanation}");
-    let remark = format!("singleton `till`: {}", out_of_reach(&address(12)));
-    explanation.remarks.push(remark.clone());
-    assert!(explanation.problems().contains(&remark), "{explanation}");
+    explanation.report(singleton_on(12));
+    assert!(explanation.diagnostics().contains(&singleton_on(12)), "{explanation}");
 }
 
 #[test]
-fn two_guests_that_do_not_reach_each_other_are_one_line() {
+fn cut_between_two_newcomers_is_one_diagnostic() {
     let mut world = formed(&[1, 2], &[11, 12, 13]);
     [11, 12, 13].into_iter().for_each(|n| world.crash(n));
     [11, 12].into_iter().for_each(|n| start_on_moon(&mut world, n, &[1, 2]));
     world.run(60);
     world.cut_off(&[11], &[12]);
     world.run(30);
-    let said = world.nodes[&1].explain(world.now).problems();
-    assert_eq!(said.len(), 2, "with that of the dead one: {said:#?}");
+    // One diagnostic for the cut, and one for the crashed member.
+    assert_eq!(world.problems(1), [11, 13].map(|n| (Code::MemberRemoteUnreachable, subject(n))));
 }
 
 #[test]
@@ -440,11 +441,19 @@ fn nobody_is_said_to_be_back_because_who_missed_it_was_declared_dead_as_well() {
 }
 
 #[test]
-fn an_explanation_says_how_many_lines_it_leaves_out() {
+fn explanation_counts_the_lines_that_it_omits() {
     let world = formed(&[1], &[11]);
     let mut explanation = world.nodes[&1].explain(world.now);
-    explanation.remarks.extend((0..300).map(|n| format!("singleton `{n}`: it waits")));
-    for said in [explanation.to_string(), explanation.problems().join("\n")] {
-        assert!(said.contains("`255`") && said.contains("are left out (44 at least)"), "{said}");
+    for n in 0..300 {
+        let name = n.to_string();
+        explanation.report(Diagnostic::new(Code::SingletonWaiting, Subject::singleton(&name), n));
     }
+    let text = explanation.to_string();
+    assert!(text.contains("`255`") && text.contains("\n44 more"), "{text}");
+    let all = explanation.diagnostics();
+    assert_eq!(all.len(), 300);
+    let mut groups = group(&all);
+    let omitted = groups.pop().unwrap();
+    assert_eq!(omitted.code, Code::Truncated);
+    assert!(omitted.text.contains(&(all.len() - groups.len()).to_string()), "{omitted:?}");
 }

@@ -2,48 +2,48 @@
 
 use super::{
     Address, DetectorSettings, KeepMajority, Phase, Profile, SECOND, Uid, UniqueAddress, World,
-    address, seeds, settings, unique,
+    address, seeds, settings, singleton_on, subject, unique,
 };
+use crate::diagnostic::{Code, Subject, lines};
+use crate::link_error::{LinkError, LinkErrorKind};
 use crate::membership::card::{Card, Stance};
 use crate::membership::downing::{Cause, Decision, StaticQuorum};
-use crate::membership::explain::{Forecast, Island, IslandOutlook, SilentSeed, out_of_reach};
+use crate::membership::explain::{Forecast, Island, IslandOutlook, SilentSeed};
 use crate::membership::pdu::MembershipPdu;
 use crate::membership::settings::Islands;
 
-/// Returns for each node about whom each of its lines is, after a while in which nothing is decided
-/// yet.
-fn blamed(world: &mut World, nodes: &[u16]) -> Vec<Vec<Vec<u16>>> {
+/// Lets failures be detected, but not downed. Asserts that each observer then reports exactly
+/// these subjects, on one line.
+#[track_caller]
+fn assert_one_line(world: &mut World, observers: &[u16], code: Code, subjects: &[u16]) {
     world.run(8);
-    let number =
-        |name: &str| (1..=9).find(|n| name.starts_with(&format!("{}#", address(*n)))).unwrap();
-    let about = |line: &String| {
-        let words = line.split([' ', ',']).filter(|word| !word.is_empty());
-        words.take_while(|word| word.contains("://")).map(number).collect()
-    };
-    let blamed = |n: &u16| world.nodes[n].explain(world.now).problems().iter().map(about).collect();
-    nodes.iter().map(blamed).collect()
+    let expected = Vec::from_iter(subjects.iter().map(|n| (code, subject(*n))));
+    for n in observers {
+        assert_eq!(world.problems(*n), expected, "on node {n}");
+        assert_eq!(lines(&world.diagnostics(*n)).len(), 1, "on node {n}");
+    }
 }
 
 #[test]
-fn two_that_do_not_reach_each_other_are_one_line_which_is_the_same_everywhere() {
+fn cut_between_two_members_is_reported_alike_by_all() {
     let mut world = World::formed(&[1, 2, 3, 4, 5]);
     world.cut_off(&[2], &[4]);
-    assert_eq!(blamed(&mut world, &[1, 2, 3, 4, 5]), [[[2]]; 5]);
+    assert_one_line(&mut world, &[1, 2, 3, 4, 5], Code::MemberUnreachable, &[2]);
 }
 
 #[test]
-fn who_alone_does_not_hear_others_is_the_one_that_is_named() {
+fn member_that_alone_misses_others_is_reported_as_isolated() {
     let mut world = World::formed(&[1, 2, 3, 4, 5]);
     world.cut.extend([1, 2, 5].map(|healthy| (healthy, 4)));
-    assert_eq!(blamed(&mut world, &[1, 2, 3, 4, 5]), [[[4]]; 5]);
+    assert_one_line(&mut world, &[1, 2, 3, 4, 5], Code::MemberIsolated, &[4]);
 }
 
 #[test]
-fn members_that_have_crashed_together_are_one_line() {
+fn members_that_crash_together_share_one_line() {
     for crashed in [vec![4], vec![3, 4], vec![3, 4, 5], vec![2, 3, 4, 5]] {
         let mut world = World::formed(&[1, 2, 3, 4, 5]);
         crashed.iter().for_each(|n| world.crash(*n));
-        assert_eq!(blamed(&mut world, &[1]), [[crashed]]);
+        assert_one_line(&mut world, &[1], Code::MemberUnreachable, &crashed);
     }
 }
 
@@ -78,8 +78,8 @@ fn talk(world: &mut World, pairs: &[[u16; 2]]) {
 }
 
 #[test]
-fn clusters_that_have_no_seed_in_common_and_talk_name_each_other_and_stay_two() {
-    for (islands, lines) in [(Islands::Reunite, 1), (Islands::KeepApart, 0)] {
+fn linked_clusters_without_common_seed_report_each_other_and_stay_apart() {
+    for (islands, count) in [(Islands::Reunite, 1), (Islands::KeepApart, 0)] {
         let mut world = World::new();
         for (n, seed) in [(1, 1), (2, 1), (3, 3), (4, 3)] {
             let mut settings = settings();
@@ -89,11 +89,7 @@ fn clusters_that_have_no_seed_in_common_and_talk_name_each_other_and_stay_two() 
         world.run(20);
         talk(&mut world, &[[2, 4]]);
         for (n, other) in [(2, 4), (4, 2)] {
-            let said = world.nodes[&n].explain(world.now).problems();
-            let of_other = format!("{}#", address(other));
-            assert_eq!(said.len(), lines, "{said:?}");
-            assert!(said.iter().all(|it| it.starts_with(&of_other)), "{said:?}");
-            assert!(said.iter().all(|it| it.contains("another cluster")), "{said:?}");
+            assert_eq!(world.problems(n), vec![(Code::ClusterSeparate, subject(other)); count]);
         }
         world.assert_agreed(&[1, 2]);
         world.assert_agreed(&[3, 4]);
@@ -178,20 +174,20 @@ fn who_had_moved_just_before_the_cluster_was_lost_is_not_missing_at_its_old_port
 }
 
 #[test]
-fn what_comes_of_an_unreachable_member_for_an_actor_there_has_no_line_of_its_own() {
+fn unreachable_member_suppresses_diagnostic_of_its_singleton() {
     let mut world = World::formed(&[1, 2, 3]);
     world.crash(3);
     world.run(8);
-    let mut explained = world.nodes[&1].explain(world.now);
-    let remark = |n: u16| format!("singleton `till`: {}", out_of_reach(&address(n)));
-    explained.remarks = vec![remark(3)];
-    assert_eq!(explained.problems().len(), 1, "{explained}");
-    explained.remarks = vec![remark(2)];
-    assert_eq!(explained.problems().len(), 2, "{explained}");
+    for (host, count) in [(3, 1), (2, 2)] {
+        let mut explained = world.nodes[&1].explain(world.now);
+        explained.report(singleton_on(host));
+        let all = explained.diagnostics();
+        assert_eq!((all[0].code, all.len()), (Code::MemberUnreachable, count), "{all:#?}");
+    }
 }
 
 #[test]
-fn a_seed_that_does_not_answer_and_never_was_a_member_may_be_in_another_cluster() {
+fn unreachable_seed_is_reported_unless_it_was_a_member() {
     let start = |world: &mut World, n: u16| {
         let mut settings = settings();
         settings.tombstone_age = 600 * SECOND;
@@ -206,13 +202,17 @@ fn a_seed_that_does_not_answer_and_never_was_a_member_may_be_in_another_cluster(
     }
     let mut explained = world.nodes[&1].explain(world.now);
     explained.unheard = vec![SilentSeed { address: address(4), why: "refused".to_owned() }];
-    let said = format!(
-        "{} does not answer, and is no member: if this seed runs, it is in another cluster, or in none (refused)",
-        address(4)
-    );
-    assert_eq!(explained.problems(), [said]);
-    explained.unheard[0].why = "it refuses this node: another system".to_owned();
-    assert!(explained.problems()[0].contains("takes no link, and is no member"), "{explained}");
+    let mut messages = Vec::new();
+    for (kind, cause) in
+        [(LinkErrorKind::Connect, Code::LinkConnect), (LinkErrorKind::Refused, Code::LinkRefused)]
+    {
+        explained.link_errors.insert(address(4), LinkError::new(kind, "test reason"));
+        let [seed] = &explained.diagnostics()[..] else { panic!("{explained}") };
+        assert_eq!((seed.code, &seed.subject), (Code::SeedUnreachable, &subject(4)));
+        assert_eq!((seed.cause, seed.detail.as_deref()), (Some(cause), Some("test reason")));
+        messages.push(seed.message.clone());
+    }
+    assert_ne!(messages[0], messages[1], "a seed that refuses links is known to be running");
 
     start(&mut world, 4);
     world.run(60);
@@ -252,7 +252,7 @@ fn who_waits_for_former_members_does_not_miss_the_name_of_all_nodes() {
     world.cut_off(&[1, 2], &[3]);
     world.run(40);
     super::restarting::renew(&mut world, 0);
-    let said = world.nodes[&3].explain(world.now).problems().concat();
+    let said = world.only_problem(3, Code::NodeNotJoined).message;
     assert!(said.contains("was a member before") && !said.contains("everybody"), "{said}");
 }
 
@@ -279,7 +279,7 @@ fn a_seed_that_was_lost_is_named_by_those_that_were_started_again_since() {
 }
 
 #[test]
-fn clusters_that_are_about_to_become_one_for_long_are_no_secret() {
+fn overdue_merge_is_reported() {
     let mut world = World::formed(&[1, 2]);
     world.start(3, &[3]);
     let other = world.nodes[&3].cluster().unwrap();
@@ -297,8 +297,9 @@ fn clusters_that_are_about_to_become_one_for_long_are_no_secret() {
     explained.islands = vec![island(10 * SECOND)];
     assert_eq!(explained.problems(), [""; 0]);
     explained.islands = vec![island(100 * SECOND)];
-    let said = &explained.problems()[0];
-    assert!(said.contains("belongs to another cluster") && !said.contains("about to"), "{said}");
+    let [separate] = &explained.diagnostics()[..] else { panic!("{explained}") };
+    assert_eq!((separate.code, &separate.subject), (Code::ClusterSeparate, &subject(3)));
+    assert!(!separate.message.contains(crate::compat::phrase::ABOUT_TO_MERGE), "{separate}");
 }
 
 #[test]
@@ -327,7 +328,7 @@ fn a_seed_that_has_left_is_not_missed_by_a_node_that_was_started_again_before() 
 }
 
 #[test]
-fn a_node_that_is_not_let_in_and_forms_a_cluster_of_its_own_is_one_line() {
+fn refused_node_that_forms_its_own_cluster_is_reported_once() {
     let mut world = World::formed(&[1, 2]);
     let mut other = settings();
     other.detector = DetectorSettings::Deadline { acceptable_pause: 5 * SECOND };
@@ -335,8 +336,7 @@ fn a_node_that_is_not_let_in_and_forms_a_cluster_of_its_own_is_one_line() {
     world.run(10);
     world.join(3, &[3]).unwrap();
     world.run(20);
-    let said = world.nodes[&1].explain(world.now).problems();
-    assert!(said.len() == 1 && said[0].contains("belongs to another cluster"), "{said:?}");
+    assert_eq!(world.problems(1), [(Code::ClusterSeparate, subject(3))]);
 }
 
 #[test]
@@ -362,9 +362,9 @@ fn who_talks_no_more_is_not_greeted_since_that_would_dial_it() {
 }
 
 #[test]
-fn a_quorum_with_none_to_spare_is_named_also_beside_members_without_its_role() {
+fn fragile_quorum_is_reported_despite_members_without_its_role() {
     let mut world = World::new();
-    for (n, role, is_named) in
+    for (n, role, is_fragile) in
         [(1, "db", false), (2, "db", true), (3, "web", true), (4, "db", false)]
     {
         let quorum = StaticQuorum::new(2.try_into().unwrap()).with_role("db");
@@ -372,8 +372,8 @@ fn a_quorum_with_none_to_spare_is_named_also_beside_members_without_its_role() {
         world.launch(n, settings(), profile, Box::new(quorum));
         world.join(n, &[1]).unwrap();
         world.run(15);
-        let said = world.nodes[&1].explain(world.now).problems().concat();
-        assert_eq!(said.contains("needs 2 at least (it counts 2); only"), is_named, "{n}: {said}");
+        let expected = is_fragile.then(|| (Code::ClusterFragile, Subject::cluster()));
+        assert_eq!(world.problems(1), Vec::from_iter(expected), "after node {n} has joined");
     }
 }
 
@@ -387,7 +387,7 @@ fn start_by_file(world: &mut World, n: u16, former: &[u16], own: super::ClusterS
 }
 
 #[test]
-fn who_was_refused_for_its_settings_says_which_seeds_it_waits_for_since() {
+fn refused_node_names_awaited_seeds_once_the_refusal_ends() {
     let mut world = World::formed(&[1, 2, 3, 4, 5]);
     let mut other = settings();
     other.heartbeat.interval *= 2;
@@ -397,7 +397,8 @@ fn who_was_refused_for_its_settings_says_which_seeds_it_waits_for_since() {
     }
     world.crash(1);
     world.run(6);
-    let said = |world: &World| world.nodes[&5].explain(world.now).problems().concat();
+    let said = |world: &World| world.only_problem(5, Code::NodeNotJoined).message;
+    assert_eq!(world.diagnostics(5)[0].cause, Some(Code::MemberJoinRefused));
     assert!(!said(&world).contains("all seeds"), "the refusal says it: {}", said(&world));
     start_by_file(&mut world, 2, &[1, 2], other);
     world.run(60);
@@ -433,7 +434,7 @@ fn who_waits_for_its_turn_to_form_a_cluster_says_how_long() {
         start_by_file(&mut world, n, &[1, 2, 3, 4, 5], settings());
     }
     world.run(2);
-    let said = world.nodes[&4].explain(world.now).problems().concat();
+    let said = world.only_problem(4, Code::NodeNotJoined).message;
     assert!(said.contains("enough are there: it forms a cluster in 1"), "{said}");
 }
 
@@ -455,7 +456,7 @@ fn nodes_that_all_answer_say_why_they_form_no_cluster_yet() {
     world.paused.remove(&1);
     world.start(1, &[1, 3]);
     world.run(5);
-    let said = |n| world.nodes[&n].explain(world.now).problems().concat();
+    let said = |n| world.only_problem(n, Code::NodeNotJoined).message;
     assert!(said(3).contains("may still be there, so it forms none for"), "{}", said(3));
     assert!(said(1).contains(&format!("was in one before ({})", address(3))), "{}", said(1));
     world.run(30);
@@ -511,7 +512,7 @@ fn nodes_that_wait_say_whom_they_do_not_count_since_it_was_declared_dead_before(
         super::restarting::renew(&mut world, 0);
     }
     assert_eq!(world.phase(3), Phase::Joining);
-    let said = world.nodes[&3].explain(world.now).problems().join("\n");
+    let said = world.only_problem(3, Code::NodeNotJoined).message;
     let line = format!("it does not count {}: no member when its cluster ended", address(5));
     assert!(said.contains(&line), "{said}");
 }
@@ -534,7 +535,7 @@ fn a_node_that_waits_says_so_too_if_it_does_not_count_itself() {
         super::restarting::renew(&mut world, 0);
     }
     for n in [2, 4, 5] {
-        let said = world.nodes[&n].explain(world.now).problems().concat();
+        let said = world.only_problem(n, Code::NodeNotJoined).message;
         assert!(world.phase(n) == Phase::Joining && said.contains("does not count"), "{n}: {said}");
     }
 }

@@ -4,8 +4,10 @@ use super::explaining::run_renewing;
 use super::{
     ClusterEvent, ClusterId, DetectorSettings, JoinError, JoinRefusal, KeepMajority, KeepOldest,
     MemberStatus, MembershipPdu, Minimum, Phase, Profile, SECOND, StopCause, Uid, UniqueAddress,
-    World, address, label, seeds, settings, unique,
+    World, address, label, seeds, settings, subject, unique,
 };
+use crate::diagnostic::Code;
+use crate::link_error::{LinkError, LinkErrorKind};
 
 #[test]
 fn a_single_seed_forms_a_cluster_at_once() {
@@ -168,26 +170,27 @@ fn a_joiner_waits_for_enough_members() {
 }
 
 #[test]
-fn a_cluster_that_has_shrunk_below_its_minimum_says_so_before_a_restart_shows_it() {
+fn cluster_below_minimum_is_reported_before_a_restart() {
     let mut few = settings();
     few.minimum = Minimum { members: 3, ..Minimum::default() };
     let mut world = World::new();
-    let said = |world: &mut World| {
+    let problems = |world: &mut World| {
         world.run(40);
-        world.with(1, |node, now| node.explain(now).problems())
+        world.diagnostics(1)
     };
     for n in [1, 2, 3] {
         world.start_with(n, &[1, 2], few.clone(), Profile::default());
     }
-    assert_eq!(said(&mut world), [""; 0]);
+    assert_eq!(problems(&mut world), []);
     world.crash(3);
-    let lines = said(&mut world);
-    assert!(lines.len() == 1 && lines[0].ends_with("there are enough (2 of 3)"), "{lines:?}");
+    world.run(40);
+    assert_eq!(world.only_problem(1, Code::ClusterBelowMinimum).detail.unwrap(), "2 of 3");
     world.start_with(2, &[1, 2], few.clone(), Profile::default());
-    let lines = said(&mut world);
-    assert!(lines.len() == 1 && lines[0].contains("is Joining: there are too few"), "{lines:?}");
+    world.run(40);
+    let not_up = world.only_problem(1, Code::MemberNotUp);
+    assert_eq!((not_up.subject, not_up.cause), (subject(2), Some(Code::ClusterBelowMinimum)));
     world.start_with(3, &[1, 2], few, Profile::default());
-    assert_eq!(said(&mut world), [""; 0]);
+    assert_eq!(problems(&mut world), []);
 }
 
 #[test]
@@ -311,32 +314,28 @@ pub(super) fn lost_and_formed_anew(members: &[u16], back: &[u16]) -> World {
 }
 
 #[test]
-fn who_was_lost_with_the_former_cluster_is_missed_until_it_is_back() {
+fn member_of_former_cluster_is_reported_until_it_returns() {
     let mut world = lost_and_formed_anew(&[1, 2, 3, 4], &[1, 2, 3]);
-    let missing = |world: &World, n: u16| {
-        let said = world.nodes[&n].explain(world.now).problems();
-        let is_named = |line: &String| line.starts_with(address(4).as_str());
-        assert!(said.iter().all(is_named), "{said:?}");
-        said.len()
-    };
-    assert_eq!([1, 2, 3].map(|n| missing(&world, n)), [1; 3]);
+    for n in [1, 2, 3] {
+        assert_eq!(world.problems(n), [(Code::MemberMissing, subject(4))], "on node {n}");
+    }
     world.start(4, &[1, 2]);
     world.run(20);
-    assert_eq!(missing(&world, 1), 0);
+    assert_eq!(world.problems(1), []);
     // What becomes of it in this cluster is known here.
     world.crash(4);
     world.run(60);
     world.assert_agreed(&[1, 2, 3]);
-    assert_eq!(missing(&world, 1), 0);
+    assert_eq!(world.problems(1), []);
 }
 
 #[test]
-fn who_cannot_be_dialled_is_missed_also_beside_a_cluster_with_other_settings() {
-    use crate::membership::explain::{Island, IslandOutlook, Met};
+fn undialable_former_member_is_reported_despite_incompatible_cluster() {
+    use crate::membership::explain::{Island, IslandOutlook};
 
     let world = lost_and_formed_anew(&[1, 2, 3, 4], &[1, 2, 3]);
-    let mut said = world.nodes[&1].explain(world.now);
-    said.islands.push(Island {
+    let mut explanation = world.nodes[&1].explain(world.now);
+    explanation.islands.push(Island {
         cluster: ClusterId::new(9),
         member: crate::membership::tests::unique(9),
         members: None,
@@ -346,10 +345,11 @@ fn who_cannot_be_dialled_is_missed_also_beside_a_cluster_with_other_settings() {
         is_sought: true,
         speakers: None,
     });
-    let lines = |why: Option<&str>| {
-        said.causes(&|_| Met { why: why.map(str::to_owned), since: None }).len()
-    };
-    assert_eq!([None, Some("Connection refused (os error 111)")].map(lines), [1, 2]);
+    let codes =
+        |all: Vec<super::Diagnostic>| Vec::from_iter(all.iter().map(|problem| problem.code));
+    assert_eq!(codes(explanation.diagnostics()), [Code::ClusterSeparate]);
+    explanation.link_errors.insert(address(4), LinkError::new(LinkErrorKind::Connect, "refused"));
+    assert_eq!(codes(explanation.diagnostics()), [Code::MemberMissing, Code::ClusterSeparate]);
 }
 
 #[test]
@@ -361,7 +361,7 @@ fn who_never_comes_back_is_not_missed_for_ever() {
 }
 
 #[test]
-fn a_node_that_other_settings_keep_out_is_named_as_long_as_it_asks() {
+fn node_refused_for_its_settings_is_reported_while_it_asks() {
     let mut world = World::formed(&[1, 2]);
     let mut other = settings();
     other.detector = DetectorSettings::Deadline { acceptable_pause: 5 * SECOND };
@@ -369,8 +369,9 @@ fn a_node_that_other_settings_keep_out_is_named_as_long_as_it_asks() {
     let named = |world: &World| world.nodes[&1].explain(world.now).turned_away.len();
     world.run(600);
     assert_eq!(named(&world), 1);
-    let said = world.nodes[&1].explain(world.now).problems().concat();
-    assert!(said.contains("detector pause 5s, not "), "{said}");
+    let refused = world.only_problem(1, Code::MemberJoinRefused);
+    assert_eq!(refused.subject, subject(3));
+    assert!(refused.to_string().contains("detector pause 5s"), "{refused}");
     world.crash(3);
     world.run(60);
     assert_eq!(named(&world), 0);

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use super::{JoinError, Membership, Phase, RequestError, Setup};
 use crate::address::{Address, Uid, UniqueAddress};
+use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::detector::PhiSettings;
 use crate::membership::downing::{DowningStrategy, KeepMajority, KeepOldest};
@@ -34,6 +35,17 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn address(n: u16) -> Address {
     unique(n).address().clone()
+}
+
+fn subject(n: u16) -> Subject {
+    Subject::from(&address(n))
+}
+
+/// Returns the diagnostic of a singleton whose host is unreachable.
+fn singleton_on(host: u16) -> Diagnostic {
+    Diagnostic::new(Code::SingletonHostUnreachable, Subject::singleton("till"), "unreachable")
+        .caused_by(Code::MemberUnreachable)
+        .on_node(&address(host))
 }
 
 fn seeds(of: &[u16]) -> Vec<Address> {
@@ -345,6 +357,23 @@ impl World {
         let members = self.nodes[&n].gossip().members();
         let age = |m: &Member| Some((m.node().address().port(), m.up_number()?.get()));
         members.filter_map(age).collect()
+    }
+
+    fn diagnostics(&self, n: u16) -> Vec<Diagnostic> {
+        self.nodes[&n].explain(self.now).diagnostics()
+    }
+
+    /// Returns the code and the subject of each diagnostic of node `n`.
+    fn problems(&self, n: u16) -> Vec<(Code, Subject)> {
+        self.diagnostics(n).into_iter().map(|problem| (problem.code, problem.subject)).collect()
+    }
+
+    /// Returns the only diagnostic of node `n`, which must have this code.
+    #[track_caller]
+    fn only_problem(&self, n: u16, code: Code) -> Diagnostic {
+        let mut all = self.diagnostics(n);
+        assert!(all.len() == 1 && all[0].code == code, "expected `{code}` on node {n}: {all:#?}");
+        all.remove(0)
     }
 
     fn islands(&self, n: u16) -> usize {

@@ -77,7 +77,7 @@ fn one_node_that_is_started_again_makes_no_second_cluster() {
 const SEEDS: u64 = 300;
 
 #[test]
-fn a_node_that_crashes_again_and_again_at_ever_other_ports_puts_no_decision_off_for_long() {
+fn crash_loop_on_changing_ports_does_not_delay_downing() {
     for life in [1, 3, 5, 8, 10, 13, 16, 22] {
         let mut world = World::formed(&[1, 2, 3, 4, 10]);
         world.crash(1);
@@ -92,8 +92,10 @@ fn a_node_that_crashes_again_and_again_at_ever_other_ports_puts_no_decision_off_
                 assert!(dead_for <= 40, "{member} is there after {dead_for} s; lives of {life} s");
             }
         }
-        let said = world.nodes[&2].explain(world.now).problems();
-        assert!(life > 8 || matches!(&said[..], [it] if it.contains("crash loop")), "{said:?}");
+        if life <= 8 {
+            let host = Subject::new(SubjectKind::Host, "node");
+            assert_eq!(world.problems(2), [(Code::MemberProbation, host)], "lives of {life} s");
+        }
         world.run(30);
         world.start(5, &[2, 3]);
         world.run(10);
@@ -144,7 +146,7 @@ fn after_a_power_cut_one_node_with_other_settings_keeps_nobody_out() {
     start_by_file(&mut world, 1, (all, all), true);
     start_by_file(&mut world, 2, (all, all), false);
     world.run(30);
-    let said = world.nodes[&2].explain(world.now).problems().concat();
+    let said = world.only_problem(2, Code::NodeNotJoined).message;
     assert!(said.contains("it does not count mem://Test@node:1: other settings"), "{said}");
     start_by_file(&mut world, 3, (all, all), false);
     world.run(10);
@@ -218,7 +220,7 @@ fn a_first_seed_names_the_settings_of_a_former_member_that_keeps_it_waiting() {
     start_by_file(&mut world, 2, (all, all), true);
     world.start(1, all);
     world.run(30);
-    let said = world.nodes[&1].explain(world.now).problems().concat();
+    let said = world.only_problem(1, Code::NodeNotJoined).message;
     assert!(said.contains("other settings (it has heartbeat.interval 2s, not 1s)"), "{said}");
     world.crash(2);
     start_by_file(&mut world, 2, (all, all), false);
@@ -232,12 +234,12 @@ fn a_node_without_a_file_and_with_other_settings_is_no_company_either() {
     start_by_file(&mut world, 1, (all, all), true);
     world.start(2, all);
     world.run(30);
-    let said = world.nodes[&1].explain(world.now).problems().concat();
+    let said = world.only_problem(1, Code::NodeNotJoined).message;
     assert!(said.contains("it does not count mem://Test@node:2: other settings"), "{said}");
     assert!(said.contains("(mem://Test@node:2 has heartbeat.interval 1s, not 2s)"), "{said}");
     world.crash(2);
     world.run(10);
-    let said = world.nodes[&1].explain(world.now).problems().concat();
+    let said = world.only_problem(1, Code::NodeNotJoined).message;
     assert!(said.contains("node:2 had other settings, so more than half"), "{said}");
 }
 
@@ -318,7 +320,7 @@ fn who_has_slept_goes_on_beside_a_replaced_member_only_if_it_was_answered_since(
 }
 
 #[test]
-fn who_has_slept_takes_no_newcomer_for_a_proof_that_it_is_a_member() {
+fn paused_node_does_not_take_a_newcomer_as_proof_of_membership() {
     let mut world = World::formed(&[1, 2]);
     let other = world.nodes[&2].own().clone();
     world.paused.insert(1);
@@ -328,8 +330,8 @@ fn who_has_slept_takes_no_newcomer_for_a_proof_that_it_is_a_member() {
     world.start(2, &[1]);
     world.start(3, &[1]);
     world.with(1, |node, now| node.handle_replaced(now, &other));
-    let said = world.nodes[&1].explain(world.now).problems();
-    assert!(said.iter().any(|it| it.contains("has stood still")), "{said:?}");
+    let problems = world.problems(1);
+    assert!(problems.contains(&(Code::NodePaused, subject(1))), "{problems:?}");
     world.run(3);
     assert!(world.node(1).poll_decided().is_some_and(|it| it.contains("has stood still")));
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{
     ClusterId, MemberStatus, MembershipPdu, Phase, RemovalTime, StopCause, World, address,
 };
+use crate::diagnostic::Code;
 use crate::membership::card::{Card, Stance};
 use crate::membership::gossip::{Gossip, OwnMark};
 use crate::membership::settings::Islands;
@@ -161,14 +162,14 @@ fn members_hear_from_each_other_of_a_cluster_that_is_not_ready_and_looks_for_nob
 }
 
 #[test]
-fn the_two_are_named_that_keep_their_clusters_apart_since_they_do_not_reach_each_other() {
+fn overdue_merge_names_the_two_members_that_cannot_connect() {
     let (mut world, _) = apart();
     world.heal();
     world.cut_off(&[1], &[2]);
     world.with(3, |node, now| node.handle_seeds(now, vec![address(2)], Vec::new()));
     world.run(40);
-    let said = world.nodes[&3].explain(world.now).problems().concat();
-    assert!(said.contains(&format!("first of all {} and {}", address(1), address(2))), "{said}");
+    let problem = world.only_problem(3, Code::ClusterSeparate);
+    assert!(problem.message.contains(&format!("{} and {}", address(1), address(2))), "{problem}");
 }
 
 #[test]
