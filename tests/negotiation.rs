@@ -16,6 +16,8 @@ use common::{LONG, Net, collector, event, letter, on_each, until, within};
 use serde::{Deserialize, Serialize};
 use tellwire::address::Address;
 use tellwire::codec::{Bincode, CodecEntry, CodecRegistry, RemoteMessage};
+#[cfg(feature = "admin")]
+use tellwire::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 use tellwire::event::{NodeEvent, Reason, RegistryDifference};
 use tellwire::node::{
     AskError, Context, DeliverError, EventStream, InboundTell, NodeBuilder, RemoteMessageSink,
@@ -375,7 +377,7 @@ async fn a_type_that_the_peer_does_not_know_is_refused_where_it_is_told() {
 
 #[cfg(feature = "admin")]
 #[tokio::test]
-async fn different_fields_under_one_name_are_explained_while_both_nodes_are_there() {
+async fn schema_mismatch_is_reported_while_both_nodes_are_linked() {
     let builder = |table| Net::Tcp.builder().codecs(table).admin(tellwire::node::Peers::Trusted);
     let ada = builder(old::SHOP).start().await.unwrap();
     let bob = builder(careless::SHOP).start().await.unwrap();
@@ -387,18 +389,19 @@ async fn different_fields_under_one_name_are_explained_while_both_nodes_are_ther
     for (node, other) in [(&ada, &bob), (&bob, &ada)] {
         let problems = problems(node).await;
         let [problem] = &problems[..] else { panic!("{problems:?}") };
-        assert!(problem.starts_with("`bincode:shop.v1.Item` has different fields"), "{problem}");
-        assert!(problem.contains(other.address().as_str()), "{problem}");
+        assert_eq!(problem.code, Code::MessageSchemaMismatch);
+        assert_eq!(problem.subject, Subject::new(SubjectKind::Message, "bincode:shop.v1.Item"));
+        assert!(problem.to_string().contains(other.address().as_str()), "{problem}");
     }
     bob.shutdown(common::LONG).await;
     until("bob to be gone", || common::association(&ada, &bob.address()).up_since.is_none()).await;
-    assert_eq!(problems(&ada).await, [""; 0]);
+    assert_eq!(problems(&ada).await, []);
 }
 
 /// Asks a node what is wrong.
 #[cfg(feature = "admin")]
-async fn problems(node: &Node) -> Vec<String> {
-    tellwire::admin::Admin::new(node, &node.address()).unwrap().problems().await.unwrap()
+async fn problems(node: &Node) -> Vec<Diagnostic> {
+    tellwire::admin::Admin::new(node, &node.address()).unwrap().diagnostics().await.unwrap()
 }
 
 #[tokio::test]

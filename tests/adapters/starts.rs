@@ -8,6 +8,7 @@ use kameo::actor::{ActorRef, Spawn};
 use kameo::message::{Context, Message};
 use ractor::{ActorProcessingErr, ActorRuntime};
 use tellwire::adapter::ractor::Received;
+use tellwire::diagnostic::{Code, Diagnostic, Subject};
 use tellwire::node::RegisterError;
 use tellwire::service::journal::Store;
 use tellwire::{Node, adapter};
@@ -60,17 +61,22 @@ fn has_line(log: &Log, words: &[&str]) -> bool {
     log.text().lines().any(|line| words.iter().all(|words| line.contains(words)))
 }
 
-async fn explains(node: &Node, words: &[&str]) {
+/// Returns the diagnostic with this code for the singleton `till`, if the node reports one.
+async fn problem_of_till(node: &Node, code: Code) -> Option<Diagnostic> {
+    let all = node.cluster().explain().await.unwrap().diagnostics();
+    all.into_iter().find(|next| next.code == code && next.subject == Subject::singleton("till"))
+}
+
+async fn wait_for_problem(node: &Node, code: Code) -> Diagnostic {
     within(async {
         loop {
-            let said = node.cluster().explain().await.unwrap().to_string();
-            if words.iter().all(|words| said.contains(words)) {
-                return;
+            if let Some(problem) = problem_of_till(node, code).await {
+                return problem;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })
-    .await;
+    .await
 }
 
 #[tokio::test]
@@ -119,7 +125,7 @@ async fn what_is_sent_to_an_actor_whose_start_fails_is_a_dead_letter_and_costs_n
 }
 
 #[tokio::test]
-async fn explain_says_why_a_kameo_singleton_does_not_start() {
+async fn kameo_singleton_start_failure_is_reported() {
     let node = start().await;
     node.cluster().join([node.address()]).await.unwrap();
     let singleton = node.singleton_with("till", |node, run| {
@@ -127,11 +133,15 @@ async fn explain_says_why_a_kameo_singleton_does_not_start() {
         adapter::kameo(&actor).accept::<Add>().register(node, run.path)
     });
     singleton.start().unwrap();
-    explains(&node, &["`till`", "does not start here", "on_start", "no database"]).await;
+    let problem = wait_for_problem(&node, Code::SingletonStartFailed).await;
+    assert!(
+        problem.message.contains("on_start") && problem.message.contains("no database"),
+        "{problem}"
+    );
 }
 
 #[tokio::test]
-async fn tells_wait_for_a_singleton_whose_starts_fail_and_explain_says_why_all_the_time() {
+async fn failing_singleton_buffers_tells_and_stays_reported_across_retries() {
     let (node, is_mended) = (start().await, Arc::new(AtomicBool::new(false)));
     node.cluster().join([node.address()]).await.unwrap();
     let (books, may_start) = (Books::default(), Arc::clone(&is_mended));
@@ -146,12 +156,12 @@ async fn tells_wait_for_a_singleton_whose_starts_fail_and_explain_says_why_all_t
         adapter::kameo(&actor).accept::<Add>().register(node, run.path)
     });
     singleton.start().unwrap();
-    explains(&node, &["no database"]).await;
+    wait_for_problem(&node, Code::SingletonStartFailed).await;
     (0..5).for_each(|_| node.group("till").tell_any(&Rest(1)).unwrap());
     // For more than one start.
     for _ in 0..75 {
-        let said = node.cluster().explain().await.unwrap().to_string();
-        assert!(said.contains("no database"), "{said}");
+        let problem = problem_of_till(&node, Code::SingletonStartFailed).await.unwrap();
+        assert!(problem.message.contains("no database"), "{problem}");
         tokio::time::sleep(TO_FAIL / 5).await;
     }
     is_mended.store(true, Ordering::SeqCst);
@@ -159,7 +169,7 @@ async fn tells_wait_for_a_singleton_whose_starts_fail_and_explain_says_why_all_t
 }
 
 #[tokio::test]
-async fn explain_says_that_a_ractor_singleton_ends_at_its_start() {
+async fn ractor_singleton_that_stops_at_startup_is_reported() {
     let node = start().await;
     node.cluster().join([node.address()]).await.unwrap();
     let singleton = node.singleton_with("till", |node, run| {
@@ -167,7 +177,7 @@ async fn explain_says_that_a_ractor_singleton_ends_at_its_start() {
         adapter::ractor(&actor).accept(|add: Received<Add>| add).register(node, run.path)
     });
     singleton.start().unwrap();
-    explains(&node, &["`till`", "right after its start", "one of its first messages"]).await;
+    wait_for_problem(&node, Code::SingletonStoppedEarly).await;
 }
 
 #[cfg(feature = "entities")]

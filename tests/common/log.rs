@@ -3,6 +3,7 @@
 use std::fmt::{Debug, Write};
 use std::sync::{Arc, LazyLock, Mutex};
 
+use tellwire::diagnostic::Code;
 use tracing::field::{Field, Visit};
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 use tracing::{Dispatch, Event, Level, Metadata, Subscriber, span};
@@ -40,6 +41,13 @@ impl Log {
 
     pub(crate) fn text(&self) -> String {
         self.lines.0.lock().expect("no panic").clone()
+    }
+
+    /// Returns the lines whose `code` field is `code`.
+    #[allow(dead_code, reason = "each test binary uses its part of this file")]
+    pub(crate) fn lines_with(&self, code: Code) -> Vec<String> {
+        let field = format!(" code={code} ");
+        self.text().lines().filter(|line| line.contains(&field)).map(str::to_owned).collect()
     }
 }
 

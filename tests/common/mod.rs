@@ -2,6 +2,7 @@
 //! deadline.
 #![allow(dead_code, reason = "each test binary uses its part of this file")]
 
+pub(crate) mod diagnostics;
 mod either;
 pub(crate) mod log;
 #[cfg(feature = "tls")]

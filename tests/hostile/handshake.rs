@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tellwire::diagnostic::Code;
 use tellwire::event::NodeEvent;
 use tellwire::wire::FrameKind;
 
@@ -67,7 +68,7 @@ async fn a_hello_changed_anywhere_never_upsets_the_node() {
 }
 
 #[tokio::test]
-async fn garbage_in_place_of_a_hello_closes_the_link() {
+async fn invalid_hello_closes_the_link() {
     let target = patient().await;
     let mut random = fastrand::Rng::with_seed(7);
     let mut garbage: Vec<Vec<u8>> = vec![
@@ -93,9 +94,12 @@ async fn garbage_in_place_of_a_hello_closes_the_link() {
         }
         assert_eq!(raw.next().await, None, "{bytes:02x?}");
     }
+    let refusals = log.lines_with(Code::HandshakeRefused);
     let log = log.text();
     assert!(log.matches("another protocol").count() == 1 && !log.contains("frame of"), "{log}");
-    assert_eq!(log.matches("handshake was refused").count(), 3, "HTTP, TLS and the rest: {log}");
+    assert_eq!(refusals.len(), 3, "HTTP, TLS and the rest: {log}");
+    let tls = format!("cause={} ", Code::TlsMismatch);
+    assert_eq!(refusals.iter().filter(|line| line.contains(&tls)).count(), 1, "{log}");
     target.serves_a_healthy_peer().await;
 }
 

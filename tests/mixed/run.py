@@ -216,6 +216,8 @@ class Scenario:
         eventually(self.require_peer_named)
         eventually(self.require_peer_unreachable)
         eventually(self.require_peer_named)
+        if self.other.name == "new":
+            eventually(self.require_unreachable_diagnostic)
         text = self.cli("explain", code=PROBLEM_FOUND)
         text.require(self.peer.address in text.result.stdout, f"a mention of {self.peer.address}")
 
@@ -261,15 +263,31 @@ class Scenario:
         is_named = any(self.peer.address in problem for problem in problems)
         output.require(is_named, f"a problem that names {self.peer.address}")
 
+    def require_unreachable_diagnostic(self) -> None:
+        """Checks the typed report, which needs the new command line and a new entry node."""
+        output = self.cli("explain", "--json", code=PROBLEM_FOUND, version=self.other)
+        rows = output.rows("diagnostics")
+        diagnostics = [diagnostic for row in rows for diagnostic in row["diagnostics"]]
+        found = [(each["code"], each["subject"]["name"]) for each in diagnostics]
+        wanted = ("member.unreachable", self.peer.address)
+        output.require(found.count(wanted) == 1, f"exactly one diagnostic {wanted}")
+
     def require_peer_unreachable(self) -> None:
         output = self.cli("members", "--json")
         members = output.fields("members")["members"]
         unreachable = [address_of(row) for row in members if not row["is_reachable"]]
         output.require(unreachable == [self.peer.address], f"{self.peer.address} unreachable")
 
-    def cli(self, *arguments: str, at: Node | None = None, code: int = OK) -> Output:
+    def cli(
+        self,
+        *arguments: str,
+        at: Node | None = None,
+        code: int = OK,
+        version: Version | None = None,
+    ) -> Output:
         """Runs the command line against a node, by default `entry`, and checks the exit code."""
-        command = [str(self.own.cli), "--node", (at or self.entry).address, *arguments]
+        program = (version or self.own).cli
+        command = [str(program), "--node", (at or self.entry).address, *arguments]
         result = subprocess.run(
             command,
             stdin=subprocess.DEVNULL,

@@ -8,11 +8,13 @@ mod traffic;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::common::diagnostics::{not_joined, single};
 use crate::common::{LONG, Net, Text, collector, event, until, within};
 use quarantine::{
     a_member_that_another_has_quarantined_gives_itself_up,
     a_removed_incarnation_delivers_nothing_any_more, who_has_left_is_quarantined_after_a_grace,
 };
+use tellwire::diagnostic::Code;
 use tellwire::event::NodeEvent;
 use tellwire::membership::downing::StableAfter;
 use tellwire::membership::event::{ClusterEvent, JoinRefusal, StopCause};
@@ -60,7 +62,7 @@ over_both_networks! {
     a_node_restarted_at_its_address_gets_in_again_and_its_past_is_removed,
     an_incarnation_is_given_up_as_soon_as_another_one_speaks_from_its_address,
     the_first_seed_rejoins_its_cluster_after_a_restart,
-    a_node_that_finds_no_seed_says_so_and_can_be_let_go,
+    node_without_a_reachable_seed_reports_it_and_can_shut_down,
     a_node_that_leaves_is_removed_without_any_downing,
     a_shutdown_leaves_first,
     a_shutdown_that_may_not_wait_says_that_it_has_not_left,
@@ -70,7 +72,7 @@ over_both_networks! {
     a_downed_node_shuts_itself_down_if_its_settings_say_so,
     a_downed_node_goes_on_if_its_settings_say_so,
     members_see_each_others_profiles,
-    an_explanation_names_who_holds_up_the_cluster,
+    explanation_names_the_unreachable_member,
     what_cannot_be_asked_is_refused_with_a_reason,
     a_dropped_node_ends_its_membership,
     a_removed_incarnation_delivers_nothing_any_more,
@@ -208,7 +210,7 @@ async fn an_incarnation_is_given_up_as_soon_as_another_one_speaks_from_its_addre
     all_up(&[&ada, &bob]).await;
 }
 
-async fn a_node_that_finds_no_seed_says_so_and_can_be_let_go(net: Net) {
+async fn node_without_a_reachable_seed_reports_it_and_can_shut_down(net: Net) {
     let nobody = net.nobody();
     let ada = quick(&net).seeds([nobody.address.clone()]).start().await.unwrap();
     assert_eq!(ada.cluster().phase(), Phase::Joining);
@@ -222,6 +224,9 @@ async fn a_node_that_finds_no_seed_says_so_and_can_be_let_go(net: Net) {
     }
     let silent = &explanation().await.silent[0];
     assert_eq!((&silent.address, silent.why.is_empty()), (&nobody.address, false));
+    let problem = not_joined(&ada).await;
+    // A QUIC dial is not refused; it times out.
+    assert!(matches!(problem.cause, Some(Code::LinkConnect | Code::LinkTimeout)), "{problem:?}");
     let again = ada.cluster().join([&nobody.address]).await;
     assert_eq!(again, Err(JoinError::Refused(machine::JoinError::AlreadyJoining)));
     assert!(ada.shutdown(LONG).await.has_left);
@@ -393,7 +398,7 @@ async fn members_see_each_others_profiles(net: Net) {
     assert!(matches!(hasty, Err(StartError::Cluster(_))), "{hasty:?}");
 }
 
-async fn an_explanation_names_who_holds_up_the_cluster(net: Net) {
+async fn explanation_names_the_unreachable_member(net: Net) {
     let nodes = cluster(&net, 3).await;
     let calm = nodes[0].cluster().explain().await.unwrap();
     assert_eq!((calm.members, calm.accusations.len(), calm.phase), (3, 0, Phase::Member));
@@ -404,6 +409,8 @@ async fn an_explanation_names_who_holds_up_the_cluster(net: Net) {
         .await;
     let stuck = ada.cluster().explain().await.unwrap();
     assert_eq!(stuck.accusations[0].subject, gone);
+    let problem = single(&stuck.diagnostics(), Code::MemberUnreachable, gone.address());
+    assert_eq!(stuck.diagnostics(), [problem]);
     let text = stuck.to_string();
     assert!(text.contains(&ada.address().to_string()) && text.contains(gone.address().as_str()));
     drop(bob);

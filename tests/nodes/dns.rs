@@ -5,11 +5,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::diagnostic::Code;
 use tellwire::membership::ClusterSettings;
 use tellwire::seeds::{Seeds, Srv};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 
+use crate::common::diagnostics::{explained, wait_for};
 use crate::common::{Net, until, within};
 
 const NAME: &str = "_cluster._tcp.shop.test.";
@@ -102,7 +104,7 @@ async fn nodes_find_each_other_by_their_records_and_later_ones_by_the_next() {
 }
 
 #[tokio::test]
-async fn the_first_records_count_by_their_priority_and_what_is_wrong_is_said() {
+async fn srv_records_are_limited_by_priority_and_a_failed_lookup_is_reported() {
     let (server, records) = server().await;
     let srv = Srv::new(NAME).at(server);
     assert_eq!(srv.find().await, Ok(vec![]), "no records are no error");
@@ -114,13 +116,15 @@ async fn the_first_records_count_by_their_priority_and_what_is_wrong_is_said() {
     // Nobody is there.
     let nobody = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let node = node(nobody).await;
-    let explained = async || node.cluster().explain().await.unwrap().to_string();
-    let waiting = async {
-        while !explained().await.contains(NAME) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    within("the reason", waiting).await;
+    wait_for_lookup_failure(&node).await;
+}
+
+/// Waits until the node reports that the lookup of [`NAME`] keeps it from joining.
+async fn wait_for_lookup_failure(node: &Node) {
+    wait_for(node, Code::NodeNotJoined, |problem| {
+        problem.cause == Some(Code::SeedLookupFailed) && problem.message.contains(NAME)
+    })
+    .await;
 }
 
 /// How a query has reached [`scripted`].
@@ -223,14 +227,8 @@ async fn srv_accepts_underscores_and_skips_the_root_target() {
 async fn node_without_seeds_names_the_dns_name() {
     let (server, records) = server().await;
     let node = node(server).await;
-    let explained = async || node.cluster().explain().await.unwrap().to_string();
-    within("the name", async {
-        while !explained().await.contains(NAME) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
+    wait_for_lookup_failure(&node).await;
     *records.lock().unwrap() = vec![(1, node.listens_on().port())];
     within("a member", node.cluster().when_up()).await.unwrap();
-    assert!(!explained().await.contains(NAME));
+    assert_eq!(explained(&node).await, []);
 }

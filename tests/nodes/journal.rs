@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tellwire::diagnostic::Code;
 use tellwire::event::Reason;
 use tellwire::node::{Context, Delivery, Observed, Peers, ReplyTo};
 use tellwire::service::journal::{
@@ -797,7 +798,7 @@ async fn journals_work_in_paused_time() {
 
 /// Minutes are in order for one record, as long as no others wait.
 #[tokio::test(start_paused = true)]
-async fn an_actor_that_keeps_others_waiting_with_one_record_is_named_within_half_a_minute() {
+async fn follower_that_blocks_later_records_is_reported_within_half_a_minute() {
     let (log, node) = (Log::start(), node().await);
     let hang = async |number: u64, _: &mut Context| {
         if number == 100 {
@@ -815,7 +816,12 @@ async fn an_actor_that_keeps_others_waiting_with_one_record_is_named_within_half
     let why = "its actor has had it for more than 10 s";
     assert_eq!(follower.trouble(), Some(format!("record 100: {why}")));
     tokio::time::sleep(Duration::from_secs(30)).await;
-    assert!(log.text().contains(why), "{}", log.text());
+    let lines = log.lines_with(Code::JournalFollowerStalled);
+    let [line] = &lines[..] else { panic!("{}", log.text()) };
+    assert!(
+        ["subject=numbers ", "/user/printer", why].iter().all(|part| line.contains(part)),
+        "{line}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,11 +5,13 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use tellwire::diagnostic::Code;
 use tellwire::event::NodeEvent;
 use tellwire::node::{AskError, Context};
 use tellwire::transport::{InProcessNetwork, Link, Listener, Privacy, Transport, TransportError};
 use tellwire::{Address, Endpoint, Node};
 
+use crate::common::diagnostics::not_joined;
 use crate::common::log::Log;
 use crate::common::{Double, Doubled, LONG, Net, SYSTEM, association, event, until, within};
 
@@ -126,13 +128,15 @@ impl Listener for StarvedListener {
 }
 
 #[tokio::test]
-async fn a_link_that_cannot_be_accepted_is_logged_with_the_reason_of_the_system() {
+async fn accept_failure_is_logged_with_the_os_error() {
     let log = Log::start();
     let errors = Mutex::new(vec![std::io::Error::other("Too many open files")]);
     let starved = Starved(InProcessNetwork::new(), errors);
     let host = Node::builder(SYSTEM).listen("mem://host:1").transport(starved).start().await;
-    until("the line", || log.text().contains("Too many open files")).await;
-    assert!(log.text().contains("mem://host:1"), "{}", log.text());
+    until("the line", || !log.lines_with(Code::NodeAcceptFailed).is_empty()).await;
+    let lines = log.lines_with(Code::NodeAcceptFailed);
+    let [line] = &lines[..] else { panic!("{lines:?}") };
+    assert!(line.contains("Too many open files") && line.contains("mem://host:1"), "{line}");
     drop(host);
 }
 
@@ -175,7 +179,7 @@ async fn a_dial_without_an_answer_says_where_the_name_has_led() {
 }
 
 #[tokio::test]
-async fn who_asks_where_links_are_taken_and_nobody_answers_is_told_so() {
+async fn ask_reports_a_listener_that_accepts_and_never_answers() {
     let (hung, proxy) = (TcpListener::bind("127.0.0.1:0"), TcpListener::bind("127.0.0.1:0"));
     let (hung, proxy) = (hung.unwrap(), proxy.unwrap());
     let address = |of: &TcpListener| -> Address {
@@ -194,6 +198,7 @@ async fn who_asks_where_links_are_taken_and_nobody_answers_is_told_so() {
             "{why}"
         );
     }
-    let explained = node.cluster().explain().await.unwrap().to_string();
-    assert!(explained.contains("it stands still"), "{explained}");
+    let problem = not_joined(&node).await;
+    assert_eq!(problem.cause, Some(Code::LinkTimeout), "{problem}");
+    assert!(problem.message.contains(hung_at.as_str()), "{problem}");
 }

@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use rcgen::ExtendedKeyUsagePurpose;
 use tellwire::Node;
+use tellwire::diagnostic::Code;
 use tellwire::event::NodeEvent;
 use tellwire::node::{Context, NodeBuilder};
 use tellwire::transport::{Identity, Quic, Tls};
 
+use crate::common::diagnostics::{explained, single};
 use crate::common::pki::{Authority, Issued};
 use crate::common::{
     Double, Doubled, LONG, Note, SYSTEM, association, collector, event, patient, until, within,
@@ -40,7 +42,7 @@ fn builder(endpoint: &str) -> NodeBuilder {
 }
 
 #[tokio::test]
-async fn the_certificate_of_a_client_makes_no_member_of_a_node_that_listens_in_the_clear() {
+async fn plaintext_listener_with_a_client_certificate_cannot_join() {
     for (endpoint, encrypt) in NETWORKS {
         for names in [[].as_slice(), &["a-laptop"], &["127.0.0.1"]] {
             let authority = Authority::new("the shop");
@@ -67,8 +69,13 @@ async fn the_certificate_of_a_client_makes_no_member_of_a_node_that_listens_in_t
             let words = if names == ["127.0.0.1"] { "serverAuth" } else { " names " };
             assert!(why.contains(words), "{endpoint}, {names:?}: {why}");
             if names == ["127.0.0.1"] {
-                let explained = ada.cluster().explain().await.unwrap().to_string();
-                assert!(explained.contains(&why), "{endpoint}: {explained}");
+                let refusal =
+                    single(&explained(&ada).await, Code::HandshakeRefused, &bob.address());
+                assert!(
+                    refusal.cause.is_some_and(Code::is_authentication),
+                    "{endpoint}: {refusal:?}"
+                );
+                assert!(refusal.to_string().contains(words), "{endpoint}: {refusal}");
             }
 
             let path = ada.path("/user/double").unwrap();

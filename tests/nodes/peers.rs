@@ -1,8 +1,10 @@
 //! Whom a node lets in by its shared secret, and who may send to which of its actors.
 
+use crate::common::diagnostics::{explained, single};
 use crate::common::{
     Double, Doubled, LONG, Net, association, event, letter, on_each, until, within,
 };
+use tellwire::diagnostic::Code;
 use tellwire::event::{NodeEvent, Reason};
 use tellwire::node::{AskError, Context, NodeBuilder, Peers, StartError};
 use tellwire::service::watch::Cause;
@@ -88,7 +90,7 @@ async fn two_secrets_differ_also_where_one_of_them_is_still_optional() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_left_out_of_a_change_says_so() {
+async fn node_with_an_outdated_secret_reports_the_refused_peer() {
     let left_out = start(Net::Tcp.builder().shared_secret(SECRET)).await;
     let calm = left_out.cluster().explain().await.unwrap();
     assert_eq!(calm.unproven, []);
@@ -97,10 +99,9 @@ async fn a_node_that_was_left_out_of_a_change_says_so() {
     let mut events = left_out.events();
     event(&mut events, |event| matches!(event, NodeEvent::HandshakeRefused { .. }).then_some(()))
         .await;
-    let explanation = left_out.cluster().explain().await.unwrap().to_string();
-    for part in [changed.address().to_string(), "different shared secrets".to_owned()] {
-        assert!(explanation.contains(&part), "{explanation}");
-    }
+    let refusal = single(&explained(&left_out).await, Code::HandshakeRefused, &changed.address());
+    assert_eq!(refusal.cause, Some(Code::AuthFailed), "{refusal}");
+    assert!(refusal.message.contains("different shared secrets"), "{refusal}");
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use tellwire::diagnostic::{Code, Subject};
 use tellwire::event::Reason;
 use tellwire::membership::{ClusterSettings, Member, MemberStatus};
 use tellwire::node::{Actor, AskError, Context, Peers};
@@ -12,6 +13,7 @@ use tellwire::service::singleton::{Run, Singleton, SingletonError};
 use tellwire::{Node, Settings};
 use tokio::sync::mpsc;
 
+use crate::common::diagnostics::wait_for;
 use crate::common::{LONG, Net, SYSTEM, ask_service, until, within};
 
 /// What all runs of a singleton in a test have in common.
@@ -283,7 +285,7 @@ async fn a_run_that_fails_is_followed_by_the_next() {
 }
 
 #[tokio::test]
-async fn wrong_use_has_its_own_answer_and_explain_names_a_role_that_nobody_has() {
+async fn misuse_returns_specific_errors_and_a_missing_role_is_reported() {
     let (fleet, _heard) = Fleet::start(1).await;
     let node = &fleet.nodes[0].0;
     let start = |name: &str| {
@@ -295,13 +297,11 @@ async fn wrong_use_has_its_own_answer_and_explain_names_a_role_that_nobody_has()
     let reports =
         node.singleton::<u32, _>("reports", |_| async |_: u32, _: &mut Context| {}).role("backend");
     let reports = reports.start().unwrap();
-    let expected = "singleton `reports`: no member has the role `backend`";
-    let explained = async {
-        while !node.cluster().explain().await.unwrap().to_string().contains(expected) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    within("the explanation", explained).await;
+    let problem = wait_for(node, Code::SingletonNoHost, |problem| {
+        problem.subject == Subject::singleton("reports")
+    })
+    .await;
+    assert!(problem.message.contains("backend"), "{problem}");
     assert_eq!(reports.runs_here(), None);
     let asked = node.group("reports").ask_any::<_, u32>(&1_u32, Duration::from_millis(50)).await;
     assert_eq!(asked, Err(AskAnyError::RunsNowhere { name: "reports".into() }));

@@ -7,6 +7,7 @@ use std::time::Duration;
 use redb::TableDefinition;
 use tellwire::Node;
 use tellwire::codec::RemoteMessage;
+use tellwire::diagnostic::Code;
 use tellwire::node::{Context, Peers};
 use tellwire::service::journal::{Journal, Keep, Store, StoreError};
 use tracing::Level;
@@ -271,7 +272,7 @@ async fn no_record_goes_into_a_file_that_somebody_has_emptied() {
 
 #[cfg(unix)]
 #[tokio::test]
-async fn a_follower_that_has_all_is_in_no_trouble_when_the_disk_is_gone() {
+async fn caught_up_follower_is_not_stalled_when_the_store_file_is_gone() {
     let (folder, node, log) = (tempfile::tempdir().unwrap(), node().await, Log::start());
     let path = folder.path().join("store");
     let journal = node.journal::<u64>("numbers", &open(&path).await).unwrap();
@@ -285,7 +286,8 @@ async fn a_follower_that_has_all_is_in_no_trouble_when_the_disk_is_gone() {
     fs::remove_file(&path).unwrap();
     refused(&journal, "No such file").await;
     follow("/user/late");
-    until("a line about the one that lacks a record", || log.text().contains("waiting=1")).await;
+    let is_logged = || log.lines_with(Code::JournalFollowerStalled).concat().contains("/user/late");
+    until("a line about the follower that lacks a record", is_logged).await;
     assert!(!log.text().contains("/user/done"), "{}", log.text());
     assert_eq!(done.trouble(), None);
 }

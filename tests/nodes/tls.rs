@@ -8,12 +8,14 @@ mod strangers;
 
 use std::time::Duration;
 
+use crate::common::diagnostics::not_joined;
 use crate::common::log::Log;
 use crate::common::pki::{Authority, Issued};
 use crate::common::{
     Double, Doubled, LONG, Note, SYSTEM, association, collector, event, patient, until, within,
 };
 use tellwire::Node;
+use tellwire::diagnostic::Code;
 use tellwire::event::{NodeEvent, Reason};
 use tellwire::node::{AskError, Context, InboundTell, NodeBuilder, RemoteMessageSink};
 use tellwire::settings::Preset;
@@ -223,7 +225,7 @@ async fn where_no_certificate_is_asked_for_is_in_the_log() {
 }
 
 #[tokio::test]
-async fn who_has_no_transport_for_the_address_that_it_is_told_says_so() {
+async fn node_without_a_transport_for_its_seed_reports_the_cause() {
     let authority = Authority::new("the shop");
     let ada = builder(authority.identity(&["127.0.0.1"])).also_listen("tcp://127.0.0.1:0");
     let ada = ada.start().await.unwrap();
@@ -231,8 +233,8 @@ async fn who_has_no_transport_for_the_address_that_it_is_told_says_so() {
     let bob = bob.seeds(ada.also_listens_on()).start().await.unwrap();
     let refused = within("an error", bob.cluster().when_up()).await.unwrap_err().to_string();
     assert!(refused.contains("no transport for scheme `tls`"), "{refused}");
-    let problems = bob.cluster().explain().await.unwrap().problems().join("; ");
-    assert!(problems.contains("no transport for scheme `tls`"), "{problems}");
+    let problem = not_joined(&bob).await;
+    assert_eq!(problem.cause, Some(Code::LinkNoTransport), "{problem}");
 }
 
 #[tokio::test]

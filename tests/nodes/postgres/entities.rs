@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tellwire::Node;
 use tellwire::address::Address;
+use tellwire::diagnostic::{Code, Subject};
 use tellwire::node::Context;
 use tellwire::service::entity::Entities;
 use tellwire::service::journal::Store;
@@ -15,6 +16,7 @@ use tellwire::testkit::{Postgres, Process, processes};
 use tokio::time::{Instant, sleep};
 
 use super::relay::Relay;
+use crate::common::diagnostics::wait_for;
 use crate::stores::{database, server};
 
 const WAIT: Duration = Duration::from_secs(60);
@@ -151,13 +153,10 @@ async fn second_cluster_on_a_database_waits_until_the_first_has_stopped() {
     let ask = async |node: &Node| node.entity("sum", "a").ask::<u64, u64>(&1, WAIT).await;
     assert_eq!(ask(&first).await, Ok(1));
     let (second, others) = start(None, &url).await;
-    let explained = async {
-        let explain = async || second.cluster().explain().await.unwrap().to_string();
-        while !explain().await.contains("another cluster uses this store") {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    crate::common::within("the second cluster to report that it waits", explained).await;
+    wait_for(&second, Code::EntityStoreConflict, |problem| {
+        problem.subject == Subject::entities("sum")
+    })
+    .await;
     assert_eq!((ask(&first).await, others.shards()), (Ok(2), vec![]));
     first.shutdown(Duration::from_secs(5)).await;
     assert_eq!(ask(&second).await, Ok(3));
@@ -200,7 +199,7 @@ async fn a_home_that_a_failover_has_forgotten_is_noted_again_with_the_next_state
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_the_database_does_not_begin_its_entities_anew_while_the_others_are_away() {
+async fn host_without_the_database_runs_no_entities_while_the_others_are_away() {
     let Some(url) = database() else { return };
     let (node, entities) = start(None, &url).await;
     let ask = async |wait| node.entity("sum", "a").ask::<u64, u64>(&1, wait).await;
@@ -209,12 +208,11 @@ async fn a_node_without_the_database_does_not_begin_its_entities_anew_while_the_
     let other = other.seeds([node.address()]).start().await.unwrap();
     let add = async |sum: &mut u64, _: u64, cx: &mut Context| cx.reply(sum);
     let in_memory = other.entities_with("sum", 0_u64, add).shards(16).start().unwrap();
-    let named = async {
-        while !other.cluster().explain().await.unwrap().to_string().contains("in a database") {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    crate::common::within("it to be named", named).await;
+    let problem = wait_for(&other, Code::EntityHostMismatch, |problem| {
+        problem.subject == Subject::entities("sum")
+    })
+    .await;
+    assert!(problem.message.contains(other.address().as_str()), "{problem}");
     entities.stop(WAIT).await;
     assert!(ask(Duration::from_secs(3)).await.is_err());
     assert_eq!(in_memory.shards(), []);
@@ -235,8 +233,13 @@ async fn is_away_for(time: Duration) {
         #[cfg(feature = "admin")]
         {
             let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
-            let is_named = |problem: &String| problem.contains("the store postgres:");
-            while !admin.problems().await.unwrap().iter().any(is_named) {
+            while !admin
+                .diagnostics()
+                .await
+                .unwrap()
+                .iter()
+                .any(|problem| problem.code == Code::StoreWriteFailed)
+            {
                 sleep(Duration::from_millis(10)).await;
             }
         }

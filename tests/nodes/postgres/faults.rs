@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+#[cfg(feature = "admin")]
+use tellwire::diagnostic::Code;
 use tellwire::lease::{Lease, Taken};
 use tellwire::node::Context;
 use tellwire::service::journal::{Journal, JournalError, Store, StoreError};
@@ -13,6 +15,8 @@ use tokio::sync::mpsc;
 
 use super::relay::{Fault, Relay};
 use super::{Held, node, numbers, rounds};
+#[cfg(feature = "admin")]
+use crate::common::diagnostics::single;
 use crate::common::{LONG, until, within};
 use crate::stores::server;
 
@@ -350,7 +354,7 @@ async fn queries_that_are_given_up_do_not_stay_on_the_server() {
 
 #[cfg(feature = "admin")]
 #[tokio::test]
-async fn a_server_that_lets_a_store_in_again_is_complained_of_no_more_though_nobody_writes() {
+async fn store_failure_is_resolved_without_a_write_once_access_is_restored() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let run = |sql| server.run(&url, sql).unwrap();
@@ -368,10 +372,10 @@ async fn a_server_that_lets_a_store_in_again_is_complained_of_no_more_though_nob
         );
         journal.append(&1).await.unwrap_err();
         let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
-        assert!(admin.problems().await.unwrap().concat().contains("cannot be written"));
+        single(&admin.diagnostics().await.unwrap(), Code::StoreWriteFailed, &node.address());
         run(cure);
-        within("the line to go", async {
-            while !admin.problems().await.unwrap().is_empty() {
+        within("the problem to be resolved", async {
+            while !admin.diagnostics().await.unwrap().is_empty() {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         })
@@ -382,7 +386,7 @@ async fn a_server_that_lets_a_store_in_again_is_complained_of_no_more_though_nob
 
 #[cfg(feature = "admin")]
 #[tokio::test]
-async fn a_right_that_a_read_lacks_is_complained_of_though_writes_succeed() {
+async fn missing_read_privilege_is_reported_although_writes_succeed() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let run = |sql| server.run(&url, sql).unwrap();
@@ -392,7 +396,9 @@ async fn a_right_that_a_read_lacks_is_complained_of_though_writes_succeed() {
     journal.set_aside().await.unwrap_err();
     journal.append(&2).await.unwrap();
     let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
-    assert!(admin.problems().await.unwrap().concat().contains("permission denied"));
+    let problem =
+        single(&admin.diagnostics().await.unwrap(), Code::StoreWriteFailed, &node.address());
+    assert!(problem.message.contains("permission denied"), "{problem}");
 }
 
 /// Opens the journal `numbers` as a new user, on a node that takes questions.

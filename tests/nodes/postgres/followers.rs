@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tellwire::Node;
+#[cfg(feature = "admin")]
+use tellwire::diagnostic::{Code, Diagnostic, Subject};
 use tellwire::lease::{Lease, Taken};
 use tellwire::node::Context;
 use tellwire::service::journal::{Committed, Journal, JournalError, Store};
@@ -238,7 +240,7 @@ async fn a_node_that_stands_by_knows_how_far_the_follower_is_and_counts_nothing_
 
 #[cfg(feature = "admin")]
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_followers_says_at_once_that_its_database_is_away() {
+async fn node_with_followers_reports_a_database_outage_immediately() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let node = Net::Tcp.builder().admin(tellwire::node::Peers::Trusted).start().await.unwrap();
     let store = Store::connect(&server.database().unwrap()).await.unwrap();
@@ -246,10 +248,12 @@ async fn a_node_with_followers_says_at_once_that_its_database_is_away() {
     let _follower = journal.share(&node.group("workers")).start().unwrap();
     server.crash().unwrap();
     let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
-    let is_named = |problem: &String| problem.contains("the store postgres:");
+    let is_named = |problem: &Diagnostic| {
+        problem.code == Code::StoreWriteFailed && problem.message.contains("postgres:")
+    };
     let named = async {
         // Each question has an answer in its time, which is shorter than that of a read.
-        while !admin.problems().await.unwrap().iter().any(is_named) {
+        while !admin.diagnostics().await.unwrap().iter().any(is_named) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -342,7 +346,7 @@ async fn a_member_goes_on_when_the_one_that_feeds_a_group_has_left_and_runs_on()
 
 #[cfg(feature = "admin")]
 #[tokio::test]
-async fn a_node_that_only_appends_names_the_followers_that_no_node_feeds_and_no_others() {
+async fn append_only_node_reports_only_the_followers_that_no_node_runs() {
     use tellwire::{admin::Admin, node::Peers};
 
     let Some(url) = database() else { return };
@@ -362,8 +366,8 @@ async fn a_node_that_only_appends_names_the_followers_that_no_node_feeds_and_no_
     let admin = Admin::new(&here, &here.address()).unwrap();
     let named = async {
         loop {
-            let mut problems = admin.problems().await.unwrap();
-            problems.retain(|it| it.contains("no running node"));
+            let mut problems = admin.diagnostics().await.unwrap();
+            problems.retain(|problem| problem.code == Code::JournalFollowerStalled);
             if !problems.is_empty() {
                 return problems;
             }
@@ -371,8 +375,11 @@ async fn a_node_that_only_appends_names_the_followers_that_no_node_feeds_and_no_
         }
     };
     let named = tokio::time::timeout(Duration::from_secs(90), named).await.unwrap();
-    let is_of_printer =
-        |it: &str| it.starts_with(printer.name()) && it.ends_with("(2 records wait)");
-    assert!(matches!(&named[..], [it] if is_of_printer(it)), "{named:?}");
+    let [problem] = &named[..] else { panic!("{named:?}") };
+    assert_eq!(problem.subject, Subject::journal("numbers"));
+    assert!(problem.message.starts_with(printer.name()), "{problem}");
+    // No code distinguishes a follower that is not running from one that fails.
+    let detail = problem.detail.as_deref().unwrap();
+    assert!(detail.contains("no running node") && detail.contains("2 records"), "{problem}");
     assert_eq!(admin.set_aside().await.unwrap().len(), 1);
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use rcgen::ExtendedKeyUsagePurpose;
+use tellwire::diagnostic::{Code, Subject, SubjectKind};
 use tellwire::event::{NodeEvent, Reason};
 use tellwire::membership::ClusterSettings;
 use tellwire::membership::card::{Card, Stance};
@@ -20,6 +21,7 @@ use tellwire::{Address, Endpoint, Node, Settings, UniqueAddress};
 use tokio::time::timeout;
 
 use super::{ask, builder, double, node};
+use crate::common::diagnostics::{explained, not_joined, single, wait_for};
 use crate::common::pki::Authority;
 use crate::common::words::Words;
 use crate::common::{Double, Doubled, LONG, Net, SYSTEM, event, patient, until, within};
@@ -56,7 +58,7 @@ async fn whatever_a_client_says_no_membership_ends_and_it_gets_none() {
 }
 
 #[tokio::test]
-async fn a_certificate_for_clients_makes_no_member_though_it_names_the_host() {
+async fn client_certificate_that_names_the_host_cannot_join() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
     let issued = for_clients(&authority);
@@ -70,12 +72,13 @@ async fn a_certificate_for_clients_makes_no_member_though_it_names_the_host() {
     let why = why.await;
     assert!(why.contains("wants to be a member") && why.contains("serverAuth"), "{why}");
     assert!(ada.cluster().members().is_empty(), "nobody has asked for a cluster who may");
-    let explained = bob.cluster().explain().await.unwrap().to_string();
-    assert!(explained.contains("needs serverAuth and clientAuth"), "{explained}");
+    let problem = not_joined(&bob).await;
+    assert_eq!(problem.cause, Some(Code::NodeCertificate), "{problem}");
+    assert!(problem.message.contains("serverAuth"), "{problem}");
 }
 
 #[tokio::test]
-async fn a_link_with_a_certificate_for_clients_mends_no_refusal_of_its_machine() {
+async fn client_link_does_not_resolve_a_refusal_of_its_host() {
     let (authority, other) = (Authority::new("the shop"), Authority::new("another shop"));
     let ada = member(&authority, &[]).await;
     let mut events = ada.events();
@@ -86,8 +89,9 @@ async fn a_link_with_a_certificate_for_clients_mends_no_refusal_of_its_machine()
     let issued = for_clients(&authority);
     let laptop = builder(authority.identity_of(&issued)).standalone().start().await.unwrap();
     assert_eq!(ask(&laptop, &double(&ada)).await, Ok(Doubled(8)));
-    let said = ada.cluster().explain().await.unwrap().to_string();
-    assert!(said.contains("signed by no authority"), "{said}");
+    let host = Subject::new(SubjectKind::Host, "127.0.0.1");
+    let refusal = single(&explained(&ada).await, Code::HandshakeRefused, host);
+    assert_eq!(refusal.cause, Some(Code::TlsPeerCertificate), "{refusal}");
 }
 
 #[tokio::test]
@@ -136,7 +140,7 @@ async fn a_client_that_wants_in_under_another_address_is_named_by_where_it_calls
 
 #[cfg(feature = "admin")]
 #[tokio::test]
-async fn a_client_at_the_address_of_a_dead_member_does_not_hide_its_death() {
+async fn downed_member_is_reported_although_a_client_uses_its_address() {
     let authority = Authority::new("the shop");
     let ada = builder(authority.identity(&["127.0.0.1"])).admin(Peers::Any).start().await.unwrap();
     ada.cluster().join([ada.address()]).await.unwrap();
@@ -152,9 +156,10 @@ async fn a_client_at_the_address_of_a_dead_member_does_not_hide_its_death() {
     let before = ada.stats().gossip_received;
     until("its answers", || ada.stats().gossip_received > before + 1).await;
     let admin = tellwire::admin::Admin::new(&ada, &ada.address()).unwrap();
-    let said = admin.node().await.unwrap().problems.concat();
-    assert!(said.contains("is not back (a program with a certificate for clients alone"), "{said}");
-    assert!(!said.contains("wants to be a member"), "{said}");
+    let all = admin.diagnostics().await.unwrap();
+    let downed = single(&all, Code::MemberDowned, &bob.address());
+    assert_eq!(downed.cause, Some(Code::AuthFailed), "{downed}");
+    assert!(all.iter().all(|problem| problem.code != Code::HandshakeRefused), "{all:?}");
 }
 
 #[tokio::test]
@@ -237,7 +242,7 @@ async fn takes_the_place_of_who_shuts_down(time: Duration) -> bool {
 }
 
 #[tokio::test]
-async fn a_first_seed_that_cannot_prove_who_it_is_forms_no_second_cluster() {
+async fn unauthenticated_first_seed_forms_no_second_cluster() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
     let _bob = member(&authority, &[&ada]).await;
@@ -257,11 +262,9 @@ async fn a_first_seed_that_cannot_prove_who_it_is_forms_no_second_cluster() {
     }
     tokio::time::sleep(3 * ClusterSettings::local().join.seed_timeout).await;
     for first in &nodes {
-        let said = first.cluster().explain().await.unwrap().to_string();
-        assert!(
-            first.cluster().members().is_empty() && said.contains("forms no cluster"),
-            "{said}"
-        );
+        let problem = not_joined(first).await;
+        assert_eq!(problem.cause, Some(Code::ClusterFormationBlocked), "{problem}");
+        assert!(first.cluster().members().is_empty(), "{problem}");
     }
     // Its operator may know better.
     nodes[3].cluster().join([nodes[3].address()]).await.unwrap();
@@ -292,7 +295,7 @@ async fn a_first_seed_with_the_certificate_of_a_client_forms_no_cluster_until_th
 }
 
 #[tokio::test]
-async fn a_first_seed_with_another_scheme_than_its_seeds_forms_no_second_cluster() {
+async fn first_seed_with_a_different_scheme_forms_no_second_cluster() {
     let identity = Authority::new("the shop").identity(&["127.0.0.1"]);
     let start = async |scheme: &str| {
         let node = builder(identity.clone()).listen(format!("{scheme}://127.0.0.1:0"));
@@ -308,8 +311,9 @@ async fn a_first_seed_with_another_scheme_than_its_seeds_forms_no_second_cluster
     }
     tokio::time::sleep(3 * ClusterSettings::local().join.seed_timeout).await;
     for (first, alone, _) in &nodes {
-        let said = first.cluster().explain().await.unwrap().to_string();
-        assert!(first.cluster().members().is_empty() && said.contains("or schemes"), "{said}");
+        let problem = not_joined(first).await;
+        assert_eq!(problem.cause, Some(Code::ClusterFormationBlocked), "{problem}");
+        assert!(first.cluster().members().is_empty(), "{problem}");
         within("one that finds only itself", alone.cluster().when_up()).await.unwrap();
     }
 }
@@ -377,15 +381,11 @@ async fn stays_out(ada: &Node, bob: &Node) {
     let why = why.await;
     assert!(why.contains("does not answer at its address") && why.contains("advertise"), "{why}");
     assert_eq!(ada.cluster().members().len(), 1);
-    let explained = ada.cluster().explain().await.unwrap().to_string();
-    assert!(explained.contains(&why), "{explained}");
-    let advice = format!("once it has reached this one at {}", bob.address());
-    let advised = async {
-        while !bob.cluster().explain().await.unwrap().to_string().contains(&advice) {
-            tokio::task::yield_now().await;
-        }
-    };
-    within("the advice", advised).await;
+    let refusal = single(&explained(ada).await, Code::HandshakeRefused, &bob.address());
+    // No code distinguishes this refusal, or the advice, from the others.
+    assert!(refusal.message.contains("advertise"), "{refusal}");
+    let advice = format!("reached this one at {}", bob.address());
+    wait_for(bob, Code::NodeNotJoined, |problem| problem.message.contains(&advice)).await;
 }
 
 #[tokio::test]
@@ -478,7 +478,7 @@ async fn nobody_takes_the_place_of_a_client() {
 }
 
 #[tokio::test]
-async fn an_authority_for_clients_makes_no_member_though_it_has_the_name_of_another_one() {
+async fn client_only_ca_with_the_name_of_the_root_admits_no_member() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
     let of_clients = authority.below_with("the shop", |params| {
@@ -496,6 +496,7 @@ async fn an_authority_for_clients_makes_no_member_though_it_has_the_name_of_anot
     let why = why.await;
     assert!(why.contains("for clients alone"), "{why}");
     assert!(bob.cluster().members().is_empty());
-    let said = bob.cluster().explain().await.unwrap().to_string();
-    assert!(said.contains("may not become a member"), "{said}");
+    let problem = not_joined(&bob).await;
+    assert!(problem.cause.is_some_and(Code::is_authentication), "{problem:?}");
+    assert!(problem.message.contains("may not become a member"), "{problem}");
 }

@@ -11,11 +11,13 @@ use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, CustomExtension,
     ExtendedKeyUsagePurpose as Usage, GeneralSubtree, IsCa, NameConstraints,
 };
+use tellwire::diagnostic::Code;
 use tellwire::event::NodeEvent;
 use tellwire::node::Observed;
 use tellwire::transport::{Identity, IdentityError, Quic, Tls, Transport};
 
 use super::{ask, double, node};
+use crate::common::diagnostics::{explained, single};
 use crate::common::pki::{Authority, Issued};
 use crate::common::{Doubled, event};
 
@@ -324,7 +326,7 @@ fn a_certificate_that_has_expired_gives_way_to_none_that_takes_its_use_away() {
 }
 
 #[tokio::test]
-async fn a_changed_certificate_has_to_name_the_node_if_the_former_one_does() {
+async fn reloaded_certificate_must_name_the_node_if_the_previous_one_did() {
     let (folder, authority) = folder();
     let write = |names: &[&str]| {
         let issued = authority.issue(names);
@@ -339,20 +341,17 @@ async fn a_changed_certificate_has_to_name_the_node_if_the_former_one_does() {
     assert!(!format!("{identity:?}").contains("web-2.shop"), "{identity:?}");
     let bob = node(authority.identity(&["127.0.0.1"])).await;
     assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
-    let problems = ada.cluster().explain().await.unwrap().problems();
-    let names =
-        |said: &String| said.contains("the former one stays") && said.contains("web-2.shop");
-    assert!(problems.iter().any(names), "{problems:?}");
+    let problem = single(&explained(&ada).await, Code::NodeCertificate, &ada.address());
+    assert!(problem.message.contains("web-2.shop"), "{problem}");
 
     write(&["127.0.0.1", "new.shop"]);
     identity.reload().unwrap();
     assert!(format!("{identity:?}").contains("new.shop"), "{identity:?}");
-    let problems = ada.cluster().explain().await.unwrap().problems();
-    assert!(problems.is_empty(), "{problems:?}");
+    assert_eq!(explained(&ada).await, []);
 }
 
 #[tokio::test]
-async fn a_certificate_that_ends_soon_is_reported_once_for_all_networks_and_explained() {
+async fn expiring_certificate_is_reported_once_for_all_transports() {
     let authority = Authority::new("the shop");
     let issued = authority.issue_with(&["127.0.0.1"], |params| {
         let in_a_week = Duration::from_secs(7 * 24 * 60 * 60);
@@ -362,11 +361,12 @@ async fn a_certificate_that_ends_soon_is_reported_once_for_all_networks_and_expl
     let builder = super::builder(identity.clone()).transport(Quic::new(identity));
     let ada = builder.start().await.unwrap();
     let mut events = ada.events();
-    let is_soon = |why: &str| why.contains("the certificate of this node expires soon");
-    let problems = ada.cluster().explain().await.unwrap().problems();
-    assert!(problems.len() == 1 && is_soon(&problems[0]), "{problems:?}");
+    let all = explained(&ada).await;
+    let problem = single(&all, Code::NodeCertificate, &ada.address());
+    assert_eq!((all.len(), problem.cause), (1, None), "{all:?}");
+    assert!(problem.message.contains("expires soon"), "{problem}");
     event(&mut events, |event| match event {
-        NodeEvent::Certificate { why } => is_soon(&why).then_some(()),
+        NodeEvent::Certificate { why } => (why == problem.message).then_some(()),
         _ => None,
     })
     .await;

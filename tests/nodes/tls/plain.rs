@@ -4,6 +4,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use tellwire::diagnostic::Code;
 use tellwire::event::{NodeEvent, Reason};
 use tellwire::membership::ClusterSettings;
 use tellwire::node::{AskError, Context, NodeBuilder, Peers, StartError};
@@ -14,6 +15,7 @@ use tellwire::transport::{
 use tellwire::{Address, Endpoint, Node, UniqueAddress};
 
 use super::{ask, builder, double};
+use crate::common::diagnostics::{explained, not_joined, single, wait_for};
 use crate::common::pki::Authority;
 use crate::common::{Double, Doubled, LONG, Net, Note, SYSTEM, Text, event, until, within};
 
@@ -107,10 +109,8 @@ async fn a_node_for_encrypted_links_only_talks_to_nobody_here_in_the_clear() {
     let why = refused.await;
     assert!(why.contains("encrypted_only") && !why.contains("firewall"), "{why}");
     assert_eq!(ada.cluster().members().len(), 1);
-    let told = async {
-        while !bob.cluster().explain().await.unwrap().to_string().contains("`encrypted_only`") {}
-    };
-    within("the reason at the other side", told).await;
+    wait_for(&bob, Code::NodeNotJoined, |problem| problem.message.contains("`encrypted_only`"))
+        .await;
 
     // When it has gone, that it may not be dialled is no news.
     let gone = ada.resolve(bob.path("/user/till").unwrap()).unwrap();
@@ -170,7 +170,7 @@ async fn a_seed_on_another_machine_is_not_asked_in_the_clear() {
 }
 
 #[tokio::test]
-async fn a_first_seed_that_may_dial_none_of_the_others_forms_no_cluster_unless_it_is_told_to() {
+async fn first_seed_that_may_dial_no_other_seed_forms_a_cluster_only_on_request() {
     let authority = Authority::new("the shop");
     let first_of = async |others: &[&str]| {
         let node = tls(&authority).0.cluster_settings(ClusterSettings::local());
@@ -184,9 +184,10 @@ async fn a_first_seed_that_may_dial_none_of_the_others_forms_no_cluster_unless_i
     let bob = first_of(&["tcp://till.shop:2551", "tcp://127.0.0.1:2551"]).await;
     within("a cluster", bob.cluster().when_up()).await.unwrap();
     tokio::time::sleep(2 * ClusterSettings::local().join.seed_timeout).await;
-    let said = ada.cluster().explain().await.unwrap().to_string();
-    assert!(ada.cluster().members().is_empty(), "{said}");
-    assert!(said.contains("allow_plaintext") && said.contains("forms no cluster"), "{said}");
+    let problem = not_joined(&ada).await;
+    assert!(ada.cluster().members().is_empty(), "{problem}");
+    assert_eq!(problem.cause, Some(Code::ClusterFormationBlocked), "{problem}");
+    assert!(problem.message.contains("allow_plaintext"), "{problem}");
     ada.cluster().join([ada.address().to_string()]).await.unwrap();
     until("a cluster", || !ada.cluster().members().is_empty()).await;
 }
@@ -233,18 +234,17 @@ async fn who_claims_the_uid_of_another_is_not_called_back_in_the_clear() {
 }
 
 #[tokio::test]
-async fn who_was_dialled_in_the_clear_and_answers_over_tls_is_wrong_no_more() {
+async fn tls_mismatch_is_resolved_when_the_peer_answers_over_tls() {
     let authority = Authority::new("the shop");
     let node = || super::node(authority.identity(&["127.0.0.1"]));
     let (ada, bob) = (node().await, node().await);
     let as_tcp = Address::new("tcp", SYSTEM, "127.0.0.1", bob.address().port()).unwrap();
     let asked = ada.resolve(format!("{as_tcp}/user/double")).unwrap();
     asked.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
-    let explained = async || ada.cluster().explain().await.unwrap().to_string();
-    assert!(explained().await.contains(as_tcp.as_str()));
+    let refusal = single(&explained(&ada).await, Code::HandshakeRefused, &as_tcp);
+    assert_eq!(refusal.cause, Some(Code::TlsMismatch), "{refusal}");
     assert_eq!(ask(&ada, &double(&bob)).await, Ok(Doubled(8)));
-    let explained = explained().await;
-    assert!(!explained.contains(as_tcp.as_str()), "{explained}");
+    assert_eq!(explained(&ada).await, []);
 }
 
 #[tokio::test]
