@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use tellwire::Node;
 use tellwire::admin::Admin;
+use tellwire::diagnostic::{Code, Diagnostic};
 use tellwire::node::Peers;
 use tellwire::settings::Preset;
 use tellwire::testkit::proxy::{Cut, Mesh};
@@ -15,10 +16,11 @@ use crate::causes::{causes, client, undecided};
 use crate::command_line::{fails, prints};
 use crate::common::pki::Authority;
 use crate::common::{Net, until, within};
+use crate::diagnostics::{Source, problem, wait_for};
 use crate::{Shop, tellwire, text};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_first_seed_that_starts_again_while_it_is_cut_off_says_that_there_may_be_two_clusters() {
+async fn isolated_first_seed_reports_unreachable_seeds() {
     let mut shop = Shop::start(3, |_, builder| builder).await;
     shop.when_up(3).await;
     shop.mesh.split(&[2], Cut::Silent);
@@ -28,16 +30,8 @@ async fn a_first_seed_that_starts_again_while_it_is_cut_off_says_that_there_may_
     within("a cluster of its own", shop.nodes[2].cluster().when_up()).await.unwrap();
 
     let at = shop.address(2);
-    let output = tellwire(&["-n", &at, "explain"]).await;
-    let said = causes(&output.stdout);
-    let line = format!(
-        "- {at} is a member alone, and has seeds that do not answer: {}, {}; if they run, there are \
-         two clusters, or they are in none (",
-        shop.address(0),
-        shop.address(1)
-    );
-    assert!(matches!(&said[..], [only] if only.starts_with(&line)), "{said:#?}");
-    assert_eq!(output.status.code(), Some(1));
+    let seeds = problem(Code::SeedUnreachable).about(shop.address(0)).about(shop.address(1));
+    seeds.assert_only(&["-n", &at, "explain"].current().await);
 
     shop.mesh.heal();
     shop.when_up(3).await;
@@ -48,23 +42,8 @@ async fn a_first_seed_that_starts_again_while_it_is_cut_off_says_that_there_may_
     within("nothing to be wrong", mended).await;
 }
 
-/// Waits until a node has one line alone, which begins like this.
-async fn says_only(shop: &Shop, node: usize, line: &str) {
-    let only = async {
-        loop {
-            let output = tellwire(&["-n", &shop.address(node), "explain"]).await;
-            let said = causes(&output.stdout);
-            if matches!(&said[..], [only] if only.starts_with(line)) {
-                return;
-            }
-            eprintln!("{said:#?}");
-        }
-    };
-    within("one line", only).await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn two_clusters_that_were_formed_apart_both_say_that_there_may_be_another() {
+async fn separately_formed_clusters_report_each_others_seeds() {
     let mesh = Mesh::start(4).await.unwrap();
     mesh.split(&[0, 1], Cut::Silent);
     let seeds = (0..3).map(|node| mesh.endpoint(node)).collect();
@@ -79,12 +58,9 @@ async fn two_clusters_that_were_formed_apart_both_say_that_there_may_be_another(
     let sees_two = |node: &Node| node.cluster().members().len() == 2;
     until("two clusters", || shop.nodes.iter().all(sees_two)).await;
 
-    let one = format!("- {} does not answer, and is no member: if ", shop.address(2));
-    says_only(&shop, 0, &one).await;
-    let mut both = [shop.address(0), shop.address(1)];
-    both.sort_unstable();
-    let both = format!("- {} do not answer, and are no members: if ", both.join(", "));
-    says_only(&shop, 3, &both).await;
+    let seed = |node| problem(Code::SeedUnreachable).about(shop.address(node));
+    seed(2).wait_only(["-n", &shop.address(0), "explain"]).await;
+    seed(0).about(shop.address(1)).wait_only(["-n", &shop.address(3), "explain"]).await;
 
     shop.mesh.heal();
     shop.when_up(4).await;
@@ -105,7 +81,7 @@ async fn who_is_alone_since_the_other_seed_has_left_is_not_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_alone_does_not_hear_others_is_one_line() {
+async fn member_that_misses_several_others_is_one_line() {
     let shop = Shop::start(5, |_, builder| builder.cluster_settings(undecided())).await;
     shop.when_up(5).await;
     for healthy in [0, 1, 4] {
@@ -115,22 +91,24 @@ async fn a_member_that_alone_does_not_hear_others_is_one_line() {
     until("its complaints", || third.state().unreachable().len() >= 3).await;
     let output = text(&tellwire(&["-n", &shop.address(2), "explain"]).await.stdout);
     let said = causes(output.as_bytes());
-    let about = format!("- {deaf} ");
-    assert!(matches!(&said[..], [only] if only.starts_with(&about)), "{output}");
+    let about = format!("- {deaf}: ");
+    let codes = [Code::MemberIsolated, Code::MemberUnreachable];
+    let has_code = |line: &str| codes.iter().any(|code| line.ends_with(&format!("[{code}]")));
+    assert!(matches!(&said[..], [only] if only.starts_with(&about) && has_code(only)), "{output}");
     assert!(output.starts_with("4 of 5") || output.starts_with("5 of 5"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_falls_silent_while_others_are_asked_counts_as_up_no_more() {
+async fn member_that_falls_silent_during_explain_is_not_counted_as_up() {
     let shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;
     shop.when_up(3).await;
     shop.mesh.split(&[2], Cut::Silent);
     let said = text(&tellwire(&["-n", &shop.address(0), "explain"]).await.stdout);
-    assert!(said.contains("is unreachable") && said.contains("2 of 3 members are up"), "{said}");
+    assert!(said.contains("[member.unreachable]") && said.starts_with("2 of 3"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_actors_of_a_member_that_is_cut_off_are_no_cause_of_their_own() {
+async fn unreachable_member_suppresses_its_unresponsive_actors() {
     let shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;
     shop.when_up(3).await;
     let worker = shop.nodes[2].path("/user/worker").unwrap();
@@ -143,9 +121,7 @@ async fn the_actors_of_a_member_that_is_cut_off_are_no_cause_of_their_own() {
     }
     let cluster = shop.nodes[0].cluster();
     until("the silence to be noticed", || !cluster.state().unreachable().is_empty()).await;
-    let said = admin.problems().await.unwrap();
-    let about = format!("{} is unreachable", shop.address(2));
-    assert!(matches!(&said[..], [only] if only.starts_with(&about)), "{said:#?}");
+    problem(Code::MemberUnreachable).about(shop.address(2)).assert_only(&admin.current().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -182,17 +158,15 @@ async fn who_is_told_to_join_hears_whom_the_node_does_not_reach() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_was_declared_dead_while_it_left_says_that_it_stays_out() {
+async fn node_downed_while_leaving_reports_that_it_stays_out() {
     let shop = Shop::start(3, |_, builder| builder).await;
     shop.when_up(3).await;
     shop.mesh.split(&[2], Cut::Silent);
     let at = shop.address(2);
     let left = tellwire(&["-n", &at, "leave", &at]).await;
     assert!(text(&left.stdout).contains("declared dead"), "{}", text(&left.stdout));
-    let output = tellwire(&["-n", &at, "explain"]).await;
-    let said = causes(&output.stdout);
-    let names_way = |line: &String| line.contains("started again, as it was told to leave");
-    assert!(said.iter().any(names_way), "{}", text(&output.stdout));
+    let stays_out = problem(Code::NodeStaysOut).about(&at).mentioning("told to leave");
+    stays_out.assert_among(&["-n", &at, "explain"].current().await);
 
     // Whom it reaches again refuses it, so its end is known.
     shop.mesh.heal();
@@ -216,7 +190,7 @@ async fn who_was_declared_dead_while_it_left_says_that_it_stays_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_told_to_go_on_without_former_members_names_them_as_the_others_do() {
+async fn forced_formation_reports_missing_members_on_all_nodes() {
     let mesh = Mesh::start(5).await.unwrap();
     let seeds: Vec<_> = (0..5).map(|node| mesh.endpoint(node)).collect();
     let mut file = tempfile::NamedTempFile::new().unwrap();
@@ -234,14 +208,10 @@ async fn who_is_told_to_go_on_without_former_members_names_them_as_the_others_do
     let [first, second] = [0, 1].map(|node| Admin::new(&me, &shop.nodes[node].address()).unwrap());
     first.join([shop.address(0)]).await.unwrap();
     shop.when_up(2).await;
-    let missing = async |admin: &Admin| {
-        let said = admin.problems().await.unwrap();
-        let missing =
-            said.iter().filter(|line| line.contains("before this cluster was formed or merged"));
-        missing.map(|line| line.matches("://").count()).sum::<usize>()
-    };
-    within("the second to miss them", async { while missing(&second).await < 3 {} }).await;
-    assert_eq!(missing(&first).await, 3);
+    let missing =
+        |all: &[Diagnostic]| all.iter().filter(|next| next.code == Code::MemberMissing).count();
+    wait_for(&second, |all| missing(all) >= 3).await;
+    assert_eq!(missing(&first.current().await), 3);
 }
 
 /// Starts a node that is a cluster of its own.
@@ -253,19 +223,14 @@ async fn alone() -> Node {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_nobody_looks_for_is_named_by_those_that_talk_to_it() {
+async fn linked_clusters_report_each_other() {
     let (first, second) = (alone().await, alone().await);
     // Whatever they have to say to each other.
     Admin::new(&first, &second.address()).unwrap().ping().await.unwrap();
     for (node, other) in [(&first, &second), (&second, &first)] {
         let at = node.address().to_string();
-        let line = format!("- {} belongs to another cluster, ", other.address());
-        let says_so = async {
-            while !matches!(&causes(&tellwire(&["-n", &at, "explain"]).await.stdout)[..], [only] if only.starts_with(&line))
-            {
-            }
-        };
-        within("the line", says_so).await;
+        let separate = problem(Code::ClusterSeparate).about(other.address());
+        separate.wait_only(["-n", &at, "explain"]).await;
         assert_eq!(node.cluster().members().len(), 1);
     }
     Admin::new(&first, &first.address()).unwrap().join([second.address()]).await.unwrap();
@@ -281,7 +246,7 @@ async fn a_member_joins_through_a_seed_that_calls_itself_otherwise() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_is_told_to_join_says_what_keeps_it_from_that() {
+async fn join_reports_obstacles_of_a_member() {
     let (first, second) = (alone().await, alone().await);
     let at = first.address().to_string();
     let by_name = format!("localhost:{}", second.address().port());
@@ -295,11 +260,8 @@ async fn a_member_that_is_told_to_join_says_what_keeps_it_from_that() {
     second.cluster().leave().await.unwrap();
     until("its removal", || first.cluster().members().len() == 1).await;
     let said = prints(&["-n", &at, "join", &second.address().to_string()]).await;
-    let line = format!(
-        "it stays in its cluster, and goes on trying:\n- {} is in no cluster",
-        second.address()
-    );
-    assert!(said.starts_with(&line) && said.contains("left"), "{said}");
+    let line = format!("goes on trying:\n- {}: is in no cluster", second.address());
+    assert!(said.contains(&line) && said.contains("left"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -347,7 +309,7 @@ async fn who_tells_a_refused_node_to_form_a_cluster_hears_that_it_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_cannot_be_asked_because_of_its_certificate_is_something_wrong() {
+async fn untrusted_member_certificate_fails_explain() {
     let (known, other) = (Authority::new("the shop"), Authority::new("the bank"));
     let start = async |authority: &Authority, seeds: Vec<String>| {
         let issued = authority.issue(&["127.0.0.1"]);
@@ -363,14 +325,15 @@ async fn a_member_that_cannot_be_asked_because_of_its_certificate_is_something_w
     let (issued, folder) = (known.issue(&["operator"]), tempfile::tempdir().unwrap());
     let [ca, cert, key] = written(folder.path(), [known.pem(), issued.certificate, issued.key]);
     let at = first.address().to_string();
-    let said = tellwire(&["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"]).await;
-    let lines = text(&said.stdout);
-    assert!(said.status.code() == Some(1) && lines.contains("signed by no authority"), "{lines}");
-    assert!(lines.contains("this command cannot ask") && !lines.contains("missing"), "{lines}");
+    let explain = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
+    let refused = problem(Code::NodeQueryRefused).about(second.address());
+    refused.caused_by(Code::TlsPeerCertificate).assert_among(&explain.current().await);
+    let lines = text(&tellwire(&explain).await.stdout);
+    assert!(!lines.contains("missing"), "{lines}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_refuse_the_certificate_of_the_command_share_a_line_that_says_so() {
+async fn members_that_reject_the_command_certificate_share_a_line() {
     let (shop, operators) = (Authority::new("the shop"), Authority::new("the operators"));
     let mut nodes = Vec::<Node>::new();
     for known in [shop.pem() + &operators.pem(), shop.pem(), shop.pem()] {
@@ -388,14 +351,18 @@ async fn members_that_refuse_the_certificate_of_the_command_share_a_line_that_sa
     for (code, named) in [(0, &[][..]), (1, &[&*second, &third])] {
         let said = tellwire(&[&explain[..], named].concat()).await;
         let lines = text(&said.stdout);
-        let line = lines.lines().find(|it| it.contains("signed the certificate of this command"));
+        // Members that were not named are not a problem, so their line has no code.
+        let line = lines.lines().find(|line| line.contains("certificate of this command"));
         assert!(line.is_some_and(|it| it.contains(&second) && it.contains(&third)), "{lines}");
         assert!(said.status.code() == Some(code) && !lines.contains("missing"), "{lines}");
     }
+    let all = crate::diagnostics::explain(&[&explain[..], &[&*second, &third]].concat()).await;
+    let refused = problem(Code::NodeQueryRefused).about(&second).about(&third);
+    refused.caused_by(Code::TlsOwnCertificate).assert_only(&all);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn names_that_the_command_does_not_allow_are_one_line_on_each_side() {
+async fn disallowed_certificate_names_are_one_line_on_each_side() {
     let (shop, mut nodes) = (Authority::new("the shop"), Vec::<Node>::new());
     for name in ["127.0.0.1", "web-1", "web-2"] {
         let tls = Tls::new(shop.identity(&[name]).allow(["web-1", "web-2"]));
@@ -411,7 +378,8 @@ async fn names_that_the_command_does_not_allow_are_one_line_on_each_side() {
     for allow in [&[][..], &["--allow", "web-1,web-2"]] {
         let said = tellwire(&[&explain[..], allow].concat()).await;
         let lines = text(&said.stdout);
-        assert!(said.status.code() == Some(1) && lines.matches(" web-").count() == 1, "{lines}");
+        assert_eq!(said.status.code(), Some(1), "{lines}");
+        assert_eq!(lines.lines().filter(|line| line.contains(" web-")).count(), 1, "{lines}");
         crate::common::until("both to hear why", || {
             nodes[1..].iter().all(|it| it.stats().handshakes_refused > 0)
         })
@@ -420,13 +388,13 @@ async fn names_that_the_command_does_not_allow_are_one_line_on_each_side() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_are_named_and_away_have_their_whole_addresses_in_one_line() {
+async fn absent_named_nodes_share_a_line_with_full_addresses() {
     let shop = Shop::start_asked_by(|_| Peers::Trusted, 1, |_, builder| builder).await;
     let away = [(); 2].map(|()| crate::common::Net::Tcp.nobody());
     let [one, other] = away.each_ref().map(|it| format!("127.0.0.1:{}", it.address.port()));
-    let said = tellwire(&["-n", &shop.address(0), "explain", &one, &other]).await;
-    let line = format!("- tcp://Shop@{one}, tcp://Shop@{other} do not answer: Connection refused");
-    assert!(text(&said.stdout).contains(&line), "{}", text(&said.stdout));
+    let absent = problem(Code::NodeNoAnswer).caused_by(Code::LinkConnect);
+    let absent = absent.about(format!("tcp://Shop@{one}")).about(format!("tcp://Shop@{other}"));
+    absent.assert_only(&["-n", &shop.address(0), "explain", &one, &other].current().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -467,7 +435,7 @@ fn written(folder: &std::path::Path, [ca, cert, key]: [String; 3]) -> [String; 3
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_take_questions_of_the_operator_alone_are_all_asked() {
+async fn explain_queries_members_directly_when_forwarding_is_refused() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let file = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let start = async |identity, seeds: Vec<String>| {
@@ -488,8 +456,8 @@ async fn members_that_take_questions_of_the_operator_alone_are_all_asked() {
         (first.address().to_string(), file("ca.pem"), file("own.pem"), file("own.key"));
     let explain = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
     for named in [&[][..], &[&*second.address().to_string()]] {
-        let said = tellwire(&[&explain[..], named].concat()).await;
-        assert!(text(&said.stdout).contains("expires soon"), "{}", text(&said.stdout));
+        let all = crate::diagnostics::explain(&[&explain[..], named].concat()).await;
+        problem(Code::NodeCertificate).about(second.address()).assert_among(&all);
     }
 
     let (issued, mut letters) = (authority.issue(&["laptop"]), first.dead_letters());
@@ -508,7 +476,7 @@ async fn members_that_take_questions_of_the_operator_alone_are_all_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_several_members_say_of_themselves_is_one_line() {
+async fn same_problem_on_several_members_is_one_line() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"]
         .map(|name| folder.path().join(name).to_str().unwrap().to_owned());
@@ -524,13 +492,12 @@ async fn what_several_members_say_of_themselves_is_one_line() {
     let at = first.address().to_string();
     let second = start(vec![at.clone()]).await;
     within("a member", second.cluster().when_up()).await.unwrap();
-    let said = tellwire(&["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"]).await;
-    let (said, other) = (text(&said.stdout), second.address());
-    let both = format!("- {at}, {other}: the certificate of each of these nodes expires soon");
-    assert!(said.contains(&both) && said.matches("expires soon").count() == 1, "{said}");
+    let explain = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
+    let both = problem(Code::NodeCertificate).about(&at).about(second.address());
+    both.assert_only(&explain.current().await);
     if crate::browser::is_there() {
         let page = crate::browser::Browser::open(first.page_address().unwrap()).await;
-        page.sees(&[&both[2..]]).await;
+        page.sees(&["node.certificate", &format!("{at}, {}: ", second.address())]).await;
     }
 }
 

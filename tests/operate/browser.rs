@@ -40,6 +40,33 @@ pub(crate) fn is_there() -> bool {
 impl Browser {
     /// Opens the page of a node.
     pub(crate) async fn open(page: SocketAddr) -> Self {
+        Self::start(&format!("http://{page}/")).await
+    }
+
+    /// Opens the page, and holds the requests that match `pattern` until [`Self::resume`].
+    pub(crate) async fn open_paused(page: SocketAddr, pattern: &str) -> Self {
+        let browser = Self::start("about:blank").await;
+        browser.call("Fetch.enable", json!({ "patterns": [{ "urlPattern": pattern }] })).await;
+        browser.call("Page.navigate", json!({ "url": format!("http://{page}/") })).await;
+        browser
+    }
+
+    /// Releases the held requests.
+    pub(crate) async fn resume(&self) {
+        self.call("Fetch.disable", json!({})).await;
+    }
+
+    /// Returns the rows of a table body, with tabs between the cells.
+    pub(crate) async fn rows(&self, id: &str) -> Vec<String> {
+        let rows = format!("[...document.getElementById('{id}').rows].map((row) => row.innerText)");
+        serde_json::from_value(self.evaluate(&rows).await).unwrap()
+    }
+
+    async fn call(&self, method: &str, params: Value) -> Value {
+        self.pipe.lock().await.call(Some(&self.session), method, params).await
+    }
+
+    async fn start(url: &str) -> Self {
         let profile = tempfile::tempdir().unwrap();
         // The browser talks through descriptors 3 and 4.
         let mut process = Command::new("sh")
@@ -55,7 +82,6 @@ impl Browser {
         let to = process.stdin.take().unwrap();
         let from = BufReader::new(process.stdout.take().unwrap());
         let mut pipe = Pipe { to, from, last: 0 };
-        let url = format!("http://{page}/");
         let target = pipe.call(None, "Target.createTarget", json!({ "url": url })).await;
         let attach = json!({ "targetId": target["targetId"], "flatten": true });
         let session = pipe.call(None, "Target.attachToTarget", attach).await["sessionId"].clone();
@@ -65,9 +91,7 @@ impl Browser {
     /// Returns the value of an expression in the page.
     pub(crate) async fn evaluate(&self, expression: &str) -> Value {
         let asked = json!({ "expression": expression, "returnByValue": true });
-        let mut pipe = self.pipe.lock().await;
-        let found = pipe.call(Some(&self.session), "Runtime.evaluate", asked).await;
-        found["result"]["value"].clone()
+        self.call("Runtime.evaluate", asked).await["result"]["value"].clone()
     }
 
     /// Waits until a person would see all of these words at the same time.

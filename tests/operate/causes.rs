@@ -1,4 +1,4 @@
-//! What is wrong is said in a line for each cause, as long as it is wrong, whoever wrote what.
+//! Each cause is reported as one line, for as long as the cause lasts.
 
 use std::fmt::Debug;
 use std::path::Path;
@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use tellwire::admin::Admin;
+use tellwire::diagnostic::{Code, Diagnostic, SubjectKind};
 use tellwire::event::NodeEvent;
 use tellwire::membership::downing::StableAfter;
 use tellwire::membership::{ClusterSettings, Member, MemberStatus};
@@ -30,6 +31,7 @@ use crate::command_line::prints;
 use crate::common::log::hear;
 use crate::common::pki::Authority;
 use crate::common::{LONG, Net, Wrapped, until, within};
+use crate::diagnostics::{Expected, Source, problem, resolutions, wait_for, warnings};
 use crate::{Shop, tellwire, text};
 
 /// The log of this thread, a line for each event.
@@ -111,19 +113,18 @@ async fn nodes_of_another_system_hide_no_trouble_of_their_host() {
 }
 
 #[tokio::test]
-async fn who_speaks_another_version_is_named_with_it() {
+async fn protocol_version_mismatch_reports_host_and_versions() {
     let node = node().await;
     let hello = [&[0, 0, 0, 7, FrameKind::HELLO.0][..], b"TWR1\x02\x09"].concat();
     let mut link = TcpStream::connect(("127.0.0.1", node.address().port())).await.unwrap();
     link.write_all(&hello).await.unwrap();
     link.read_to_end(&mut Vec::new()).await.unwrap();
-    let said = Admin::new(&node, &node.address()).unwrap().problems().await.unwrap();
-    let why = "it speaks 2 to 9, and this node 1 (127.0.0.1)";
-    assert!(matches!(&said[..], [cause] if cause.contains(why)), "{said:#?}");
+    let refused = problem(Code::HandshakeRefused).about("127.0.0.1").mentioning("2 to 9");
+    refused.assert_only(&node.current().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_certificate_is_one_line_until_it_is_renewed() {
+async fn expired_certificate_is_one_line_until_renewed() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let file = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     std::fs::write(file("ca.pem"), authority.pem()).unwrap();
@@ -147,10 +148,10 @@ async fn an_expired_certificate_is_one_line_until_it_is_renewed() {
     let (at, ca, cert, key) =
         (first.address().to_string(), file("ca.pem"), file("own.pem"), file("own.key"));
     let explain = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
-    let said = causes(&tellwire(&explain).await.stdout);
-    assert!(matches!(&said[..], [cause] if cause.contains("has expired")), "{said:#?}");
-    let said = Admin::new(&third, &third.address()).unwrap().problems().await.unwrap();
-    assert!(matches!(&said[..], [cause] if cause.contains("this node has expired")), "{said:#?}");
+    let refused = problem(Code::HandshakeRefused).caused_by(Code::TlsCertificateExpired);
+    refused.assert_only(&explain.current().await);
+    let outside = problem(Code::NodeNotJoined).about(third.address());
+    outside.caused_by(Code::NodeCertificate).assert_only(&third.current().await);
 
     renew(folder.path(), &authority, 30);
     expired.reload().unwrap();
@@ -180,13 +181,13 @@ async fn expired_member(folder: &Path, authority: &Authority, seed: &Node) -> (I
             node.shutdown(Duration::ZERO).await;
             continue;
         }
-        for state in ["expires soon", "has expired"] {
-            let warning = format!("{}: the certificate of this node {state}", node.address());
-            let is_said = async || {
-                let said = node.cluster().explain().await.unwrap().problems();
-                matches!(&said[..], [only] if only.starts_with(&warning))
+        for cause in [None, Some(Code::TlsCertificateExpired)] {
+            let warning = problem(Code::NodeCertificate).about(node.address());
+            let is_reported = async || {
+                let all = node.cluster().explain().await.unwrap().diagnostics();
+                warning.is_only(&all) && all[0].cause == cause
             };
-            within(state, async { while !is_said().await {} }).await;
+            within("the certificate warning", async { while !is_reported().await {} }).await;
         }
         return (identity, node);
     }
@@ -217,7 +218,7 @@ async fn a_certificate_that_ends_soon_is_among_the_figures_until_it_is_renewed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_kept_out_by_the_expired_certificate_of_a_member_hears_whose_it_is() {
+async fn joiner_blocked_by_expired_certificate_names_the_member() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     std::fs::write(folder.path().join("ca.pem"), authority.pem()).unwrap();
     let first = over_tls(authority.identity(&["127.0.0.1"])).start().await.unwrap();
@@ -226,14 +227,8 @@ async fn who_is_kept_out_by_the_expired_certificate_of_a_member_hears_whose_it_i
 
     let third = over_tls(authority.identity(&["127.0.0.1"])).seeds([first.address()]);
     let third = third.start().await.unwrap();
-    let admin = Admin::new(&third, &third.address()).unwrap();
-    let missing = second.address().to_string();
-    let names_cause = |line: &str| line.contains(&missing) && line.contains("has expired");
-    let is_named = async || {
-        let said = admin.problems().await.unwrap();
-        matches!(&said[..], [only] if names_cause(only))
-    };
-    within("the cause", async { while !is_named().await {} }).await;
+    let outside = problem(Code::NodeNotJoined).caused_by(Code::TlsCertificateExpired);
+    outside.mentioning(second.address()).wait_only(&third).await;
     assert_eq!(first.cluster().members().len(), 2);
 
     renew(folder.path(), &authority, 30);
@@ -242,7 +237,7 @@ async fn who_is_kept_out_by_the_expired_certificate_of_a_member_hears_whose_it_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_that_was_renewed_is_no_reason_for_a_crash_that_follows() {
+async fn renewed_certificate_is_not_blamed_for_later_crash() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let file = |name: &str| folder.path().join(name);
     std::fs::write(file("ca.pem"), authority.pem()).unwrap();
@@ -259,8 +254,8 @@ async fn a_certificate_that_was_renewed_is_no_reason_for_a_crash_that_follows() 
     let missing = second.address();
     Admin::new(&first, &missing).unwrap().ping().await.unwrap_err();
     let admin = Admin::new(&first, &first.address()).unwrap();
-    let is_named = async || matches!(&admin.problems().await.unwrap()[..], [only] if only.contains("has expired"));
-    within("the cause", async { while !is_named().await {} }).await;
+    let is_expired = |all: &[Diagnostic]| matches!(all, [only] if only.cause == Some(Code::TlsCertificateExpired));
+    wait_for(&admin, is_expired).await;
 
     renew(folder.path(), &authority, 30);
     expired.reload().unwrap();
@@ -269,10 +264,9 @@ async fn a_certificate_that_was_renewed_is_no_reason_for_a_crash_that_follows() 
     until("the second", all_up).await;
     process.shutdown_background();
     until("its end to be noticed", || !first.cluster().state().unreachable().is_empty()).await;
-    let said = admin.problems().await.unwrap();
-    let line = format!("{missing} is unreachable");
-    let is_true = |only: &str| only.starts_with(&line) && !only.contains("certificate");
-    assert!(matches!(&said[..], [only] if is_true(only)), "{said:#?}");
+    let all = admin.current().await;
+    problem(Code::MemberUnreachable).about(missing).assert_only(&all);
+    assert!(!all[0].cause.is_some_and(Code::is_authentication), "{all:#?}");
 }
 
 /// Returns what a node says first to one that it dials over TLS.
@@ -312,7 +306,7 @@ async fn who_has_hung_up_before_a_paused_node_answers_was_not_refused_for_plain_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_let_in_after_all_is_wrong_no_more() {
+async fn join_refusal_ends_when_node_is_admitted() {
     let mut shop = Shop::start(2, |number, builder| {
         let mut settings = tellwire::membership::ClusterSettings::local();
         if number == 1 {
@@ -324,22 +318,17 @@ async fn a_node_that_is_let_in_after_all_is_wrong_no_more() {
     let (at, missing) = (shop.address(0), shop.address(1));
     let me = client().await;
     let admin = Admin::new(&me, &shop.nodes[0].address()).unwrap();
-    let refused = format!("{missing} is not let in: it must have the same settings");
-    let refusing = async {
-        while !admin.problems().await.unwrap().iter().any(|it| it.starts_with(&refused)) {}
-    };
-    within("the refusal", refusing).await;
+    problem(Code::MemberJoinRefused).about(missing).wait_among(&admin).await;
     shop.nodes.pop().unwrap().shutdown(Duration::from_secs(5)).await;
 
     shop.add(|builder| builder).await;
     shop.when_up(2).await;
     within("its own view", shop.nodes[1].cluster().when_up()).await.unwrap();
-    let said = text(&tellwire(&["-n", &at, "explain"]).await.stdout);
-    assert!(said.contains("nothing is wrong"), "{said}");
+    assert_eq!(["-n", &at, "explain"].current().await, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_were_declared_dead_by_hand_and_are_met_again_are_wrong_no_more() {
+async fn manually_downed_members_are_reported_until_they_return() {
     let mut shop = Shop::start(3, |_, builder| {
         // So that only the operator decides.
         let mut settings = tellwire::membership::ClusterSettings::local();
@@ -361,11 +350,8 @@ async fn members_that_were_declared_dead_by_hand_and_are_met_again_are_wrong_no_
         others.iter().all(|it| it.members().len() == 2 && it.state().unreachable().is_empty())
     })
     .await;
-    let said = admin.problems().await.unwrap();
-    for lost in [shop.address(1), shop.address(2)] {
-        let is_missed = |line: &String| line.contains("not back") && line.contains(&lost);
-        assert!(said.iter().any(is_missed), "{said:#?}");
-    }
+    let downed = problem(Code::MemberDowned).about(shop.address(1)).about(shop.address(2));
+    downed.assert_among(&admin.current().await);
 
     // The same incarnations are members again, as it is the first that begins anew.
     let lost = shop.nodes[2].unique_address();
@@ -379,7 +365,7 @@ async fn members_that_were_declared_dead_by_hand_and_are_met_again_are_wrong_no_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_node_that_runs_again_at_another_port_is_wrong_no_more() {
+async fn downed_member_is_resolved_by_replacement_on_another_port() {
     let builder = || Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
     let first = builder().admin(Peers::Trusted).start().await.unwrap();
     first.cluster().join([first.address()]).await.unwrap();
@@ -397,10 +383,11 @@ async fn a_lost_node_that_runs_again_at_another_port_is_wrong_no_more() {
         admin.down(&node.address()).await.unwrap();
     }
     let missing = async || {
-        let said = admin.problems().await.unwrap();
+        let all = admin.current().await;
         let is_missing = |node: &&Node| {
-            let line = format!("{} (", node.address());
-            said.iter().any(|it| it.contains(&line) && it.contains("not back"))
+            all.iter().any(|next| {
+                next.code == Code::MemberDowned && next.is_about(node.address().as_str())
+            })
         };
         lost.iter().filter(is_missing).count()
     };
@@ -409,8 +396,8 @@ async fn a_lost_node_that_runs_again_at_another_port_is_wrong_no_more() {
     within("the place of one to be taken", async { while missing().await != 2 {} }).await;
     let _second = another("till").await;
     within("that of the other one", async { while missing().await != 1 {} }).await;
-    let said = admin.problems().await.unwrap();
-    assert!(said.iter().any(|it| it.contains("(books) was declared dead")), "{said:#?}");
+    let downed = problem(Code::MemberDowned).about(lost[2].address()).mentioning("books");
+    downed.assert_among(&admin.current().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -441,7 +428,7 @@ async fn a_lost_node_that_runs_again_by_another_name_is_wrong_no_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_node_whose_name_leads_to_another_member_is_missed() {
+async fn downed_member_stays_reported_when_its_address_leads_to_another_member() {
     let builder = || {
         Node::builder("Shop")
             .listen("tcp://127.0.0.1:0")
@@ -470,28 +457,25 @@ async fn a_lost_node_whose_name_leads_to_another_member_is_missed() {
     });
     Admin::new(&first, &lost).unwrap().ping().await.unwrap_err();
     let admin = Admin::new(&first, &first.address()).unwrap();
-    let said = admin.problems().await.unwrap();
-    assert!(said.len() == 1 && said[0].contains("not back"), "{said:#?}");
+    problem(Code::MemberDowned).about(lost).assert_only(&admin.current().await);
     forwarding.abort();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_two_clusters_hears_that_they_are_two() {
+async fn explain_reports_named_node_outside_the_cluster() {
     let nodes = [node().await, node().await];
     for node in &nodes {
         node.cluster().join([node.address()]).await.unwrap();
         node.cluster().when_up().await.unwrap();
     }
     let [first, other] = nodes.each_ref().map(|node| node.address().to_string());
-    let said = causes(&tellwire(&["-n", &first, "explain", &other]).await.stdout);
-    let line =
-        format!("- {other} is in another cluster than {first}: `tellwire join` makes them one");
-    assert_eq!(said, [line]);
+    let separate = problem(Code::ClusterSeparate).about(&other).mentioning(&first);
+    separate.assert_only(&["-n", &first, "explain", &other].current().await);
     assert_eq!(causes(&tellwire(&["-n", &first, "explain", &first]).await.stdout), [""; 0]);
     let seedless = node().await;
     let at = seedless.address().to_string();
-    let said = causes(&tellwire(&["-n", &first, "explain", &at]).await.stdout);
-    assert!(matches!(&said[..], [it] if it.contains("is in no cluster, and looks")), "{said:?}");
+    let all = ["-n", &first, "explain", &at].current().await;
+    problem(Code::NodeNotJoined).about(at).assert_only(&all);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -518,7 +502,7 @@ async fn a_node_that_ends_in_order_is_not_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_actor_that_does_not_answer_is_named_until_it_does() {
+async fn unresponsive_actor_is_reported_until_it_answers() {
     static GATE: Notify = Notify::const_new();
     let (shop, asker) = (node().await, node().await);
     let actor = async |_: u32, cx: &mut Context| {
@@ -534,8 +518,8 @@ async fn an_actor_that_does_not_answer_is_named_until_it_does() {
         assert!(matches!(late, Err(AskError::Timeout(_))), "{late:?}");
     }
     let admin = Admin::new(&asker, &asker.address()).unwrap();
-    let silent = format!("{till} does not answer (asks of this node that it has let go by: 3)");
-    assert_eq!(admin.problems().await.unwrap(), [silent]);
+    let silent = problem(Code::ActorUnresponsive).about(&till).mentioning(": 3)");
+    silent.assert_only(&admin.current().await);
     assert_eq!(admin.counts().await.unwrap().unanswered_asks["late"], 3);
     let figures = crate::page::get(asker.page_address().unwrap(), "/metrics", "x").await;
     for line in [
@@ -556,7 +540,7 @@ async fn an_actor_that_does_not_answer_is_named_until_it_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_whose_file_is_gone_is_named_until_it_is_back() {
+async fn missing_store_file_is_reported_until_restored() {
     let (shop, folder) = (node().await, tempfile::tempdir().unwrap());
     let (path, moved) = (folder.path().join("store"), folder.path().join("moved"));
     let orders = shop.journal::<u64>("orders", &Store::open(&path).unwrap()).unwrap();
@@ -569,16 +553,15 @@ async fn a_store_whose_file_is_gone_is_named_until_it_is_back() {
 
     std::fs::rename(&path, &moved).unwrap();
     within("a refusal", async { while orders.append(&1).await.is_ok() {} }).await;
-    let said = admin.problems().await.unwrap();
-    let line = format!("a store of {} cannot be written: {}: ", shop.address(), path.display());
-    assert!(said.len() == 1 && said[0].starts_with(&line), "{said:#?}");
+    let unwritable = problem(Code::StoreWriteFailed).about(shop.address());
+    unwritable.mentioning(path.display()).assert_only(&admin.current().await);
     std::fs::rename(&moved, &path).unwrap();
     let mended = async { while !admin.problems().await.unwrap().is_empty() {} };
     within("the store to go on", mended).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_singleton_that_runs_elsewhere_is_silent_no_more() {
+async fn unresponsive_singleton_is_resolved_by_failover() {
     static GATE: Notify = Notify::const_new();
     let shop = Shop::start(2, |_, builder| builder.cluster_settings(undecided())).await;
     shop.when_up(2).await;
@@ -598,20 +581,20 @@ async fn a_singleton_that_runs_elsewhere_is_silent_no_more() {
     late.unwrap_err();
     let me = client().await;
     let admin = Admin::new(&me, &shop.nodes[1].address()).unwrap();
-    let is_silent = |said: &[String]| said.iter().any(|it| it.contains("/singleton/billing"));
-    assert!(is_silent(&admin.problems().await.unwrap()));
+    let silent = problem(Code::ActorUnresponsive).mentioning("/singleton/billing");
+    silent.assert_among(&admin.current().await);
 
     admin.down(&shop.nodes[0].address()).await.unwrap();
     until("the other one", || second.runs_here().is_some()).await;
     GATE.notify_one();
     // The first node has begun anew, and is reached again.
     shop.when_up(2).await;
-    let said = admin.problems().await.unwrap();
-    assert!(!is_silent(&said), "{said:#?}");
+    let all = admin.current().await;
+    assert!(!silent.is_among(&all), "{all:#?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_singleton_on_a_member_that_is_cut_off_runs_somewhere() {
+async fn singleton_on_unreachable_host_adds_no_problem() {
     let shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;
     shop.when_up(3).await;
     let actor = |_| async |_: u32, _: &mut Context| {};
@@ -639,17 +622,12 @@ async fn a_singleton_on_a_member_that_is_cut_off_runs_somewhere() {
     };
     let said = within("a line", said).await;
     let place = shop.address(host);
-    assert_eq!(
-        said,
-        format!("singleton `billing`: this node does not reach {place}, where it runs")
-    );
-    let said = admin.problems().await.unwrap();
-    let is_said = |what: &str| said.iter().any(|line| line.starts_with(what));
-    assert!(is_said(&place) && !is_said("singleton"), "one cause is one line: {said:#?}");
+    assert!(said.contains(&place), "the full explanation names the host: {said}");
+    problem(Code::MemberUnreachable).about(place).assert_only(&admin.current().await);
 }
 
 #[tokio::test]
-async fn what_peers_write_is_text_on_one_line() {
+async fn peer_supplied_text_is_escaped() {
     let ((log, _guard), node) = (Log::start(), node().await);
     let nobody = Net::Tcp.nobody().address.endpoint().with_system("Shop").unwrap();
     let claims = UniqueAddress::new(nobody, Uid::new(7));
@@ -678,10 +656,8 @@ async fn what_peers_write_is_text_on_one_line() {
         assert!(said.contains(shown), "{said}");
     }
     let lines = log.lines();
-    // Nothing but the words.
-    let (message, levels) = (format!("message={refusal}"), ["INFO", "WARN"]);
-    let is_event = |line: &String| levels.map(|it| format!("{it} {message}")).contains(line);
-    assert!(lines.iter().any(is_event), "{lines:#?}");
+    let refusals = warnings(&log, Code::HandshakeRefused);
+    assert!(matches!(&refusals[..], [line] if line.contains(shown)), "{lines:#?}");
     assert!(lines.iter().all(|line| !line.contains(['\n', '\u{1b}'])), "{lines:#?}");
 
     let till = node.spawn("/user/till", async |_: u32, _: &mut Context| {}).unwrap();
@@ -712,7 +688,7 @@ async fn the_log_says_who_gave_an_order() {
 }
 
 #[tokio::test]
-async fn who_is_refused_explains_each_cause_once() {
+async fn mutual_refusal_is_explained_once() {
     let node = |secret: &str| {
         let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
         builder.shared_secret(secret.repeat(20))
@@ -724,8 +700,11 @@ async fn who_is_refused_explains_each_cause_once() {
     let refused = |node: &Node| node.stats().handshakes_refused;
     until("some attempts", || refused(&first).min(refused(&second)) >= 3).await;
     for node in [&first, &second] {
-        let said = node.cluster().explain().await.unwrap().to_string();
-        assert_eq!(said.matches("different shared secrets").count(), 1, "{said}");
+        let explanation = node.cluster().explain().await.unwrap();
+        assert_eq!(explanation.problems().len(), 1, "{explanation}");
+        assert_eq!(explanation.diagnostics()[0].cause, Some(Code::AuthFailed), "{explanation}");
+        let text = explanation.to_string();
+        assert_eq!(text.matches("different shared secrets").count(), 1, "{text}");
     }
 }
 
@@ -752,30 +731,25 @@ fn lead(door: &FaultProxy, to: &Node) {
     door.handle().set_target(([127, 0, 0, 1], to.listens_on().port()).into());
 }
 
-/// Waits until a node says that one thing is wrong, in these words among others.
-async fn says(node: &Node, words: &str) {
-    says_that(node, |said| matches!(said, [line] if line.contains(words))).await;
+/// Returns the pattern for a handshake that has failed because of a shared secret.
+fn secret_refused(subject: impl std::fmt::Display) -> Expected {
+    problem(Code::HandshakeRefused).about(subject).caused_by(Code::AuthFailed)
 }
 
-async fn says_that(node: &Node, holds: impl Fn(&[String]) -> bool) {
-    let admin = Admin::new(node, &node.address()).unwrap();
-    let said = async {
-        while !holds(&admin.problems().await.unwrap()) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let said = tokio::time::timeout(LONG, said).await;
-    assert!(said.is_ok(), "{:#?}", admin.problems().await);
+/// Returns the pattern for a refused peer on this host that advertises another node's address.
+fn address_refused(advertised: impl std::fmt::Display) -> Expected {
+    problem(Code::HandshakeRefused).about("127.0.0.1").mentioning(advertised)
 }
 
 #[tokio::test]
-async fn who_advertises_the_address_of_the_first_seed_forms_no_cluster_and_both_say_why() {
+async fn duplicate_of_first_seed_forms_no_cluster_and_both_report_it() {
     let seed = node().await;
     seed.cluster().join([seed.address()]).await.unwrap();
     let at = seed.address().endpoint();
     let copy = with_seed(&at).advertise(&at).start().await.unwrap();
-    says(&copy, &format!("advertises {at}, where another node with the same address")).await;
-    says(&seed, &format!("it advertises {at}, where another node answers (127.0.0.1)")).await;
+    let outside = problem(Code::NodeNotJoined).caused_by(Code::ClusterFormationBlocked);
+    outside.mentioning(format!("advertises {at}")).wait_only(&copy).await;
+    address_refused(&at).wait_only(&seed).await;
     assert!(copy.cluster().members().is_empty());
 
     // That nobody answers there proves nothing.
@@ -784,7 +758,7 @@ async fn who_advertises_the_address_of_the_first_seed_forms_no_cluster_and_both_
 }
 
 #[tokio::test]
-async fn a_member_that_is_alone_finds_out_that_another_node_has_come_to_its_address() {
+async fn lone_member_detects_address_conflict() {
     let (first, other) = (with_seed(""), node().await);
     let door = FaultProxy::bind().await.unwrap();
     let at = format!("tcp://{}", door.address());
@@ -792,26 +766,25 @@ async fn a_member_that_is_alone_finds_out_that_another_node_has_come_to_its_addr
     first.cluster().join([&at]).await.unwrap();
     within("a cluster", first.cluster().when_up()).await.unwrap();
     lead(&door, &other);
-    let words = format!("advertises {at}, where {} answers", other.address());
-    says_that(&first, |said| said.iter().any(|line| line.contains(&words))).await;
+    let conflict = problem(Code::NodeAddressConflict).about(first.address());
+    conflict.clone().mentioning(other.address()).wait_among(&first).await;
     lead(&door, &first);
-    says_that(&first, |said| !said.iter().any(|line| line.contains("advertises"))).await;
+    wait_for(&first, |all| !conflict.is_among(all)).await;
     assert_eq!(first.stats().handshakes_refused, 0, "its own look is no refusal");
 }
 
 #[tokio::test]
-async fn a_member_whose_address_leads_nowhere_is_named_until_it_answers_there() {
+async fn undialable_member_is_reported_until_it_answers() {
     let (log, _guard) = Log::start();
     let seed = with_seed("").start().await.unwrap();
     let door = FaultProxy::bind().await.unwrap();
     let member = with_seed(seed.address()).advertise(format!("tcp://{}", door.address()));
     let member = member.start().await.unwrap();
     member.cluster().when_up().await.unwrap();
-    says(&seed, &format!("{} runs, and does not answer at that address", member.address())).await;
+    problem(Code::MemberNotDialable).about(member.address()).wait_only(&seed).await;
     lead(&door, &member);
-    says_that(&seed, <[_]>::is_empty).await;
-    until("the log to say so", || log.lines().iter().any(|it| it.contains("at that address now")))
-        .await;
+    wait_for(&seed, <[_]>::is_empty).await;
+    until("the resolution", || !resolutions(&log, Code::MemberNotDialable).is_empty()).await;
 }
 
 /// A network in which no name leads anywhere.
@@ -843,19 +816,20 @@ impl Transport for Nameless {
 }
 
 #[tokio::test]
-async fn who_claims_a_name_that_leads_nowhere_is_named_by_its_ip_address() {
+async fn peer_with_unresolvable_name_is_reported_by_ip_address() {
     let (log, _guard) = Log::start();
     let gone = "tcp://localhost:1";
     let node = with_seed(gone).transport(Nameless).allow_plaintext();
     let node = node.shared_secret("6f1ed002ab5595859014ebf0951522d9").start().await.unwrap();
-    says(&node, "cannot resolve host").await;
+    problem(Code::NodeNotJoined).caused_by(Code::LinkDns).wait_only(&node).await;
     let _poser = with_seed(node.address()).advertise(gone).start().await.unwrap();
-    let is_named = |line: &String| line.contains("127.0.0.1: ") && line.contains("calls itself");
-    until("its refusal", || log.lines().iter().any(is_named)).await;
+    let is_named =
+        |line: &String| line.contains(" subject=127.0.0.1 ") && line.contains("localhost:1");
+    until("its refusal", || warnings(&log, Code::HandshakeRefused).iter().any(is_named)).await;
 }
 
 #[tokio::test]
-async fn members_that_one_cannot_dial_share_a_line_in_explain_and_in_the_log() {
+async fn undialable_members_share_a_line_in_explain_and_log() {
     let (log, _guard) = Log::start();
     let ended = |_| Link::new(tokio::io::empty(), tokio::io::sink(), "a firewall");
     let seed = with_seed("").transport(Wrapped::over(&Net::Tcp, ended)).start().await.unwrap();
@@ -864,15 +838,16 @@ async fn members_that_one_cannot_dial_share_a_line_in_explain_and_in_the_log() {
         // Else two of them could have lower addresses than the seed, which then dials nobody.
         members.push(with_seed(seed.address()).listen("tcp://localhost:0").start().await.unwrap());
     }
-    let line = format!("{} cannot dial the members", seed.address());
-    says(&seed, &line).await;
-    until("the log to say so", || log.lines().iter().any(|it| it.contains(&line))).await;
-    let single = log.lines().iter().filter(|it| it.contains("not answer at that address")).count();
-    assert!(single <= 1, "one may have come earlier: {:#?}", log.lines());
+    let undialable = problem(Code::MemberNotDialable).mentioning(seed.address());
+    let addresses = members.iter().map(Node::address);
+    addresses.fold(undialable, Expected::about).wait_only(&seed).await;
+    // One member may be logged on its own before the others fail.
+    let lines = warnings(&log, Code::MemberNotDialable);
+    assert!((1..=2).contains(&lines.len()), "{lines:#?}");
 }
 
 #[tokio::test]
-async fn a_member_whose_address_leads_nowhere_is_named_when_the_one_that_let_it_in_has_gone() {
+async fn undialable_member_is_reported_after_its_seed_leaves() {
     let seed = with_seed("").start().await.unwrap();
     let other = with_seed(seed.address()).start().await.unwrap();
     other.cluster().when_up().await.unwrap();
@@ -881,11 +856,11 @@ async fn a_member_whose_address_leads_nowhere_is_named_when_the_one_that_let_it_
     let member = member.start().await.unwrap();
     member.cluster().when_up().await.unwrap();
     seed.shutdown(LONG).await;
-    says(&other, &format!("{} runs, and does not answer at that address", member.address())).await;
+    problem(Code::MemberNotDialable).about(member.address()).wait_only(&other).await;
 }
 
 #[tokio::test]
-async fn who_was_given_the_address_of_a_member_stays_out_while_that_one_does_not_answer() {
+async fn duplicate_address_stays_out_while_its_owner_is_silent() {
     let seed = with_seed("").start().await.unwrap();
     let door = FaultProxy::bind().await.unwrap();
     let at = format!("tcp://{}", door.address());
@@ -893,21 +868,20 @@ async fn who_was_given_the_address_of_a_member_stays_out_while_that_one_does_not
     lead(&door, &member);
     member.cluster().when_up().await.unwrap();
     let first = member.unique_address();
-    let has = |words: String| move |said: &[String]| said.iter().any(|it| it.contains(&words));
 
     // As a process does that stands still: its system takes connections.
     door.handle().blackhole();
     let copy = with_seed(format!("{at} {}", seed.address())).advertise(&at).start().await.unwrap();
-    says_that(&copy, has("forms no cluster".to_owned())).await;
+    problem(Code::NodeNotJoined).caused_by(Code::ClusterFormationBlocked).wait_among(&copy).await;
     let said = copy.cluster().explain().await.unwrap().to_string();
     assert!(!said.contains("forms a cluster in"), "{said}");
     door.handle().pass();
-    says_that(&seed, has(format!("it advertises {at}, where another node answers"))).await;
+    address_refused(&at).mentioning("another node answers").wait_among(&seed).await;
     // As a network does that loses it.
     door.handle().refuse();
     let before = seed.stats().handshakes_refused;
     until("more attempts", || seed.stats().handshakes_refused >= before + 2).await;
-    says_that(&seed, has(format!("it advertises {at}, and does not answer there"))).await;
+    address_refused(&at).mentioning("does not answer").wait_among(&seed).await;
     assert!(copy.cluster().members().is_empty());
     assert!(seed.cluster().members().iter().any(|it| *it.node() == first));
 
@@ -958,7 +932,7 @@ async fn a_node_that_waits_for_a_cluster_and_is_told_to_leave_does_not_say_that_
 }
 
 #[tokio::test]
-async fn who_is_refused_under_the_address_of_another_machine_is_named_by_its_own() {
+async fn refused_peer_with_foreign_address_is_reported_by_its_host() {
     let host = with_seed("").shared_secret("6f1ed002ab5595859014ebf0951522d9");
     let host = host.start().await.unwrap();
     // Nobody dials it, as it is not let in.
@@ -966,7 +940,7 @@ async fn who_is_refused_under_the_address_of_another_machine_is_named_by_its_own
     let guest = guest.shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5").start().await.unwrap();
     let mut events = host.events();
     Admin::new(&guest, &host.address()).unwrap().ping().await.unwrap_err();
-    says(&host, "secrets; it calls itself tcp://Shop@192.0.2.3:2551 (127.0.0.1)").await;
+    secret_refused("127.0.0.1").mentioning(guest.address()).wait_only(&host).await;
     // Programs are told what it has said.
     let event = within("the refusal", events.next()).await;
     let Some(Observed::Item(NodeEvent::HandshakeRefused { peer, uid, .. })) = event else {
@@ -976,7 +950,7 @@ async fn who_is_refused_under_the_address_of_another_machine_is_named_by_its_own
 }
 
 #[tokio::test]
-async fn clients_that_are_refused_are_one_line_that_says_from_where_they_come() {
+async fn refused_clients_are_one_line_with_their_host() {
     let (log, _guard) = Log::start();
     let host = with_seed("").shared_secret("6f1ed002ab5595859014ebf0951522d9");
     let host = host.start().await.unwrap();
@@ -997,13 +971,16 @@ async fn clients_that_are_refused_are_one_line_that_says_from_where_they_come() 
     let member = with_seed(host.address()).shared_secret("6f1ed002ab5595859014ebf0951522d9");
     let member = member.start().await.unwrap();
     within("a node on their machine", member.cluster().when_up()).await.unwrap();
-    says(&host, "different shared secrets; it is a client (127.0.0.1)").await;
-    let names_it = |it: &&String| it.starts_with("WARN") && it.ends_with("it is a client");
-    assert_eq!(log.lines().iter().filter(names_it).count(), 1, "{:#?}", log.lines());
+    secret_refused("127.0.0.1").wait_only(&host).await;
+    assert_eq!(host.current().await[0].subject.kind, SubjectKind::Client);
+    let mut lines = warnings(&log, Code::HandshakeRefused);
+    // The clients write to the same log.
+    lines.retain(|line| line.contains(" subject=127.0.0.1 "));
+    assert_eq!(lines.len(), 1, "{:#?}", log.lines());
 }
 
 #[tokio::test]
-async fn a_refusal_that_was_mended_does_not_come_back_when_its_node_has_left() {
+async fn resolved_refusal_does_not_return_after_node_leaves() {
     let authority = Authority::new("the shop");
     let start = async |at: String, name, seeds: Vec<String>| {
         let node =
@@ -1015,7 +992,8 @@ async fn a_refusal_that_was_mended_does_not_come_back_when_its_node_has_left() {
     seed.cluster().join([seed.address()]).await.unwrap();
     let seeds = vec![seed.address().to_string()];
     let misnamed = start(anywhere(), "elsewhere.shop", seeds.clone()).await;
-    says(&seed, "elsewhere.shop").await;
+    let refused = problem(Code::HandshakeRefused).caused_by(Code::TlsNameMismatch);
+    refused.mentioning("elsewhere.shop").wait_only(&seed).await;
     misnamed.shutdown(Duration::ZERO).await;
     let mended = start(misnamed.address().endpoint().to_string(), "127.0.0.1", seeds).await;
     within("a member", mended.cluster().when_up()).await.unwrap();
@@ -1025,7 +1003,7 @@ async fn a_refusal_that_was_mended_does_not_come_back_when_its_node_has_left() {
 }
 
 #[tokio::test]
-async fn a_node_that_finds_nobody_is_one_line_with_each_reason_once() {
+async fn node_without_reachable_seeds_reports_each_reason_once() {
     let nobody = [Net::Tcp.nobody(), Net::Tcp.nobody(), Net::Tcp.nobody()];
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
     let node = builder.seeds(nobody.each_ref().map(|it| it.address.endpoint()));
@@ -1043,29 +1021,27 @@ async fn a_node_that_finds_nobody_is_one_line_with_each_reason_once() {
         }
     };
     let said = within("the reason", all_tried).await;
+    problem(Code::NodeNotJoined).caused_by(Code::LinkConnect).assert_only(&admin.current().await);
     assert!(matches!(&said[..], [line] if line.matches("refused").count() == 1), "{said:#?}");
     assert!(!said[0].contains("billing"), "that it runs nowhere comes from that: {said:#?}");
 }
 
 #[tokio::test]
-async fn a_seed_that_appears_in_the_file_and_is_of_no_use_is_named_until_it_is_gone() {
+async fn unusable_seed_in_file_is_reported_until_removed() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
     let node = builder.seeds_file(file.path()).admin(Peers::Trusted).start().await.unwrap();
-    let admin = Admin::new(&node, &node.address()).unwrap();
-    let says = async |is_it: fn(&[String]) -> bool| {
-        while !is_it(&admin.problems().await.unwrap()) {}
-    };
     std::fs::write(file.path(), "tls://127.0.0.1:1").unwrap();
-    let names_it = |said: &[String]| matches!(said, [line] if line.contains("tls://Shop@127.0.0.1:1") && line.contains("no transport"));
-    within("the reason", says(names_it)).await;
+    let outside = problem(Code::NodeNotJoined);
+    let unusable = outside.clone().caused_by(Code::SeedFileFailed);
+    let unusable = unusable.mentioning("no transport");
+    unusable.mentioning("tls://Shop@127.0.0.1:1").wait_only(&node).await;
     std::fs::write(file.path(), "").unwrap();
-    let waits = |said: &[String]| matches!(said, [line] if line.contains("has no seeds") && !line.contains("transport"));
-    within("it to wait for seeds again", says(waits)).await;
+    wait_for(&node, |all| outside.is_only(all) && all[0].cause.is_none()).await;
 }
 
 #[tokio::test]
-async fn who_is_refused_under_the_name_of_a_member_that_runs_is_not_taken_for_mended() {
+async fn refusal_under_address_of_live_member_stays_reported() {
     let secret = "6f1ed002ab5595859014ebf0951522d9";
     let host = with_seed("").shared_secret(secret).start().await.unwrap();
     let member = with_seed(host.address()).shared_secret(secret).start().await.unwrap();
@@ -1073,11 +1049,11 @@ async fn who_is_refused_under_the_name_of_a_member_that_runs_is_not_taken_for_me
     let guest = with_seed("").advertise(member.listens_on().to_string()).standalone();
     let guest = guest.shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5").start().await.unwrap();
     Admin::new(&guest, &host.address()).unwrap().ping().await.unwrap_err();
-    says(&host, &format!("secrets; it calls itself {} (127.0.0.1)", member.address())).await;
+    secret_refused("127.0.0.1").mentioning(member.address()).wait_only(&host).await;
 }
 
 #[tokio::test]
-async fn one_host_that_is_refused_under_ever_other_addresses_is_one_caller() {
+async fn refusals_from_one_host_are_bounded_across_addresses() {
     let (log, _guard) = Log::start();
     let mut settings = tellwire::Settings::default();
     settings.observe.log_lines_per_second = 1_000;
@@ -1090,10 +1066,8 @@ async fn one_host_that_is_refused_under_ever_other_addresses_is_one_caller() {
         Admin::new(&guest, &host.address()).unwrap().ping().await.unwrap_err();
     }
     let is_of_guest = |text: &str| text.contains("guest-") && text.contains("from 127.0.0.1");
-    assert_eq!(
-        log.lines().iter().filter(|it| it.starts_with("WARN") && is_of_guest(it)).count(),
-        8
-    );
+    let lines = warnings(&log, Code::HandshakeRefused);
+    assert_eq!(lines.iter().filter(|line| is_of_guest(line)).count(), 8, "{lines:#?}");
     let events = Admin::new(&host, &host.address()).unwrap().events(None, Duration::ZERO).await;
     assert_eq!(events.unwrap().entries.iter().filter(|it| is_of_guest(&it.text)).count(), 8);
 }
@@ -1127,7 +1101,7 @@ async fn that_a_client_has_refused_a_certificate_is_over_when_that_is_renewed() 
 }
 
 #[tokio::test]
-async fn secrets_that_differ_are_said_once_while_they_are_optional() {
+async fn optional_secret_mismatch_is_reported_once() {
     let (log, _guard) = Log::start();
     let [own, other] = ["6f1ed002ab5595859014ebf0951522d9", "1d3e7d2c6ab14f51b0a0fb2ad06ad1f5"];
     let optional = |secret| SharedSecret::new(secret).optional();
@@ -1137,8 +1111,9 @@ async fn secrets_that_differ_are_said_once_while_they_are_optional() {
         Admin::new(&client, &host.address()).unwrap().ping().await.unwrap_err();
         client.shutdown(Duration::ZERO).await;
     }
-    says(&host, "different shared secrets; it is a client (127.0.0.1)").await;
+    secret_refused("127.0.0.1").wait_only(&host).await;
     assert!(host.stats().handshakes_refused > 0);
+    assert_eq!(warnings(&log, Code::AuthSecretMismatch).len(), 1, "{:#?}", log.lines());
     let lines = log.lines();
     let is_warning = |line: &&String| line.starts_with("WARN") && line.contains("client-");
     assert_eq!(lines.iter().filter(is_warning).count(), 1, "{lines:#?}");
@@ -1146,28 +1121,30 @@ async fn secrets_that_differ_are_said_once_while_they_are_optional() {
     let member = with_seed(host.address().endpoint()).shared_secret(optional(other));
     let member = member.start().await.unwrap();
     within("a member", member.cluster().when_up()).await.unwrap();
+    // The refusal of the clients expires after a minute.
     for (one, other) in [(&host, &member), (&member, &host)] {
-        says(one, &format!("has another one than {})", other.address())).await;
+        problem(Code::AuthSecretMismatch).mentioning(other.address()).wait_only(one).await;
     }
 }
 
 #[tokio::test]
-async fn a_node_that_is_started_again_with_another_fault_is_refused_for_that_one() {
+async fn restarted_node_is_reported_with_its_new_fault_only() {
     let host = with_seed("").shared_secret("6f1ed002ab5595859014ebf0951522d9");
     let host = host.start().await.unwrap();
     let nobody = Net::Tcp.nobody();
     let guest = || with_seed(host.address().endpoint()).advertise(nobody.address.endpoint());
     let first = guest().start().await.unwrap();
-    says(&host, "the other has none").await;
+    let refused = secret_refused(first.address());
+    refused.clone().mentioning("the other has none").wait_only(&host).await;
     first.shutdown(Duration::ZERO).await;
     let _second = guest().shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5").start().await.unwrap();
-    says(&host, "different shared secrets").await;
+    refused.mentioning("different shared secrets").wait_only(&host).await;
     let unproven = host.cluster().explain().await.unwrap().unproven;
     assert!(!format!("{unproven:?}").contains("the other has none"), "{unproven:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_ports_at_which_a_node_has_never_come_up_are_not_missed_once_it_has() {
+async fn downed_newcomers_are_resolved_by_one_replacement() {
     let builder = || {
         let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
         builder.cluster_settings(undecided()).admin(Peers::Trusted)
@@ -1183,13 +1160,13 @@ async fn the_ports_at_which_a_node_has_never_come_up_are_not_missed_once_it_has(
     for node in [&newcomer, &up] {
         first.cluster().down(&node.address()).await.unwrap();
     }
-    says(&first, "not back").await;
+    problem(Code::MemberDowned).wait_only(&first).await;
     let _last = another().await;
-    says_that(&first, <[_]>::is_empty).await;
+    wait_for(&first, <[_]>::is_empty).await;
 }
 
 #[tokio::test]
-async fn a_node_without_room_for_more_peers_says_so_once() {
+async fn peer_limit_is_reported_once() {
     let ((log, _guard), mut settings) = (Log::start(), tellwire::Settings::default());
     settings.inbound.max_peers = 1;
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
@@ -1202,10 +1179,12 @@ async fn a_node_without_room_for_more_peers_says_so_once() {
         until("a refusal", || node.stats().handshakes_refused > before).await;
         other.shutdown(Duration::ZERO).await;
     }
-    let said = admin.problems().await.unwrap();
-    assert!(matches!(&said[..], [it] if it.contains("`inbound.max_peers`")), "{said:?}");
-    let logged = Vec::from_iter(log.lines().into_iter().filter(|it| it.contains("knows 1 peers")));
-    assert_eq!(logged.iter().filter(|it| it.starts_with("WARN")).count(), 1, "{logged:#?}");
+    let full = problem(Code::HandshakeRefused).mentioning("`inbound.max_peers`");
+    full.assert_only(&admin.current().await);
+    let mut lines = warnings(&log, Code::HandshakeRefused);
+    // The clients write to the same log.
+    lines.retain(|line| line.contains(" subject=127.0.0.1 "));
+    assert_eq!(lines.len(), 1, "{:#?}", log.lines());
 }
 
 #[tokio::test]
@@ -1223,7 +1202,7 @@ async fn the_words_with_which_an_actor_fails_are_recorded_only_with_payloads() {
 }
 
 #[tokio::test]
-async fn entities_that_panic_again_and_again_fill_no_log_and_are_one_line() {
+async fn repeated_entity_panics_are_throttled_and_one_line() {
     let ((log, _guard), node) = (Log::start(), node().await);
     node.cluster().join([node.address()]).await.unwrap();
     let fail = async |it: u32, _: &mut Context| assert_eq!(it, u32::MAX);
@@ -1235,6 +1214,7 @@ async fn entities_that_panic_again_and_again_fill_no_log_and_are_one_line() {
     let lines = log.lines().iter().filter(|it| it.contains("an entity panicked")).count();
     assert!((1..250).contains(&lines), "{lines}");
     let me = client().await;
-    let said = Admin::new(&me, &node.address()).unwrap().problems().await.unwrap();
-    assert!(matches!(&said[..], [it] if it.contains("one has panicked")), "{said:?}");
+    assert_eq!(warnings(&log, Code::EntityPanicked).len(), 1);
+    let all = Admin::new(&me, &node.address()).unwrap().current().await;
+    problem(Code::EntityPanicked).about("k").assert_only(&all);
 }

@@ -3,6 +3,7 @@
 use std::process::Stdio;
 
 use serde_json::{Value, json};
+use tellwire::diagnostic::Code;
 use tellwire::node::Context;
 use tellwire::service::journal::Store;
 use tellwire::transport::Tls;
@@ -12,6 +13,7 @@ use tokio::process::Command;
 
 use crate::common::pki::Authority;
 use crate::common::within;
+use crate::diagnostics::{Source, problem};
 use crate::{AddItem, Added, Secret, Shop, tellwire, text};
 
 /// Runs a command that has to succeed, and returns what it prints.
@@ -183,7 +185,7 @@ async fn results_options_and_lists_are_shown_and_taken() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn records_that_were_set_aside_are_shown_and_tried_again() {
+async fn parked_records_are_listed_and_retried() {
     let shop = Shop::start(1, |_, builder| builder).await;
     let (node, at) = (&shop.nodes[0], shop.address(0));
     let (heard, mut inbox) = tokio::sync::mpsc::unbounded_channel();
@@ -206,10 +208,9 @@ async fn records_that_were_set_aside_are_shown_and_tried_again() {
     for word in ["bills", "/user/printer", "no paper"] {
         assert!(shown.contains(word), "{shown}");
     }
-    let explained = text(&tellwire(&["-n", &at, "explain"]).await.stdout);
-    for word in ["/user/printer has failed", "`bills`", "`tellwire set-aside`", "(2 records)"] {
-        assert!(explained.contains(word), "{explained}");
-    }
+    let parked = problem(Code::JournalRecordsParked).about("bills").mentioning("/user/printer");
+    let parked = parked.mentioning("2 records").mentioning("`tellwire set-aside`");
+    parked.assert_among(&["-n", &at, "explain"].current().await);
     assert!(prints(&["-n", &at, "try-again", "bills", "2"]).await.ends_with(": 1\n"));
     assert_eq!(within("it", inbox.recv()).await.as_deref(), Some("milk"));
     assert_eq!(prints(&["-n", &at, "try-again", "nothing", "--json"]).await, "0\n");
@@ -279,13 +280,13 @@ async fn who_may_not_ask_is_told_how_to() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_takes_no_questions_is_named_and_no_fault() {
+async fn member_that_refuses_queries_is_named_but_no_problem() {
     let only_the_first = |number| if number == 0 { Peers::Trusted } else { Peers::Nobody };
     let shop = Shop::start_asked_by(only_the_first, 3, |_, builder| builder).await;
     shop.when_up(3).await;
     let said = prints(&["-n", &shop.address(0), "explain"]).await;
     assert!(said.contains("nothing is wrong with those that answer"), "{said}");
-    let line = said.lines().find(|line| line.contains(" take no questions")).expect(&said);
+    let line = said.lines().find(|line| line.contains(" no questions")).expect(&said);
     assert!([1, 2].iter().all(|silent| line.contains(&shop.address(*silent))), "{said}");
     assert!(!said.contains("certificate"), "{said}");
     let top = prints(&["-n", &shop.address(0), "top", "--rounds", "1", "--json"]).await;

@@ -1,28 +1,14 @@
 //! A person who knows nothing of the project finds out why a cluster of five does not become whole:
 //! by the command line, and by the page.
 
+use tellwire::diagnostic::Code;
 use tellwire::node::{Context, NodeBuilder};
 use tellwire::service::journal::Store;
 
 use crate::browser::{self, Browser};
 use crate::common::{Net, until, within};
+use crate::diagnostics::{Source, problem};
 use crate::{Shop, tellwire, text};
-
-/// Runs `tellwire explain` until it names the cause.
-async fn explains(arguments: &[&str], words: &[&str]) {
-    let explaining = async {
-        loop {
-            let output = tellwire(arguments).await;
-            let said = text(&output.stdout);
-            if words.iter().all(|words| said.contains(words)) {
-                assert_eq!(output.status.code(), Some(1), "something is wrong");
-                return;
-            }
-            eprintln!("{said}{}", text(&output.stderr));
-        }
-    };
-    crate::common::within("an explanation", explaining).await;
-}
 
 async fn page_says(shop: &Shop, node: usize, words: &[&str]) {
     if !browser::is_there() {
@@ -37,7 +23,7 @@ fn last(change: impl Fn(NodeBuilder) -> NodeBuilder) -> impl Fn(usize, NodeBuild
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_seed() {
+async fn wrong_seed_is_reported_by_the_joining_node() {
     let nobody = Net::Tcp.nobody();
     let wrong = format!("127.0.0.1:{}", nobody.address.port());
     let shop = Shop::start(5, last(|builder| builder.seeds([&wrong]))).await;
@@ -48,17 +34,19 @@ async fn a_wrong_seed() {
     let output = text(&tellwire(&["-n", &first, "explain"]).await.stdout);
     assert!(output.contains("4 of 4") && !output.contains(hint), "{output}");
     let missing = shop.address(4);
-    let words =
-        [&*missing, "is in no cluster yet", &wrong, "refused", "`join` with its own address"];
-    explains(&["-n", missing.rsplit('@').next().unwrap(), "explain"], &words).await;
-    explains(&["-n", &first, "explain", &missing], &words).await;
-    let words = ["5 members are expected", "and 4 are", hint];
-    explains(&["-n", &first, "explain", "--expect", "5"], &words).await;
-    page_says(&shop, 4, &["in no cluster", &wrong]).await;
+    let outside = problem(Code::NodeNotJoined).about(&missing).caused_by(Code::LinkConnect);
+    let outside = outside.mentioning(&wrong).mentioning("`join`");
+    outside.wait_among(["-n", missing.rsplit('@').next().unwrap(), "explain"]).await;
+    outside.wait_among(["-n", &first, "explain", &missing]).await;
+    let output = tellwire(&["-n", &first, "explain", "--expect", "5"]).await;
+    assert_eq!(output.status.code(), Some(1));
+    let output = text(&output.stdout);
+    assert!(output.contains("[cluster.unexpected_size]") && output.contains(hint), "{output}");
+    page_says(&shop, 4, &["Not in a cluster", "node.not_joined", &wrong]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_setting_that_differs() {
+async fn differing_setting_is_reported_with_both_values() {
     let differs = |builder: NodeBuilder| {
         let mut settings = tellwire::membership::ClusterSettings::local();
         settings.downing.unstable = tellwire::membership::downing::Unstable::Wait;
@@ -67,13 +55,14 @@ async fn a_setting_that_differs() {
     let shop = Shop::start(5, last(differs)).await;
     shop.when_up(4).await;
     let (first, missing) = (shop.address(0), shop.address(4));
-    explains(&["-n", &first, "explain"], &[&missing, "it has downing.unstable wait, not down-all"])
-        .await;
-    page_says(&shop, 0, &["What is wrong", &missing, "differs in downing"]).await;
+    let refused = problem(Code::MemberJoinRefused).about(&missing);
+    let refused = refused.mentioning("downing.unstable wait").mentioning("down-all");
+    refused.wait_among(["-n", &first, "explain"]).await;
+    page_says(&shop, 0, &["Degraded", "member.join_refused", &missing]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_one_way_partition() {
+async fn one_way_partition_names_both_members() {
     let shop = Shop::start(5, |_, builder| {
         // So that nothing is decided while somebody looks.
         let mut settings = tellwire::membership::ClusterSettings::local();
@@ -87,16 +76,16 @@ async fn a_one_way_partition() {
     let cluster = shop.nodes[0].cluster();
     until("somebody to be missed", || !cluster.state().unreachable().is_empty()).await;
     let (first, one, other) = (shop.address(0), shop.address(1), shop.address(3));
-    explains(&["-n", &first, "explain"], &["according to", &one, &other, "blocks convergence"])
-        .await;
-    page_says(&shop, 0, &["What is wrong", "according to", &one, &other]).await;
+    let unreachable = problem(Code::MemberUnreachable).mentioning(&one).mentioning(&other);
+    unreachable.wait_among(["-n", &first, "explain"]).await;
+    page_says(&shop, 0, &["Degraded", "member.unreachable", &one, &other]).await;
     shop.mesh.heal();
     shop.when_up(5).await;
-    page_says(&shop, 0, &["Nothing is wrong", "5 of 5 members"]).await;
+    page_says(&shop, 0, &["Healthy: 5 of 5 members"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_actor_that_panicked() {
+async fn panicked_actor_is_reported_until_replaced() {
     let shop = Shop::start(1, |_, builder| builder).await;
     let (node, at) = (&shop.nodes[0], shop.address(0));
     let spawn = || {
@@ -105,20 +94,18 @@ async fn an_actor_that_panicked() {
     };
     let cart = spawn();
     node.resolve(cart.path()).unwrap().tell(&0_u32).unwrap();
-    let panicked = "/user/cart panicked, and";
-    explains(&["-n", &at, "explain"], &[panicked, "no other actor has taken its place"]).await;
+    problem(Code::ActorPanicked).about(cart.path()).wait_only(["-n", &at, "explain"]).await;
     let events = text(&tellwire(&["-n", &at, "events"]).await.stdout);
-    assert!(events.contains(panicked), "{events}");
+    assert!(events.contains("/user/cart panicked"), "{events}");
     let letters = text(&tellwire(&["-n", &at, "dead-letters"]).await.stdout);
     assert!(letters.contains("/user/cart"), "{letters}");
 
     spawn();
-    let output = tellwire(&["-n", &at, "explain"]).await;
-    assert!(text(&output.stdout).contains("nothing is wrong"), "{}", text(&output.stdout));
+    assert_eq!(["-n", &at, "explain"].current().await, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_panic_is_over_when_the_next_actor_has_stopped_in_order() {
+async fn panic_is_resolved_after_replacement_stops_normally() {
     let shop = Shop::start(1, |_, builder| builder).await;
     let (node, at) = (&shop.nodes[0], shop.address(0));
     let spawn = || {
@@ -126,16 +113,15 @@ async fn a_panic_is_over_when_the_next_actor_has_stopped_in_order() {
         node.spawn("/user/cart", cart).unwrap()
     };
     node.resolve(spawn().path()).unwrap().tell(&0_u32).unwrap();
-    explains(&["-n", &at, "explain"], &["/user/cart panicked"]).await;
+    problem(Code::ActorPanicked).mentioning("/user/cart").wait_only(["-n", &at, "explain"]).await;
     let next = spawn();
     next.stop();
     next.stopped().await;
-    let output = tellwire(&["-n", &at, "explain"]).await;
-    assert!(text(&output.stdout).contains("nothing is wrong"), "{}", text(&output.stdout));
+    assert_eq!(["-n", &at, "explain"].current().await, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_journal_that_stands_still() {
+async fn stalled_journal_consumers_are_reported_with_their_backlog() {
     let shop = Shop::start(1, |_, builder| builder).await;
     let (node, at) = (&shop.nodes[0], shop.address(0));
     // It takes other messages than the journal has.
@@ -145,20 +131,22 @@ async fn a_journal_that_stands_still() {
     orders.append_all(&["tea".to_owned(), "milk".to_owned()]).await.unwrap();
     let shared = orders.share(&node.group("tills")).start().unwrap();
     let why = "not accepted by the actor";
-    explains(&["-n", &at, "explain"], &["`orders`", "group tills", why, "2 records wait"]).await;
-    page_says(&shop, 0, &["What is wrong", "`orders`", "group tills", why]).await;
+    let explain = ["-n", &at, "explain"];
+    let of_orders = |code| problem(code).about("orders").mentioning("2 records");
+    let stalled = || of_orders(Code::JournalFollowerStalled).mentioning(why);
+    stalled().mentioning("group tills").wait_among(explain).await;
+    page_says(&shop, 0, &["journal.follower_stalled", "`orders`", "group tills", why]).await;
     shared.stop();
     let followed = orders.follow(&node.resolve("/user/till").unwrap()).start().unwrap();
-    explains(&["-n", &at, "explain"], &["`orders`", "/user/till", why, "2 records wait"]).await;
+    stalled().mentioning("/user/till").wait_among(explain).await;
     followed.stop();
     let nobody = Net::Tcp.nobody();
     orders.sync(&nobody.address).await.unwrap_err();
-    let words = ["`orders`", "sync with", &nobody.address.to_string(), "2 records wait"];
-    explains(&["-n", &at, "explain"], &words).await;
+    of_orders(Code::JournalSyncFailed).mentioning(&nobody.address).wait_among(explain).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_fails_with_all_records_while_another_handles_them() {
+async fn group_member_that_fails_every_record_is_reported() {
     let shop = Shop::start(1, |_, builder| builder).await;
     let (node, at) = (&shop.nodes[0], shop.address(0));
     let fail =
@@ -175,9 +163,10 @@ async fn a_member_that_fails_with_all_records_while_another_handles_them() {
     for order in 0..60 {
         assert!(shared.when_confirmed(orders.append(&order).await.unwrap()).await);
     }
-    let words =
-        ["/user/sick of", "/user/sick-too of", "fails with all records", "`orders`", "no paper"];
-    explains(&["-n", &at, "explain"], &words).await;
+    for member in ["/user/sick ", "/user/sick-too "] {
+        let failing = problem(Code::JournalMemberFailing).about("orders").mentioning("no paper");
+        failing.mentioning(member).wait_among(["-n", &at, "explain"]).await;
+    }
     let names = async |words| text(&tellwire(&["-n", &at, "explain"]).await.stdout).contains(words);
     tills.leave("/user/sick-too").unwrap();
     within("who has left not to be named", async { while names("/user/sick-too").await {} }).await;

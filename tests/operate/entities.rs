@@ -3,15 +3,16 @@
 use serde_json::{Value, json};
 use tellwire::Node;
 use tellwire::admin::{Admin, EntitiesReport};
+use tellwire::diagnostic::{Code, Subject};
 use tellwire::node::Context;
 use tellwire::service::entity::Entities;
 use tokio::sync::Semaphore;
 
-use crate::causes::causes;
 use crate::command_line::{fails, prints};
 use crate::common::{LONG, until, within};
+use crate::diagnostics::{problem, wait_for};
 use crate::page::get;
-use crate::{AddItem, Added, Shop, tellwire};
+use crate::{AddItem, Added, Shop};
 
 const TEA: &str = r#"{"sku":"tea","count":3}"#;
 /// What is slow waits for it.
@@ -143,27 +144,20 @@ async fn what_moves_and_what_waits_for_it_is_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_runs_none_since_its_program_differs_is_named() {
+async fn host_with_different_shard_count_is_reported() {
     let shop = Shop::start(2, |_, builder| builder).await;
     shop.when_up(2).await;
     let first = host(&shop.nodes[0], 16);
     until("all shards", || first.shards().len() == 16).await;
     let second = host(&shop.nodes[1], 32);
-    let named = async {
-        loop {
-            let said = causes(&tellwire(&["-n", &shop.address(0), "explain"]).await.stdout);
-            let words = ["`cart`", &shop.address(1), "shards(32)", "shards(16)"];
-            if matches!(&said[..], [only] if words.iter().all(|word| only.contains(word))) {
-                return;
-            }
-        }
-    };
-    within("one line", named).await;
+    let mismatch = problem(Code::EntityHostMismatch).about("cart").mentioning(shop.address(1));
+    let mismatch = mismatch.mentioning("shards(32)").mentioning("shards(16)");
+    mismatch.wait_only(["-n", &shop.address(0), "explain"]).await;
     assert!(second.shards().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_kinds_with_one_cause_are_all_named_in_one_line() {
+async fn entity_kinds_with_one_cause_share_a_line() {
     let undecided =
         |_, it: tellwire::node::NodeBuilder| it.cluster_settings(crate::causes::undecided());
     let shop = Shop::start(2, undecided).await;
@@ -177,8 +171,11 @@ async fn many_kinds_with_one_cause_are_all_named_in_one_line() {
     shop.mesh.deafen(0, 1);
     shop.mesh.deafen(1, 0);
     let admin = Admin::new(&shop.nodes[0], &shop.nodes[0].address()).unwrap();
-    let names_all =
-        |said: &[String]| ('a'..='l').all(|it| said.concat().contains(&format!("`{it}`")));
-    within("all kinds", async { while !names_all(&admin.problems().await.unwrap()) {} }).await;
-    assert!(admin.problems().await.unwrap().len() <= 3);
+    wait_for(&admin, |all| {
+        ('a'..='l')
+            .all(|kind| all.iter().any(|next| next.subject == Subject::entities(&kind.to_string())))
+    })
+    .await;
+    let lines = admin.problems().await.unwrap();
+    assert!(lines.len() <= 3, "{lines:#?}");
 }

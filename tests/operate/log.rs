@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tellwire::Node;
 use tellwire::admin::Admin;
+use tellwire::diagnostic::Code;
 use tellwire::node::{Context, Peers};
 use tellwire::service::journal::Store;
 use tellwire::testkit::Network;
@@ -12,6 +13,7 @@ use tellwire::transport::{Identity, Tls};
 use crate::causes::{Log, renew};
 use crate::common::pki::Authority;
 use crate::common::{Net, until};
+use crate::diagnostics::{problem, resolutions, warnings};
 
 fn count(log: &Log, words: &str) -> usize {
     log.lines().iter().filter(|line| !line.starts_with("DEBUG") && line.contains(words)).count()
@@ -91,7 +93,7 @@ fn what_is_left_out_of_the_authorities_is_a_warning() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn equal_dead_letters_are_one_line_and_the_next_one_counts_them() {
+async fn equal_dead_letters_are_logged_once_and_counted_by_their_next_line() {
     let (log, _guard) = Log::start();
     let network = Network::builder(1).start().await.unwrap();
     let node = network.node(0).unwrap();
@@ -101,8 +103,8 @@ async fn equal_dead_letters_are_one_line_and_the_next_one_counts_them() {
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    let lines = ["/user/till", "/user/post", "held_back=18"].map(|words| count(&log, words));
-    assert_eq!(lines, [2, 2, 1], "{:#?}", log.lines());
+    let lines = ["/user/till", "/user/post", "held_back=9"].map(|words| count(&log, words));
+    assert_eq!(lines, [2, 2, 2], "{:#?}", log.lines());
 
     // The end of a burst has no next one, nor has the end of the node.
     tokio::time::sleep(Duration::from_secs(25)).await;
@@ -176,7 +178,7 @@ async fn a_long_order_and_its_refusal_are_cut_off_in_the_log_with_a_mark() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn trouble_with_the_files_of_a_certificate_is_over_when_the_former_ones_are_back() {
+async fn certificate_file_problem_is_resolved_when_files_are_restored() {
     let (log, _guard) = Log::start();
     let (folder, authority) = (tempfile::tempdir().unwrap(), Authority::new("the shop"));
     let at = |name| folder.path().join(name);
@@ -190,12 +192,14 @@ async fn trouble_with_the_files_of_a_certificate_is_over_when_the_former_ones_ar
         std::fs::write(at("key.pem"), text).unwrap();
         assert_eq!(identity.reload().is_ok(), over == 1);
         tokio::time::sleep(Duration::from_secs(30)).await;
-        assert_eq!(count(&log, "any more"), over, "{:#?}", log.lines());
+        let code = Code::NodeCertificate;
+        let lines = [warnings(&log, code).len(), resolutions(&log, code).len()];
+        assert_eq!(lines, [1, over], "{:#?}", log.lines());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn files_of_seeds_and_members_that_fail_are_explained_and_logged_until_that_is_over() {
+async fn failing_seed_and_member_files_are_reported_until_restored() {
     let (log, _guard) = Log::start();
     let folder = tempfile::tempdir().unwrap();
     let (here, away) = (folder.path().join("here"), folder.path().join("away"));
@@ -210,23 +214,28 @@ async fn files_of_seeds_and_members_that_fail_are_explained_and_logged_until_tha
     network.members().all_up(2).await;
     let wrong = async || {
         tokio::time::sleep(Duration::from_secs(60)).await;
-        network.node(0).unwrap().cluster().explain().await.unwrap().problems().join("\n")
+        network.node(0).unwrap().cluster().explain().await.unwrap().diagnostics()
     };
-    assert_eq!(wrong().await, "");
+    assert_eq!(wrong().await, []);
     std::fs::rename(&here, &away).unwrap();
     std::fs::write(&here, "no folder").unwrap();
     network.node(1).unwrap().cluster().leave().await.unwrap();
-    let said = wrong().await;
-    assert!(said.contains("cannot remember") && said.contains("the seeds stay"), "{said}");
+    let codes = [Code::NodeMembersFileFailed, Code::SeedFileFailed];
+    let all = wrong().await;
+    for code in codes {
+        problem(code).assert_among(&all);
+    }
     std::fs::remove_file(&here).unwrap();
     std::fs::rename(&away, &here).unwrap();
-    assert_eq!(wrong().await, "");
-    let lines = ["cannot remember", "its cluster again", "the seeds stay", "can be read again"];
-    assert_eq!(lines.map(|words| count(&log, words)), [1; 4]);
+    assert_eq!(wrong().await, []);
+    for code in codes {
+        let lines = [warnings(&log, code).len(), resolutions(&log, code).len()];
+        assert_eq!(lines, [1, 1], "{code}: {:#?}", log.lines());
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_its_seeds_forms_no_cluster_and_says_so() {
+async fn node_with_empty_seeds_file_forms_no_cluster() {
     let (log, _guard) = Log::start();
     let file = tempfile::NamedTempFile::new().unwrap();
     let path = file.path().to_owned();
@@ -237,8 +246,9 @@ async fn who_waits_for_its_seeds_forms_no_cluster_and_says_so() {
     tokio::time::sleep(Duration::from_secs(15)).await;
     let report = Admin::new(&first, &first.address()).unwrap().node().await.unwrap();
     assert!(report.members.is_empty() && !report.is_ready, "{report:?}");
-    assert!(matches!(&report.problems[..], [it] if it.contains("seeds file")), "{report:?}");
-    assert_eq!(count(&log, "seeds file"), 1);
+    problem(Code::NodeNotJoined).mentioning("seeds file").assert_only(&report.diagnostics);
+    let lines = warnings(&log, Code::NodeNotJoined);
+    assert_eq!(lines.iter().filter(|line| line.contains("seeds file")).count(), 1, "{lines:#?}");
     std::fs::write(file.path(), format!("{} {}", first.address(), second.address())).unwrap();
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert!(first.cluster().self_member().is_some(), "it need not wait for silence");
@@ -246,23 +256,24 @@ async fn who_waits_for_its_seeds_forms_no_cluster_and_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_file_in_the_place_of_the_members_is_left_alone_and_named_until_it_is_gone() {
+async fn foreign_members_file_is_preserved_and_reported_until_removed() {
     let folder = tempfile::tempdir().unwrap();
     let [file, path] = [(); 2].map(|()| folder.path().join("members"));
     std::fs::write(&file, "milk").unwrap();
     let network = Network::builder(1).seeds([0]).each(move |_, node| node.members_file(&path));
     let network = network.start().await.unwrap();
-    for (lines, text) in [(1, "milk"), (0, "# tellwire members")] {
+    for (codes, text) in [(&[Code::NodeMembersFileFailed][..], "milk"), (&[], "# tellwire members")]
+    {
         tokio::time::sleep(Duration::from_secs(10)).await;
-        let said = network.node(0).unwrap().cluster().explain().await.unwrap().problems();
-        assert_eq!(said.len(), lines, "{said:?}");
+        let all = network.node(0).unwrap().cluster().explain().await.unwrap().diagnostics();
+        assert_eq!(Vec::from_iter(all.iter().map(|next| next.code)), codes, "{all:?}");
         assert!(std::fs::read_to_string(&file).unwrap().starts_with(text));
         std::fs::remove_file(&file).unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn why_a_member_is_not_back_after_a_power_cut_is_said() {
+async fn member_missing_after_power_cut_is_reported_with_a_cause() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().to_owned();
     let network = Network::builder(3).seeds([0]).each(move |number, node| {
@@ -276,8 +287,9 @@ async fn why_a_member_is_not_back_after_a_power_cut_is_said() {
     network.restart(0).await.unwrap();
     let node = network.restart(1).await.unwrap();
     tokio::time::sleep(Duration::from_secs(60)).await;
-    let said = Admin::new(&node, &node.address()).unwrap().problems().await.unwrap();
-    assert!(matches!(&said[..], [it] if it.contains(" min) (")), "{said:?}");
+    let all = Admin::new(&node, &node.address()).unwrap().diagnostics().await.unwrap();
+    problem(Code::MemberMissing).assert_only(&all);
+    assert!(all[0].cause.is_some(), "{all:?}");
 }
 
 #[tokio::test]
@@ -309,7 +321,7 @@ async fn a_password_in_an_address_is_not_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_gets_on_again_says_so() {
+async fn stalled_follower_logs_resolution_when_it_resumes() {
     let (log, _guard) = Log::start();
     let network = Network::builder(1).start().await.unwrap();
     let node = network.node(0).unwrap();
@@ -317,7 +329,8 @@ async fn a_follower_that_gets_on_again_says_so() {
     orders.append_all(&[1, 2, 3]).await.unwrap();
     let follower = orders.follow(&node.resolve("/user/till").unwrap()).start().unwrap();
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let lines = || ["does not get on", "is over"].map(|words| count(&log, words));
+    let code = Code::JournalFollowerStalled;
+    let lines = || [warnings(&log, code).len(), resolutions(&log, code).len()];
     assert_eq!(lines(), [1, 0]);
     let _till =
         node.spawn_with("/user/till", (), async |(): &mut (), _: u64, _: &mut Context| {}).unwrap();
@@ -326,7 +339,7 @@ async fn a_follower_that_gets_on_again_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn halves_whose_lease_is_away_are_logged_once() {
+async fn unresolved_tie_is_logged_once() {
     let (log, _guard) = Log::start();
     let leases = tellwire::testkit::Leases::new();
     let (of_nodes, minute) = (leases.clone(), Duration::from_secs(60));
@@ -336,7 +349,7 @@ async fn halves_whose_lease_is_away_are_logged_once() {
     leases.set_away(true);
     network.crash(0).await.unwrap();
     tokio::time::sleep(minute).await;
-    assert_eq!(count(&log, "is in halves"), 1);
+    assert_eq!(warnings(&log, Code::ClusterTieUnresolved).len(), 1, "{:#?}", log.lines());
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ mod browser;
 mod causes;
 mod command_line;
 mod diagnosis;
+mod diagnostics;
 mod entities;
 mod figures;
 mod log;

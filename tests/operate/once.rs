@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tellwire::Node;
 use tellwire::admin::Admin;
+use tellwire::diagnostic::Code;
 use tellwire::membership::ClusterSettings;
 use tellwire::membership::downing::Unstable;
 use tellwire::node::{NodeBuilder, Peers};
@@ -11,9 +12,10 @@ use tellwire::settings::Preset;
 use tellwire::testkit::proxy::{Cut, Mesh};
 use tellwire::transport::{Identity, Tls};
 
-use crate::causes::{causes, client, renew, undecided};
+use crate::causes::{client, renew, undecided};
 use crate::common::pki::Authority;
 use crate::common::{until, within};
+use crate::diagnostics::{Expected, Source, problem};
 use crate::{Shop, tellwire};
 
 /// Ends a node as a crash does: its links break, and nobody hears a word of it.
@@ -49,7 +51,7 @@ async fn who_runs_again_at_another_port_before_it_is_missed_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_comes_back_with_other_settings_is_one_line() {
+async fn member_that_returns_with_other_settings_is_one_line() {
     let mut shop = Shop::start(3, |_, builder| builder).await;
     shop.when_up(3).await;
     kill(&shop, 2).await;
@@ -62,49 +64,36 @@ async fn who_comes_back_with_other_settings_is_one_line() {
 
     let me = client().await;
     let admin = Admin::new(&me, &shop.nodes[0].address()).unwrap();
-    let is_refused =
-        async || admin.problems().await.unwrap().iter().any(|line| line.contains("is not let in"));
-    within("the refusal", async { while !is_refused().await {} }).await;
-    let said = causes(&tellwire(&["-n", &shop.address(0), "explain"]).await.stdout);
-    let line = format!("- {} is not let in", shop.address(2));
-    assert!(matches!(&said[..], [only] if only.starts_with(&line)), "{said:#?}");
+    let refused = problem(Code::MemberJoinRefused).about(shop.address(2));
+    refused.wait_among(&admin).await;
+    refused.assert_only(&["-n", &shop.address(0), "explain"].current().await);
 }
 
-/// Waits until a node has one line that says this of all the others.
-async fn says_once(shop: &Shop, node: usize, others: &[usize], what: &str) {
-    let once = async {
-        loop {
-            let output = tellwire(&["-n", &shop.address(node), "explain"]).await;
-            let said = causes(&output.stdout);
-            let is_named =
-                |line: &String| others.iter().all(|it| line.contains(&shop.address(*it)));
-            if matches!(&said[..], [only] if only.contains(what) && is_named(only)) {
-                return;
-            }
-            eprintln!("{said:#?}");
-        }
-    };
-    within("one line", once).await;
+/// Waits until `explain` on `node` has a single line, which has this code and names `others`.
+async fn reports_once(shop: &Shop, node: usize, others: &[usize], code: Code) {
+    let subjects = others.iter().map(|other| shop.address(*other));
+    let expected = subjects.fold(problem(code), Expected::about);
+    expected.wait_only(["-n", &shop.address(node), "explain"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_partition_is_one_line_that_names_all_who_are_away() {
+async fn partition_is_one_line_with_all_unreachable_members() {
     let shop = Shop::start(5, |_, builder| builder.cluster_settings(undecided())).await;
     shop.when_up(5).await;
     shop.mesh.split(&[0, 1], Cut::Silent);
-    says_once(&shop, 0, &[2, 3, 4], " are unreachable according to ").await;
+    reports_once(&shop, 0, &[2, 3, 4], Code::MemberUnreachable).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn those_that_were_declared_dead_together_are_one_line() {
+async fn members_downed_together_are_one_line() {
     let shop = Shop::start(5, |_, builder| builder).await;
     shop.when_up(5).await;
     shop.mesh.split(&[0, 1], Cut::Silent);
-    says_once(&shop, 2, &[0, 1], " were declared dead, and are not back").await;
+    reports_once(&shop, 2, &[0, 1], Code::MemberDowned).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_refused_for_its_certificate_says_once_what_is_wrong_with_it() {
+async fn node_refused_for_its_certificate_reports_it_once() {
     let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
     let file = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     std::fs::write(file("ca.pem"), authority.pem()).unwrap();
@@ -118,7 +107,6 @@ async fn who_is_refused_for_its_certificate_says_once_what_is_wrong_with_it() {
     let expired = Identity::from_pem_files(file("cert.pem"), file("key.pem"), file("ca.pem"));
     let second = start(expired.unwrap()).await;
     Admin::new(&second, &first.address()).unwrap().ping().await.unwrap_err();
-    let said = Admin::new(&second, &second.address()).unwrap().problems().await.unwrap();
-    let words = "the certificate of this node has expired";
-    assert!(matches!(&said[..], [only] if only.contains(words)), "{said:#?}");
+    let expired = problem(Code::NodeCertificate).about(second.address());
+    expired.caused_by(Code::TlsCertificateExpired).assert_only(&second.current().await);
 }

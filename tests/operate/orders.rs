@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rcgen::ExtendedKeyUsagePurpose;
 use tellwire::admin::{Admin, AdminError};
+use tellwire::diagnostic::Code;
 use tellwire::event::Reason;
 use tellwire::membership::settings::DetectorSettings;
 use tellwire::membership::{ClusterSettings, MemberStatus, Phase, StopCause};
@@ -16,10 +17,11 @@ use tellwire::{Node, Settings};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, Command};
 
-use crate::causes::{Log, causes, undecided};
+use crate::causes::{Log, undecided};
 use crate::command_line::{fails, prints};
 use crate::common::pki::Authority;
 use crate::common::{LONG, Net, until, within};
+use crate::diagnostics::{Source, problem, warnings};
 use crate::{Shop, tellwire, text};
 
 /// Starts a node that has no line left for what its peers cause.
@@ -202,7 +204,7 @@ fn order_to_leave(shop: &Shop, node: usize) -> (Child, Lines<BufReader<ChildStde
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_no_member_cannot_be_told_to_leave_nor_asked_through_one() {
+async fn former_member_cannot_be_queried_or_told_to_leave() {
     let shop = Shop::start_asked_by(by_members_but_the_first, 2, |_, builder| builder).await;
     shop.when_up(2).await;
     let (first, second) = (shop.address(0), shop.address(1));
@@ -210,11 +212,12 @@ async fn who_is_no_member_cannot_be_told_to_leave_nor_asked_through_one() {
     until("its removal", || shop.nodes[0].cluster().members().len() == 1).await;
     let (code, why) = fails(&["-n", &first, "leave", &second]).await;
     assert!(code == 4 && why.contains("is no member"), "{code}: {why}");
-    let outside = format!("{second} is no member, as {first} sees it");
+    let outside = format!("{second}: is no member, as {first} sees it");
     let (code, why) = fails(&["-n", &first, "ping", &second]).await;
     assert!(code == 4 && why.contains(&outside), "{code}: {why}");
-    let said = text(&tellwire(&["-n", &first, "explain", &second]).await.stdout);
-    assert!(said.contains(&outside) && !said.contains(".admin("), "{said}");
+    let all = ["-n", &first, "explain", &second].current().await;
+    problem(Code::NodeQueryRefused).about(&second).mentioning(&first).assert_among(&all);
+    assert!(all.iter().all(|next| !next.message.contains(".admin(")), "{all:#?}");
 }
 
 #[tokio::test]
@@ -302,7 +305,7 @@ async fn who_waits_for_a_seed_that_is_gone_takes_one_order_after_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_the_certificate_of_a_client_hears_at_once_that_it_may_not_join() {
+async fn client_certificate_prevents_joining_and_is_reported() {
     let authority = Authority::new("the shop");
     let issued = authority.issue_with(&["127.0.0.1"], |params| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -326,8 +329,9 @@ async fn a_node_with_the_certificate_of_a_client_hears_at_once_that_it_may_not_j
         assert_eq!(till.cluster().phase(), Phase::Idle);
         // The same from its program, which goes on asking.
         till.cluster().join([&seed]).await.unwrap();
-        let said = causes(&tellwire(&["-n", &at, "explain"]).await.stdout);
-        assert!(matches!(&said[..], [only] if is_said(only)), "{said:#?}");
+        let all = ["-n", &at, "explain"].current().await;
+        let outside = problem(Code::NodeNotJoined).mentioning("serverAuth and clientAuth");
+        outside.assert_only(&all);
     }
 }
 
@@ -353,7 +357,7 @@ async fn a_node_that_was_removed_before_it_ends_is_missed_by_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_was_declared_dead_is_one_line_and_is_not_asked() {
+async fn downed_member_is_one_line_and_is_not_queried() {
     let builder = |_, builder: NodeBuilder| builder.cluster_settings(undecided());
     let shop = Shop::start_asked_by(by_members_but_the_first, 4, builder).await;
     shop.when_up(4).await;
@@ -368,7 +372,9 @@ async fn a_member_that_was_declared_dead_is_one_line_and_is_not_asked() {
     let (ended, ordered) = within("its end", ended).await;
     assert!(ended.is_ok() && ordered.status.success());
     let said = text(&tellwire(&["-n", &first, "explain"]).await.stdout);
-    let about = said.lines().filter(|it| it.starts_with(&format!("- {dead}")));
+    let is_subject = |line: &&String| line.split(": ").next().unwrap().contains(&dead);
+    let lines = crate::causes::causes(said.as_bytes());
+    let about = lines.iter().filter(is_subject);
     assert!(about.count() == 1 && !said.contains(" no questions"), "{said}");
     let refused = shop.nodes[2].stats().dead_letters;
     let is_question = |(reason, _): &(Reason, u64)| *reason == Reason::NotAccepted;
@@ -376,7 +382,7 @@ async fn a_member_that_was_declared_dead_is_one_line_and_is_not_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_has_left_says_so_whatever_else_is_wrong() {
+async fn node_that_left_reports_that_first() {
     let shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;
     shop.when_up(3).await;
     let me = client().await;
@@ -384,20 +390,21 @@ async fn a_node_that_has_left_says_so_whatever_else_is_wrong() {
     shop.mesh.split(&[2], Cut::Silent);
     admin.down(&shop.nodes[2].address()).await.unwrap();
     admin.leave().await.unwrap();
-    let said = admin.problems().await.unwrap();
-    assert!(said[0].starts_with(&format!("{} takes no part", shop.address(1))), "{said:#?}");
+    let all = admin.current().await;
+    problem(Code::NodeStaysOut).about(shop.address(1)).assert_only(&all[..1]);
     assert!(matches!(admin.leave().await, Err(AdminError::Refused { .. })));
 }
 
 #[tokio::test]
-async fn the_log_says_according_to_whom_a_member_cannot_be_reached() {
+async fn unreachable_member_is_logged_with_its_observers() {
     let (log, _guard) = Log::start();
     let shop = Shop::start(2, |_, builder| builder.cluster_settings(undecided())).await;
     shop.when_up(2).await;
     shop.mesh.split(&[1], Cut::Silent);
     let [first, second] = [0, 1].map(|node| shop.nodes[node].unique_address());
-    let said = format!("{second} cannot be reached");
-    let line = || log.lines().into_iter().find(|line| line.contains(&said));
+    let message = format!("WARN message={second}");
+    let lines = || warnings(&log, Code::MemberUnreachable);
+    let line = || lines().into_iter().find(|line| line.starts_with(&message));
     until("the line", || line().is_some()).await;
     assert!(line().unwrap().contains(&format!("according_to=\"{first}\"")), "{:?}", line());
 }

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 use crate::Shop;
 use crate::browser::{self, Browser};
-use crate::causes::Log;
+use crate::causes::{Log, undecided};
 use crate::common::{LONG, within};
 
 /// Asks as a program does, and returns the whole answer.
@@ -24,24 +24,139 @@ pub(crate) async fn get(page: SocketAddr, path: &str, host: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_person_sees_members_come_and_go() {
+async fn dashboard_follows_membership_changes() {
     if !browser::is_there() {
         return;
     }
     let mut shop = Shop::start(3, |_, builder| builder).await;
     let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
-    browser.sees(&["3 of 3 members are up", "Nothing is wrong", "till-2"]).await;
+    browser.sees(&["Healthy: 3 of 3 members are up", "till-2"]).await;
     let drawn = browser.evaluate("document.querySelectorAll('#map g.on').length").await;
     assert_eq!(drawn, 3);
 
     // A crash: it is missed, and then gone.
     let crashed = shop.address(2);
     shop.mesh.split(&[2], tellwire::testkit::proxy::Cut::Silent);
-    browser.sees(&["What is wrong", &crashed, "cannot be reached"]).await;
+    browser.sees(&["Degraded", "member.unreachable", &crashed]).await;
     drop(shop.nodes.pop());
-    let lost = format!("{crashed} (till-2) was declared dead, and is not back");
-    browser.sees(&["2 of 2 members are up", &lost]).await;
+    browser.sees(&["Degraded: 1 problem", "member.downed", &crashed, "till-2"]).await;
+    assert_eq!(browser.rows("members").await.len(), 2);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dashboard_is_neutral_while_loading() {
+    if !browser::is_there() {
+        return;
+    }
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
+    let node = node.start().await.unwrap();
+    let browser = Browser::open_paused(node.page_address().unwrap(), "*/live").await;
+    browser.sees(&["Loading…"]).await;
+    let is_loaded = async || browser.evaluate("document.readyState").await == "complete";
+    within("the script", async { while !is_loaded().await {} }).await;
+    assert_eq!(browser.evaluate("document.body.innerText.trim()").await, "Loading…");
+    assert_eq!(browser.evaluate(HEALTH).await, "");
+    browser.resume().await;
+    browser.sees(&["Healthy"]).await;
+    assert_eq!(browser.evaluate(HEALTH).await, "good");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dashboard_shows_unreachable_member_with_downing_countdown() {
+    if !browser::is_there() {
+        return;
+    }
+    let shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;
+    shop.when_up(3).await;
+    let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
+    shop.mesh.split(&[2], tellwire::testkit::proxy::Cut::Silent);
+    let victim = format!("would down {}.", place(&shop.nodes[2]));
+    browser.sees(&["Degraded: 1 of 3 members is unreachable", "Downing decides in", &victim]).await;
+    assert_eq!(browser.evaluate(HEALTH).await, "bad");
+    let seconds = async || {
+        let seconds = r"Number(document.getElementById('downing').innerText.match(/\d+/)[0])";
+        browser.evaluate(seconds).await.as_u64().unwrap()
+    };
+    let first = seconds().await;
+    assert!((500..=600).contains(&first), "{first}");
+    within("the countdown", async { while seconds().await >= first {} }).await;
+    shop.mesh.heal();
+    browser.sees(&["Healthy: 3 of 3 members are up"]).await;
+    assert_eq!(browser.evaluate("document.getElementById('downing').innerText").await, "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dashboard_shows_shards_per_node() {
+    if !browser::is_there() {
+        return;
+    }
+    let shop = Shop::start(2, |_, builder| builder.cluster_settings(undecided())).await;
+    shop.when_up(2).await;
+    let idle = async |_: &mut u32, _: u32, _: &mut Context| {};
+    let host = |node: &Node| node.entities_with("cart", 0, idle).shards(16).start().unwrap();
+    let _hosts = Vec::from_iter(shop.nodes.iter().map(host));
+    let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
+    for node in &shop.nodes {
+        browser.sees(&[&format!("cart\t{}\t8 of 16", place(node))]).await;
+    }
+    shop.mesh.split(&[1], tellwire::testkit::proxy::Cut::Silent);
+    browser.sees(&["cart\tunavailable\t8 of 16"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dashboard_shows_journal_lag_and_store_status() {
+    if !browser::is_there() {
+        return;
+    }
+    let shop = Shop::start(2, |_, builder| builder.cluster_settings(undecided())).await;
+    shop.when_up(2).await;
+    // The store is on another member than the dashboard.
+    let node = &shop.nodes[1];
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("store");
+    let store = tellwire::service::journal::Store::open(&path).unwrap();
+    let orders = node.journal::<u64>("orders", &store).unwrap();
+    orders.append_all(&[1, 2, 3]).await.unwrap();
+    let _follower = orders.follow(&node.resolve("/user/till").unwrap()).start().unwrap();
+    let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
+    let row = |lag: u64| format!("orders\t{}\t3\t{lag}\t", place(node));
+    browser.sees(&[&row(3), "/user/till (stalled)", "✓ writable"]).await;
+    node.spawn("/user/till", async |_: u64, _: &mut Context| {}).unwrap();
+    browser.sees(&[&row(0), "Healthy"]).await;
+
+    let moved = folder.path().join("moved");
+    std::fs::rename(&path, &moved).unwrap();
+    within("a failed write", async { while orders.append(&1).await.is_ok() {} }).await;
+    browser.sees(&["store.write_failed", &format!("✕ {}", path.display())]).await;
+    std::fs::rename(&moved, &path).unwrap();
+    browser.sees(&["✓ writable", "Healthy"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dashboard_groups_equal_dead_letters() {
+    if !browser::is_there() {
+        return;
+    }
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
+    let node = node.start().await.unwrap();
+    for path in ["/user/till", "/user/post", "/user/till", "/user/till"] {
+        node.resolve(path).unwrap().tell(&1_u32).unwrap();
+    }
+    let browser = Browser::open(node.page_address().unwrap()).await;
+    browser.sees(&["4 unknown path", "3\tunknown path", "1\tunknown path"]).await;
+    let rows = browser.rows("letters").await;
+    let [till, post] = &rows[..] else { panic!("{rows:#?}") };
+    assert!(till.starts_with("3\t") && till.contains("/user/till"), "{till}");
+    assert!(post.starts_with("1\t") && post.contains("/user/post"), "{post}");
+}
+
+/// Returns a node's host and port, as the dashboard's tables show them.
+fn place(node: &Node) -> String {
+    format!("{}:{}", node.address().host(), node.address().port())
+}
+
+/// The expression for the state that colours the headline.
+const HEALTH: &str = "document.getElementById('health').className";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_users_write_stays_text() {
@@ -198,17 +313,17 @@ async fn other_sites_see_nothing_of_the_page() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_takes_no_questions_is_named_and_not_wrong() {
+async fn dashboard_names_members_that_refuse_queries() {
     if !browser::is_there() {
         return;
     }
-    let shop = Shop::start_asked_by(|_| tellwire::node::Peers::Nobody, 3, |_, it| it).await;
+    let shop = Shop::start_asked_by(|_| Peers::Nobody, 3, |_, builder| builder).await;
     let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
-    browser.sees(&["Nothing is wrong with those that answer", "take no questions"]).await;
+    browser.sees(&["Healthy", "accept no queries", &place(&shop.nodes[1])]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_that_hears_nothing_any_more_says_so() {
+async fn dashboard_reports_silent_node() {
     use tellwire::testkit::proxy::{Direction, FaultProxy};
     if !browser::is_there() {
         return;
@@ -217,7 +332,7 @@ async fn a_page_that_hears_nothing_any_more_says_so() {
     let node = node.start().await.unwrap();
     let tunnel = FaultProxy::to(node.page_address().unwrap()).await.unwrap();
     let browser = Browser::open(tunnel.address()).await;
-    browser.sees(&["Nothing is wrong"]).await;
+    browser.sees(&["Healthy"]).await;
     let watch = "new MutationObserver(() => window.said ||= document.title === 'no answer')\
         .observe(document.head, { childList: true, subtree: true }); \
         live.onopen = () => document.body.append('connected anew'); 0";
@@ -228,7 +343,7 @@ async fn a_page_that_hears_nothing_any_more_says_so() {
     tunnel.handle().stall(Direction::FromTarget);
     browser.sees(&["The node does not answer"]).await;
     tunnel.handle().pass();
-    browser.sees(&["Nothing is wrong"]).await;
+    browser.sees(&["Healthy"]).await;
 }
 
 #[tokio::test]
