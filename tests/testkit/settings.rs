@@ -240,6 +240,29 @@ async fn a_member_that_stalls_keeps_no_other_one_from_being_ready() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_member_is_not_ready_while_all_other_members_are_unreachable() {
+    let network = Network::builder(2).seeds([0]).latency(Duration::from_millis(100));
+    let network = network.invariants(Vec::new()).start().await.unwrap();
+    network.members().all_up(2).await;
+    network.node(1).unwrap().shutdown(LONG).await;
+    network.node(0).unwrap().state::<u32>("stock").set("tea", &3).unwrap();
+    sleep(LONG).await;
+    let newcomer = network.restart(1).await.unwrap();
+    while newcomer.cluster().self_member().is_none() {
+        sleep(Duration::from_millis(10)).await;
+    }
+    network.isolate(1).unwrap();
+    while newcomer.cluster().state().unreachable().is_empty() {
+        sleep(Duration::from_millis(10)).await;
+    }
+    let stock = newcomer.state::<u32>("stock");
+    tokio::time::timeout(Duration::from_millis(500), stock.when_ready()).await.unwrap_err();
+    network.recover();
+    stock.when_ready().await;
+    assert_eq!(stock.get("tea").unwrap(), Some(3));
+}
+
+#[tokio::test(start_paused = true)]
 async fn nodes_that_go_by_their_members_files_count_by_role_as_their_cluster_did() {
     for (with_role, members) in [(0, [1, 0, 0]), (1, [0, 2, 2])] {
         let folder = tempfile::tempdir().unwrap();

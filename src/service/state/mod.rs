@@ -228,11 +228,11 @@ impl<V: RemoteMessage> State<V> {
     }
 
     /// Waits until this node has all that the others had when it joined them. Right after that, a
-    /// state may still be empty here. Returns at once if there is nobody to learn from. Cancel
-    /// safe.
+    /// state may still be empty here. Returns at once if there is no other member, and waits while
+    /// all other members are unreachable. Cancel safe.
     pub async fn when_ready(&self) {
         if let Some(states) = self.states() {
-            states.when_ready(&self.core).await;
+            states.when_complete(&self.core).await;
         }
     }
 

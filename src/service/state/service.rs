@@ -179,6 +179,24 @@ impl States {
         }
     }
 
+    /// Like [`when_ready`](Self::when_ready), but also waits while the members that this node could
+    /// learn from are unreachable.
+    pub(crate) async fn when_complete(&self, core: &Arc<Core>) {
+        let mut view = self.cluster.view();
+        loop {
+            view.mark_unchanged();
+            self.when_ready(core).await;
+            let is_complete = self.ready.load(Ordering::Acquire) == core.local().uid().get();
+            let state = self.cluster.state();
+            let is_cut_off =
+                self.members(&[]).iter().any(|node| state.unreachable().contains(node));
+            let is_stale = view.has_changed().unwrap_or(false);
+            if is_complete || !is_cut_off && !is_stale || view.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// Waits until another member has all that is here: this node leaves, and may be the only one
     /// that has some of it.
     async fn hand_over(&self, wait: Duration) {
@@ -263,7 +281,7 @@ impl States {
             match step {
                 Step::New(_) => {}
                 Step::Refused(error) => {
-                    if let Some(held_back) = core.log.admit_once(&format!("state {from}")) {
+                    if let Some(held_back) = core.log.admit_once(format!("state {from}")) {
                         tracing::warn!(node = %from, %error, held_back, "an entry of another member was refused");
                     }
                 }
