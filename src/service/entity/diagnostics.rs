@@ -61,7 +61,9 @@ impl Kind {
         let own = core.address();
         let mut all = Vec::new();
         let mut add = |code, message: String| all.push(self.problem(code, message));
-        if is_passed_over {
+        if is_passed_over && homes.file.as_ref().is_some_and(|file| file.node == *own) {
+            return vec![self.problem(Code::EntityHostMismatch, format!("{own} {REPLACED}"))];
+        } else if is_passed_over {
             add(Code::EntityHostMismatch, format!("the states in the file of {own} {UNUSED}"));
         } else if homes.database.is_some() && lacks_store {
             let why = "their states are in a database that it does not keep them in";
@@ -90,7 +92,8 @@ impl Kind {
         if let Some(OwnFile { node, .. }) = &homes.file {
             let place = format!("their states are in a file of {node}");
             if homes.host(node).is_none() {
-                add(Code::EntityStoreUnreachable, format!("{place}, which is away"));
+                let message = format!("{place}, which is down or has not opened that file");
+                add(Code::EntityStoreUnreachable, message);
             } else if lacks_store {
                 add(Code::EntityHostMismatch, format!("{own} runs none, since {place}"));
             }
@@ -197,3 +200,7 @@ impl Kind {
 pub(super) const UNUSED: &str = "are not used: the entities have begun with another store. To go \
     back to them, stop all nodes, and have only that one keep them";
 const UNASSIGNED: &str = "shards run nowhere";
+
+/// Describes a node that has restarted with another store than the file that the cluster uses.
+pub(super) const REPLACED: &str = "has restarted without the file that holds their states; restart \
+    it with that file, or stop all members to start with empty states";

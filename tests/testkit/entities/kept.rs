@@ -105,6 +105,26 @@ async fn entities_wait_while_the_node_with_their_file_is_away() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn node_that_restarts_without_its_file_is_reported() {
+    let (network, _hosts) = start(2).await;
+    let (store, nodes) = (Store::in_memory(), network.nodes());
+    settle(&[host(&nodes[0], &store)], &[64]).await;
+    assert_eq!(add(&nodes[1], 1, 1).await, 1);
+    nodes[0].shutdown(WAIT).await;
+    let restarted = network.restart(0).await.unwrap();
+    let empty = host(&restarted, &Store::in_memory());
+    sleep(6 * WAIT).await;
+    assert_eq!(empty.shards(), []);
+    let all = explained(&restarted).await;
+    assert_eq!(summary(&all), [(Code::EntityHostMismatch, "s")]);
+    assert_mentions(&all[0], restarted.address().as_str());
+
+    restarted.shutdown(WAIT).await;
+    let _host = host(&network.restart(0).await.unwrap(), &store);
+    assert_eq!(add(&nodes[1], 1, 1).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_file_has_them_after_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     for round in 1..=2 {

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{Hosting, Kind};
+use crate::diagnostic::Code;
 use crate::node::core::Core;
-use crate::service::entity::diagnostics::UNUSED;
+use crate::service::entity::diagnostics::{REPLACED, UNUSED};
 use crate::service::entity::homes::{Database, OwnFile};
 
 impl Kind {
@@ -19,11 +20,12 @@ impl Kind {
         }
         let (own, has_shards) = (hosted.offer.store, !hosting.machine.stays().is_empty());
         self.has_used_file.fetch_or(has_shards && hosted.has_file, Ordering::Relaxed);
-        let file = self.fact::<OwnFile>().map(|it| it.store);
-        match file.or_else(|| Some(self.fact::<Database>()?.0)) {
+        let file = self.fact::<OwnFile>();
+        let had_file = file.as_ref().is_some_and(|file| file.node == *core.address());
+        match file.map(|file| file.store).or_else(|| Some(self.fact::<Database>()?.0)) {
             Some(store) if store != own && (hosted.has_file || !has_shards) => {
                 hosting.machine.withdraw();
-                self.warn_of_unused_file(hosting);
+                self.warn_of_unused_file(hosting, had_file);
             }
             None if has_shards && hosted.has_file => {
                 self.announce(core, &OwnFile { store: own, node: core.address().clone() });
@@ -34,17 +36,24 @@ impl Kind {
         }
     }
 
-    /// Returns whether the file of this node has states, and another store counts.
+    /// Returns whether this node has had states in a file, and the cluster uses another store.
     pub(in crate::service::entity) fn is_file_passed_over(&self) -> bool {
         let hosting = self.hosting.lock();
         hosting.hosted.as_ref().is_some_and(|it| it.is_passed_over) && !hosting.machine.is_host()
     }
 
-    fn warn_of_unused_file(&self, hosting: &mut Hosting) {
+    /// `had_file` is true if an earlier incarnation of this node had the store that is in use.
+    fn warn_of_unused_file(&self, hosting: &mut Hosting, had_file: bool) {
         let Some(hosted) = &mut hosting.hosted else { return };
-        if self.has_used_file.load(Ordering::Relaxed) && !hosted.is_passed_over {
-            hosted.is_passed_over = true;
-            tracing::warn!(kind = %self.name, "states of entities in the file of this node {UNUSED}");
+        if hosted.is_passed_over || !(had_file || self.has_used_file.load(Ordering::Relaxed)) {
+            return;
+        }
+        hosted.is_passed_over = true;
+        let (code, kind) = (Code::EntityHostMismatch, &self.name);
+        if had_file {
+            tracing::warn!(%code, %kind, "no entities run: this node {REPLACED}");
+        } else {
+            tracing::warn!(%code, %kind, "states of entities in the file of this node {UNUSED}");
         }
     }
 
