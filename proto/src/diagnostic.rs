@@ -85,8 +85,6 @@ pub enum SubjectKind {
     Entities,
     /// A journal.
     Journal,
-    /// A store.
-    Store,
     /// A message type.
     Message,
     /// A kind that only a newer version knows.

@@ -339,10 +339,10 @@ impl NodeEvent {
         match self {
             Self::AssociationUp { peer } => write!(f, "the association with {peer} is up"),
             Self::AssociationDown { peer, why } => {
-                write!(f, "the association with {peer} is down: {why}")
+                write!(f, "the association with {peer} has ended: {why}")
             }
             Self::NewIncarnation { previous, current } => {
-                write!(f, "{current} has taken the place of {previous}")
+                write!(f, "{current} has restarted, and was {} before", previous.uid())
             }
             Self::PossiblyLost { peer, count } => {
                 write!(f, "tells and replies to {peer} that may be lost: {count}")

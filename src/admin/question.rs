@@ -59,7 +59,7 @@ pub(super) enum Question {
     Problems,
     /// The node's active problems.
     Diagnostics,
-    /// The other clusters that the node knows, including those that are about to merge with its own.
+    /// The other clusters that the node knows, including those about to merge with its own.
     OtherClusters,
     /// The node's stores and journals.
     Stores,

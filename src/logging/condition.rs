@@ -71,15 +71,16 @@ impl Condition {
     /// Logs the end of the problem, if its start was logged.
     pub(crate) fn log_end(&self) {
         if self.last_logged.is_some() {
-            let Diagnostic { code, subject, .. } = &self.diagnostic;
+            let Diagnostic { code, subject, message, .. } = &self.diagnostic;
             let subject = (!subject.name.is_empty()).then(|| display(&subject.name));
+            let reason = display(message);
             let duration = self.since.elapsed();
             if self.is_flapping && duration < MIN_REMINDER {
                 // The last line must not suggest that all is well.
                 let title = code.title();
-                tracing::warn!(%code, subject, "intermittent, and not logged for a minute: {title}");
+                tracing::warn!(%code, subject, reason, "intermittent, and not logged for a minute: {title}");
             } else {
-                tracing::info!(%code, subject, ?duration, "resolved: {}", code.title());
+                tracing::info!(%code, subject, reason, ?duration, "resolved: {}", code.title());
             }
         }
     }

@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn ever_more_causes_take_no_more_memory() {
         let limit = Throttle::new(u32::MAX);
-        assert!((0..1000).all(|cause| limit.admit_once(&cause.to_string()).is_some()));
+        assert!((0..1000).all(|cause| limit.admit_once(cause.to_string()).is_some()));
         assert_eq!(limit.state.lock().keys.len(), MAX_KEYS);
     }
 

@@ -172,7 +172,7 @@ impl Core {
         deduplicate(self.transports.values().flat_map(|next| next.diagnostics(self.address())))
     }
 
-    /// Brings the registry up to date with the certificate, and publishes the problems that are new.
+    /// Updates the registry with the problems of the certificate, and publishes the new ones.
     pub(crate) fn check_certificates(&self) {
         let own = self.address().into();
         for problem in

@@ -35,6 +35,7 @@ impl Health {
 
     /// Records the error of a write, or its success, and logs a change.
     pub(super) fn note(&self, error: Option<StoreError>) {
+        // The error names the store.
         let problem = |error| Diagnostic::new(Code::StoreWriteFailed, Subject::cluster(), error);
         let mut status = self.status.lock();
         Condition::set(&mut status.condition, error.as_ref().map(problem), &self.throttle);

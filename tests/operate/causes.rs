@@ -838,9 +838,9 @@ async fn undialable_members_share_a_line_in_explain_and_log() {
         // Else two of them could have lower addresses than the seed, which then dials nobody.
         members.push(with_seed(seed.address()).listen("tcp://localhost:0").start().await.unwrap());
     }
-    let undialable = problem(Code::MemberNotDialable).mentioning(seed.address());
+    let undialable = problem(Code::MemberNotDialable).about(seed.address());
     let addresses = members.iter().map(Node::address);
-    addresses.fold(undialable, Expected::about).wait_only(&seed).await;
+    addresses.fold(undialable, Expected::mentioning).wait_only(&seed).await;
     // One member may be logged on its own before the others fail.
     let lines = warnings(&log, Code::MemberNotDialable);
     assert!((1..=2).contains(&lines.len()), "{lines:#?}");

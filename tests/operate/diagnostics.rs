@@ -220,7 +220,8 @@ async fn lasting_problem_logs_start_and_resolution_with_its_code() {
     let [start, end] = &lines[..] else { panic!("{:#?}", log.lines()) };
     assert!(start.starts_with(&format!("WARN message={event} reason=")), "{start}");
     assert!(start.contains("/user/till") && start.contains(" detail="), "{start}");
-    assert!(end.starts_with(&format!("INFO message=resolved: {event} duration=")), "{end}");
+    assert!(end.starts_with(&format!("INFO message=resolved: {event} reason=")), "{end}");
+    assert!(end.contains(" duration="), "{end}");
 }
 
 /// The snapshot of the wording. Other tests assert on codes.

@@ -171,11 +171,12 @@ async fn entity_kinds_with_one_cause_share_a_line() {
     shop.mesh.deafen(0, 1);
     shop.mesh.deafen(1, 0);
     let admin = Admin::new(&shop.nodes[0], &shop.nodes[0].address()).unwrap();
+    // The kinds notice the partition one after the other.
     wait_for(&admin, |all| {
-        ('a'..='l')
-            .all(|kind| all.iter().any(|next| next.subject == Subject::entities(&kind.to_string())))
+        let is_named = |kind: char| {
+            all.iter().any(|next| next.subject == Subject::entities(&kind.to_string()))
+        };
+        ('a'..='l').all(is_named) && tellwire::diagnostic::group(all).len() <= 3
     })
     .await;
-    let lines = admin.problems().await.unwrap();
-    assert!(lines.len() <= 3, "{lines:#?}");
 }

@@ -212,7 +212,7 @@ async fn former_member_cannot_be_queried_or_told_to_leave() {
     until("its removal", || shop.nodes[0].cluster().members().len() == 1).await;
     let (code, why) = fails(&["-n", &first, "leave", &second]).await;
     assert!(code == 4 && why.contains("is no member"), "{code}: {why}");
-    let outside = format!("{second}: is no member, as {first} sees it");
+    let outside = format!("{second}: not a member, as {first} sees it");
     let (code, why) = fails(&["-n", &first, "ping", &second]).await;
     assert!(code == 4 && why.contains(&outside), "{code}: {why}");
     let all = ["-n", &first, "explain", &second].current().await;

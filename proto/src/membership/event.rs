@@ -153,8 +153,14 @@ impl fmt::Display for ClusterEvent {
             Self::Leaving(member) => write!(f, "{} is leaving", member.node()),
             Self::Exited(member) => write!(f, "{} hands over its duties and goes", member.node()),
             Self::Downed(member) => write!(f, "{} was declared dead", member.node()),
+            Self::Removed { member, previous: MemberStatus::Exiting } => {
+                write!(f, "{} has left the cluster", member.node())
+            }
             Self::Removed { member, previous } => {
                 write!(f, "{} was removed, and was {previous} before", member.node())
+            }
+            Self::Unreachable(member) if member.status() == MemberStatus::Exiting => {
+                write!(f, "{} is exiting, and has disconnected", member.node())
             }
             Self::Unreachable(member) => write!(f, "{} cannot be reached", member.node()),
             // Those who missed it may be Down as well, and have no say.

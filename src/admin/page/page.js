@@ -34,7 +34,8 @@ const clock = (entry) => new Date(entry.time_ms).toLocaleTimeString();
 
 function mark(member) {
   if (member.status === "Down") return "✕";
-  if (!member.is_reachable) return "!";
+  // An exiting member disconnects before it is removed.
+  if (!member.is_reachable && member.status !== "Exiting") return "!";
   return member.status === "Up" ? "✓" : "…";
 }
 
@@ -143,7 +144,7 @@ function showHealth(now) {
   at("viewpoint").textContent = `As seen by ${own}.${unknown}`;
   at("problems").replaceChildren(...now.problems.map((problem) => {
     const item = make("li");
-    item.append(make("code", problem.code), problem.text);
+    item.append(make("code", problem.code), ` ${problem.text}`);
     return item;
   }));
 }

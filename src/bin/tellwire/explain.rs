@@ -71,7 +71,7 @@ pub(crate) async fn explain(
             }
             // Members refuse the queries of a node that they no longer take for a member.
             Err(Silence::Closed(_))
-                if !is_named && !(is_known_member(&first) && is_known_member(&latest)) => {}
+                if !(is_named || is_known_member(&first) && is_known_member(&latest)) => {}
             Err(Silence::Closed(reason)) if !is_named => {
                 let why = Some(reason.message.clone());
                 answers.push(Answer { node, takes_no_questions: true, why, ..Answer::default() });
@@ -163,12 +163,12 @@ fn apart(first: &NodeReport, other: &NodeReport) -> Option<Diagnostic> {
         None
     } else if other.cluster.is_some() {
         let own = first.address();
-        let message = format!("is in another cluster than {own}: `tellwire join` makes them one");
+        let message = format!("in another cluster than {own}: `tellwire join` makes them one");
         Some(about(Code::ClusterSeparate, node, &message))
     } else if other.diagnostics.iter().any(|problem| problem.is_about(node)) {
         None
     } else {
-        let message = "is in no cluster, and looks for none: give it seeds, or `tellwire join`";
+        let message = "not in a cluster, and looking for none: give it seeds, or `tellwire join`";
         Some(about(Code::NodeNotJoined, node, message))
     }
 }

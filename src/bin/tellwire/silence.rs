@@ -78,7 +78,7 @@ pub(crate) fn is_outside(named: &str, report: &NodeReport) -> bool {
 /// forwarded to it, so the lost membership is the more useful reason.
 pub(crate) fn closed_outsider(node: &str, report: &NodeReport) -> Diagnostic {
     let message = format!(
-        "is no member, as {} sees it, so no question is passed on to it; it runs, and takes none \
+        "not a member, as {} sees it, so no question is passed on to it; it runs, and takes none \
          from here: on that machine, `tellwire --node HOST:PORT explain` says why it is out",
         report.address()
     );

@@ -42,7 +42,7 @@ pub(super) fn unresolved(core: &Core, state: &ClusterState) -> Vec<HandshakeFail
 }
 
 /// Sorts failures by relevance, because only the first few are shown: known and dialled nodes,
-/// then their hosts, then strangers. Each origin gets its first failure in before any gets a second.
+/// then their hosts, then strangers. Each origin reports one failure before any reports a second.
 pub(super) fn by_relevance(
     mut failures: Vec<HandshakeFailure>,
     known: &[&Address],

@@ -169,7 +169,7 @@ impl OneCluster {
                      {:?} ago",
                     FOR + RENEW_EVERY
                 );
-                // Until the lease has expired, its holder may be a cluster that merged into this one.
+                // Until the lease expires, its holder may be a cluster that merged into this one.
                 (now() > since + FOR)
                     .then(|| Diagnostic::new(Code::ClusterLeaseConflict, own, message))
             }

@@ -12,8 +12,9 @@ use litemap::LiteMap;
 use tokio::task::JoinSet;
 
 use crate::address::UniqueAddress;
-use crate::diagnostic::{Code, Diagnostic};
+use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::membership::Member;
+use crate::membership::explain::list;
 use crate::membership::machine::Membership;
 use crate::node::clock::now;
 use crate::node::core::Core;
@@ -22,11 +23,19 @@ use crate::transport::{LinkError, Privacy};
 /// The members that have yet to answer at their addresses.
 #[derive(Debug, Default)]
 pub(crate) struct OneWay {
-    /// Each member with the number of its failed dials.
-    doubted: LiteMap<UniqueAddress, u32>,
+    doubted: LiteMap<UniqueAddress, Failures>,
     dial: JoinSet<(UniqueAddress, Option<Result<(), LinkError>>)>,
     /// Not dialled again before.
     next: Option<Instant>,
+    /// The subject of the problem that is raised, if any.
+    reported: Option<Subject>,
+}
+
+/// The failed dials of one member.
+#[derive(Debug, Default)]
+struct Failures {
+    count: u32,
+    last: Option<LinkError>,
 }
 
 impl OneWay {
@@ -58,17 +67,12 @@ impl OneWay {
         let stays = |node: &UniqueAddress| {
             machine.gossip().member(node).is_some_and(|it| !it.status().is_ending())
         };
-        self.doubted.retain(|node, _| {
-            let is_doubted = stays(node) && !core.was_dialled(node);
-            if !is_doubted || !runs(core, node) {
-                core.diagnostics().clear(Code::MemberNotDialable, node.address());
-            }
-            is_doubted
-        });
+        self.doubted.retain(|node, _| stays(node) && !core.was_dialled(node));
+        self.report(core);
         self.next = (!self.doubted.is_empty()).then(|| now() + DIAL_EVERY);
         // Who has failed least often goes first, so that all get their turn.
         let mut nodes: Vec<_> = self.doubted.iter().collect();
-        nodes.sort_by_key(|(_, failures)| **failures);
+        nodes.sort_by_key(|(_, failures)| failures.count);
         nodes.truncate(MOST_DIALS.saturating_sub(self.dial.len()));
         for (node, _) in nodes {
             let (of, node) = (Arc::clone(core), node.clone());
@@ -86,27 +90,55 @@ impl OneWay {
             return std::future::pending().await;
         };
         if let Ok((node, Some(Err(error)))) = dialled {
-            self.note_failure(core, &node, &error);
+            self.note_failure(core, &node, error);
+        }
+        // Members whose dials fail together are reported together.
+        if self.dial.is_empty() {
+            self.report(core);
         }
     }
 
-    fn note_failure(&mut self, core: &Core, node: &UniqueAddress, error: &LinkError) {
+    fn note_failure(&mut self, core: &Core, node: &UniqueAddress, error: LinkError) {
         // That it has crashed, stands still or is cut off is for the failure detector to say.
         let is_heard = core.peers.view(node.address(), |peer| now() < peer.heard_at() + DIAL_EVERY);
         if is_heard != Some(true) || !runs(core, node) {
             return;
         }
-        let Some(failures) = self.doubted.get_mut(node) else { return };
-        *failures = failures.saturating_add(1);
-        if *failures >= FAILURES {
-            let message = format!(
-                "runs, but does not answer at this address when {} dials it, so nodes that join \
-                 later may stay out; check the advertised address and the firewalls in between",
-                core.address()
-            );
-            let problem = Diagnostic::new(Code::MemberNotDialable, node.address(), message);
-            core.diagnostics().raise(problem.with_link_error(Some(error)));
+        if let Some(failures) = self.doubted.get_mut(node) {
+            *failures = Failures { count: failures.count.saturating_add(1), last: Some(error) };
         }
+    }
+
+    fn report(&mut self, core: &Core) {
+        let problem = self.problem(core);
+        let subject = problem.as_ref().map(|problem| problem.subject.clone());
+        let previous = std::mem::replace(&mut self.reported, subject);
+        if let Some(previous) = previous.filter(|old| Some(old) != self.reported.as_ref()) {
+            core.diagnostics().clear(Code::MemberNotDialable, previous);
+        }
+        problem.into_iter().for_each(|problem| core.diagnostics().raise(problem));
+    }
+
+    /// Reports the member that cannot be dialled, or this node if it cannot dial several members.
+    fn problem(&self, core: &Core) -> Option<Diagnostic> {
+        let failing = self.doubted.iter().filter(|(node, failures)| {
+            failures.count >= FAILURES && runs(core, node) && !core.was_dialled(node)
+        });
+        let failing = Vec::from_iter(
+            failing.filter_map(|(node, failures)| Some((node.address(), failures.last.as_ref()?))),
+        );
+        let (member, error) = *failing.first()?;
+        if failing.len() == 1 {
+            let message = "runs, but does not answer at this address, so nodes that join later may \
+                           stay out; check the advertised address and the firewalls in between";
+            let problem = Diagnostic::new(Code::MemberNotDialable, member, message);
+            return Some(problem.with_link_error(Some(error)));
+        }
+        let message = "cannot dial several running members; check its outbound firewall, and the \
+                       addresses that they advertise";
+        let each = failing.iter().map(|(member, error)| format!("{member}: {}", error.reason()));
+        let problem = Diagnostic::new(Code::MemberNotDialable, core.address(), message);
+        Some(problem.caused_by(error.code()).with_detail(list(&Vec::from_iter(each))))
     }
 }
 

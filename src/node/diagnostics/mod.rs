@@ -7,4 +7,6 @@ mod handshake;
 mod registry;
 
 pub(crate) use self::handshake::{Caller, HandshakeFailure};
-pub(crate) use self::registry::{MAX_PER_ORIGIN, Registry};
+#[cfg(feature = "admin")]
+pub(crate) use self::registry::MAX_PER_ORIGIN;
+pub(crate) use self::registry::Registry;

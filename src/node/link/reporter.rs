@@ -108,7 +108,15 @@ impl Reporter<'_> {
     }
 
     pub(super) fn quarantined(&self, uid: Uid) {
-        self.event(|peer| NodeEvent::Quarantined { peer: UniqueAddress::new(peer, uid) });
+        let peer = UniqueAddress::new(self.peer.address.clone(), uid);
+        let event = NodeEvent::Quarantined { peer };
+        // Every removed member is quarantined, and its removal is logged already.
+        if self.peer.view().has_had_member {
+            tracing::debug!("{event}");
+            self.core.observers.publish_event(event);
+        } else {
+            self.core.observers.event(event);
+        }
     }
 
     /// Counts messages that may not have arrived.

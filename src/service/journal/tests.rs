@@ -164,10 +164,9 @@ async fn the_node_of_an_actor_names_it_as_the_journal_does_when_others_wait_for_
     sleep(Duration::from_secs(30)).await;
     let said = super::slow_actors(node.core());
     let who = format!("{}/user/printer", node.address());
-    let expected = format!(
-        "{who} does not get past record 1 of the journal `numbers`: its actor has had it for more than 10 s (others wait)"
-    );
-    assert_eq!(said, [expected]);
+    let [stalled] = &said[..] else { panic!("{said:?}") };
+    assert_eq!(stalled.code, crate::diagnostic::Code::JournalFollowerStalled);
+    assert!(stalled.subject.name == "numbers" && stalled.message.contains(&who), "{stalled}");
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use tracing::Level;
 
 use self::log::Log;
-use super::{WAIT, settle, start};
+use super::{WAIT, host, settle, start};
 
 #[tokio::test(start_paused = true)]
 async fn survivors_log_the_start_and_the_end_of_a_failover_once() {
@@ -38,4 +38,28 @@ async fn graceful_shutdown_of_a_host_logs_no_failover() {
     assert!(network.node(2).unwrap().shutdown(6 * WAIT).await.is_whole());
     sleep(6 * WAIT).await;
     assert!(!log.text().contains("entity shards"), "{}", log.text());
+}
+
+/// Restarts three hosts in turn, and returns what they logged at `level` or above.
+async fn log_of_rolling_restart(level: Level) -> String {
+    let (network, mut hosts) = start(3).await;
+    settle(&hosts, &[21, 21, 22]).await;
+    let log = Log::down_to(level);
+    for (node, entities) in hosts.iter_mut().enumerate() {
+        assert!(network.node(node).unwrap().shutdown(6 * WAIT).await.is_whole());
+        *entities = host(&network.restart(node).await.unwrap());
+        network.members().all_up(3).await;
+        sleep(6 * WAIT).await;
+    }
+    settle(&hosts, &[21, 21, 22]).await;
+    log.text()
+}
+
+#[tokio::test(start_paused = true)]
+async fn rolling_restart_logs_nothing_that_reads_like_a_failure() {
+    assert_eq!(log_of_rolling_restart(Level::WARN).await, "");
+    let text = log_of_rolling_restart(Level::INFO).await;
+    assert!(text.contains("has left the cluster"), "{text}");
+    let alarming = ["code=", "unreachable", "dead", "fail", "lost", "quarantin"];
+    assert!(!alarming.iter().any(|word| text.contains(word)), "{text}");
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::unreachable::HAS_LEFT;
 use super::{
     Explanation, Island, IslandOutlook, LostDataCentre, MOST_LISTED, Missing, SilentSeed,
     WaitReason, Waiting, list,
@@ -192,11 +193,25 @@ impl Explanation {
         let subject = Subject::new(SubjectKind::DataCentre, &lost.name);
         let message = "unreachable; its members stay until they answer or are downed by hand";
         let observers = list(&Vec::from_iter(lost.observers.iter().map(UniqueAddress::address)));
-        let errors = lost.addresses.iter().filter_map(|member| self.link_errors.get(member));
-        Diagnostic::new(Code::DataCentreUnreachable, subject, message)
-            .with_detail(format_args!("according to {observers}"))
-            .with_detail(format_args!("members: {}", list(&lost.addresses)))
-            .with_link_error(errors.rev().max_by_key(|error| error.kind().is_authentication()))
+        let mut reasons: Vec<(Option<String>, Vec<&Address>)> = Vec::new();
+        for member in &lost.addresses {
+            let left = self.has_left(member).then(|| HAS_LEFT.to_owned());
+            let reason = left.or_else(|| self.link_errors.get(member).map(LinkError::reason));
+            match reasons.iter_mut().find(|(known, _)| *known == reason) {
+                Some((_, members)) => members.push(member),
+                None => reasons.push((reason, vec![member])),
+            }
+        }
+        let causes = lost.addresses.iter().filter_map(|member| self.link_errors.get(member));
+        let cause = causes.map(LinkError::code).rev().max_by_key(|code| code.is_authentication());
+        let diagnostic = Diagnostic::new(Code::DataCentreUnreachable, subject, message)
+            .caused_by(cause)
+            .with_detail(format_args!("according to {observers}"));
+        let details = reasons.iter().take(MOST_LISTED).map(|(reason, members)| match reason {
+            Some(reason) => format!("{}: {reason}", list(members)),
+            None => list(members),
+        });
+        details.fold(diagnostic, Diagnostic::with_detail)
     }
 
     /// Reports a joining member, unless it waits for something that is reported itself.

@@ -43,6 +43,8 @@ impl Explanation {
             });
             let missed = addresses(missed.map(|other| &other.subject));
             if !missed.is_empty() {
+                // A running member must not share a line with members that have crashed.
+                diagnostic.message.insert_str(0, "running, but ");
                 diagnostic = diagnostic.with_detail(format_args!("nor does it reach {missed}"));
             }
             all.push(diagnostic);
@@ -60,7 +62,7 @@ impl Explanation {
         let diagnostic = Diagnostic::new(code, node, format_args!("{status}: {outcome}"))
             .with_detail(format_args!("according to {}", addresses(observers)));
         if self.has_left(node) {
-            return diagnostic.with_detail("it says that it has left");
+            return diagnostic.with_detail(HAS_LEFT);
         }
         diagnostic.with_link_error(self.link_errors.get(node))
     }
@@ -119,3 +121,6 @@ impl Explanation {
 fn addresses<'a>(nodes: impl IntoIterator<Item = &'a UniqueAddress>) -> String {
     list(&Vec::from_iter(nodes.into_iter().map(UniqueAddress::address)))
 }
+
+/// The reason for a member that is unreachable and has announced that it has left.
+pub(super) const HAS_LEFT: &str = "it says that it has left";

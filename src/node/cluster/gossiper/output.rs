@@ -136,8 +136,9 @@ impl Gossiper {
             }
         }
         let ClusterEvent::Stopped(cause) = event else { return };
-        // The name of the variant: programs match on it.
-        self.core.observers.event(NodeEvent::MembershipEnded { why: format!("{cause:?}") });
+        // Programs match on the name of the variant. The cluster event is logged already.
+        let why = format!("{cause:?}");
+        self.core.observers.publish_event(NodeEvent::MembershipEnded { why });
         if self.renewal().is_some() {
             // What the peers have received would count as lost once the links are closed.
             self.core.peers.remote().iter().for_each(|peer| peer.settle_soon());

@@ -24,7 +24,7 @@ async fn what_waits_has_a_bound_for_each_entity_and_one_for_all() {
     let bounds = Bounds { messages: 3, bytes: 100, all_bytes: 150 };
     let running = Running::new(
         (node.core(), pulse, Arc::default()),
-        (place.0, place.1, Arc::default()),
+        (place.0, place.1),
         (recipe, None, 16),
         (bounds, Idle::default()),
     );

@@ -123,7 +123,7 @@ fn words(refusal: &Refusal) -> Option<(&str, &str)> {
 /// `key`, the caller and the reason.
 fn log_refusal(core: &Core, key: &str, journal: &str, asker: &ReplyTo, (what, why): (&str, &str)) {
     let (journal, by) = (String::from_iter(journal.chars().take(MAX_NAME)), asker.who());
-    if let Some(held_back) = core.log.admit_once(&format!("sync {key} {by} {why}")) {
+    if let Some(held_back) = core.log.admit_once(format!("sync {key} {by} {why}")) {
         tracing::warn!(journal, by, why, held_back, "{what}");
     }
 }

@@ -68,7 +68,9 @@ impl Task {
     fn note_failure(&mut self, error: String) {
         let singleton = &self.plan.name;
         let code = Code::SingletonStartFailed;
-        tracing::warn!(%code, singleton, error, "it does not start here; tried again in a second");
+        if let Some(held_back) = self.core.log.admit_once((code, singleton, &error)) {
+            tracing::warn!(%code, singleton, error, held_back, "{}; retrying", code.title());
+        }
         self.fail(code, &error);
     }
 
