@@ -21,6 +21,14 @@ fn links_and_anchors_resolve() {
 }
 
 #[test]
+fn troubleshooting_page_lists_every_code() {
+    let page = read(&root().join("docs/operations/troubleshooting.md"));
+    let codes = tellwire::diagnostic::Code::ALL.iter();
+    let missing = Vec::from_iter(codes.filter(|code| !page.contains(&format!("`{code}`"))));
+    assert!(missing.is_empty(), "{missing:?}");
+}
+
+#[test]
 fn every_page_is_in_the_summary() {
     let summary = Page::read(&root().join("docs/SUMMARY.md"));
     let listed: BTreeSet<_> = summary.links.iter().map(|link| format!("docs/{link}")).collect();
