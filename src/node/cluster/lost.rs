@@ -1,4 +1,5 @@
-//! Members that have just gone, and may not know it yet: [`Lost`].
+//! Recently removed members: [`Lost`] tracks the members that may not yet know of their own downing
+//! or removal.
 
 use std::time::{Duration, Instant};
 
@@ -7,18 +8,22 @@ use crate::membership::state::ClusterState;
 use crate::node::clock::now;
 use crate::node::core::Core;
 
-/// Who may still run what others are to take over, each with the time when it went, in that order.
+/// The members that may still be running work that other members are to take over. Each entry has
+/// the time of the member's departure, and the oldest entry comes first.
 #[derive(Debug, Default)]
 pub(crate) struct Lost(Vec<(Instant, UniqueAddress)>);
 
 impl Lost {
-    /// Notes that a member has gone.
+    /// Records that a member has just been downed or removed.
     pub(crate) fn note(&mut self, node: &UniqueAddress) {
         self.0.push((now(), node.clone()));
     }
 
-    /// Returns the last one within `margin`, the time to find that out. One in whose place there is
-    /// another incarnation has ended: else a node that crashes again and again would hold all up.
+    /// Returns the latest member that was lost within `margin`, the time that a member needs to
+    /// notice the loss of its membership.
+    ///
+    /// Skips a member if another incarnation is running at the same address, because the old
+    /// process must then have ended. Otherwise, a node in a crash loop would delay every failover.
     pub(crate) fn last(
         &mut self,
         core: &Core,

@@ -1,16 +1,20 @@
-//! The file in which a node remembers who was a member with it: [`MembersFile`].
+//! Members file: a persistent list of the members of a node's last cluster. See [`MembersFile`].
 //!
-//! A node that starts with one is on its way back, like a node whose membership has ended: it takes
-//! no silence for a proof that there is no cluster. The file is text, one address a line:
+//! A node that starts with a members file behaves like a node that rejoins after its membership has
+//! ended: the node does not treat silence as proof that no cluster exists. The file is plain text,
+//! with one address per line:
 //!
 //! ```text
 //! # tellwire members 1 of 6b24a149b9cb09f7
 //! tcp://Shop@10.0.0.7:2551
 //! ```
-//! A node that is let into another cluster than that of its file remembers that one at once, with
-//! `# entering` and its own address in a line: it does not count there before it is up.
-//! Where there are several data centres, a line `# in north: ADDRESS` follows for each member,
-//! and `# as db: ADDRESS` for each role that one has.
+//!
+//! A node that is admitted to a cluster other than the cluster in its file records the new cluster
+//! immediately. The node adds a line with `# entering` and its own address, because the node does
+//! not count in the new cluster until it is `Up`.
+//!
+//! If there are several data centres, a line `# in north: ADDRESS` follows for each member. A line
+//! `# as db: ADDRESS` records each role of a member.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Seek, Write};
@@ -35,22 +39,25 @@ use crate::node::cluster::seeds_file::{LONGEST, SeedsFile};
 use crate::node::core::Core;
 use crate::node::observers::log_trouble;
 
-/// What a node remembers of its last cluster.
+/// The contents of a members file: the node's record of its last cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Remembered {
     pub(crate) cluster: ClusterId,
-    /// The oldest members, in their order; enough to find the others.
+    /// The oldest members, ordered by age. They are enough to find the other members.
     pub(crate) members: Vec<Address>,
-    /// The data centre of each of them; empty if all are in one.
+    /// The data centre of each entry in `members`. Empty if all members are in the same data
+    /// centre.
     centres: Vec<String>,
-    /// Each role with who has it: the strategy may count by them.
+    /// Pairs of a role and a member with that role. The downing strategy may count members by role.
     pub(crate) roles: Vec<(String, Address)>,
-    /// Whether this node was let in, and is not among them since it was not up yet.
+    /// Whether this node was admitted but was not yet `Up`, and is therefore missing from
+    /// `members`.
     pub(crate) is_entering: bool,
 }
 
 impl Remembered {
-    /// Returns the members of each data centre, if there are several.
+    /// Returns the members grouped by data centre, or an empty list if there is only one data
+    /// centre.
     pub(crate) fn by_centre(&self) -> Vec<Vec<Address>> {
         let mut all = vec![Vec::new(); self.centres.len()];
         for (member, centre) in self.members.iter().zip(&self.centres) {
@@ -61,8 +68,11 @@ impl Remembered {
         all
     }
 
-    /// Returns whether it is worth more than what is written. A node that enters has nothing better
-    /// than that, unless it meets members that it would not count against its own side.
+    /// Returns whether this record should replace `written`, the current contents of the file.
+    ///
+    /// A node that is not yet `Up` keeps its old record, unless that record was also written before
+    /// the node was `Up`, or the new record has additional members. With the old record, the node
+    /// would not count those members against its own side of a partition.
     fn replaces(&self, written: Option<&Self>) -> bool {
         let is_outdated = |old: &Self| {
             let has_news = self.members.iter().any(|member| !old.members.contains(member));
@@ -72,7 +82,7 @@ impl Remembered {
     }
 }
 
-/// A file with the members that a node was with last.
+/// The file that lists the members of a node's last cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct MembersFile {
     pub(crate) path: PathBuf,
@@ -80,8 +90,10 @@ pub(crate) struct MembersFile {
 }
 
 impl MembersFile {
-    /// Reads the file. One that is no file of members is reported and left alone: it may be
-    /// somebody's own, and a node can start without.
+    /// Reads the file at startup.
+    ///
+    /// A file that is not a valid members file is logged and left untouched, because the file may
+    /// belong to the user, and the node can start without it.
     pub(crate) fn open(&self) -> Option<Remembered> {
         match self.read() {
             Ok(remembered) => remembered,
@@ -92,7 +104,7 @@ impl MembersFile {
         }
     }
 
-    /// Reads the file; none if there is none, or nothing in it, as at the first start.
+    /// Reads the file. Returns `None` if the file is missing or empty, as on the first start.
     fn read(&self) -> Result<Option<Remembered>, SeedError> {
         if !self.path.exists() {
             return Ok(None);
@@ -123,12 +135,13 @@ impl MembersFile {
         Ok(Some(Remembered { cluster: ClusterId::new(id), members, centres, roles, is_entering }))
     }
 
-    /// Returns the line that says that this node is not up yet: a comment to earlier versions.
+    /// Returns the line that marks this node as not yet `Up`. Earlier versions read the line as a
+    /// comment.
     fn entering(&self) -> String {
         format!("# entering {}", self.rules.own)
     }
 
-    /// Writes the file where the path leads, through links that stay.
+    /// Writes the file. Symbolic links are followed and left in place.
     fn write(&self, remembered: &Remembered) -> io::Result<()> {
         let mut text = format!("{HEAD}{}\n", remembered.cluster);
         remembered.members.iter().for_each(|member| text += &format!("{member}\n"));
@@ -143,7 +156,8 @@ impl MembersFile {
             text += &format!("{AS}{role}: {member}\n");
         }
         if text.len() as u64 >= LONGEST {
-            // No version would read it, and a part of them would be wrong.
+            // No version reads a file of this size. Drop all roles, because a partial list would be
+            // wrong.
             text.truncate(without_roles);
         }
         let mut path = self.path.clone();
@@ -151,16 +165,16 @@ impl MembersFile {
             let Ok(to) = fs::read_link(&path) else { break };
             path = path.parent().unwrap_or(Path::new("")).join(to);
         }
-        // One that is mounted alone can be written, but not replaced.
+        // A bind-mounted file can be overwritten, but not replaced by a rename.
         replace(&path, &text).or_else(|error| overwrite(&path, &text).map_err(|_| error))
     }
 }
 
-/// Replaces a file as a whole, so that a crash leaves the old or the new one. The new one has the
-/// owner, the group and the mode of the old one.
+/// Replaces a file atomically, so that a crash leaves either the old or the new contents. The new
+/// file inherits the owner, group and mode of the old file.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let beside = beside(path);
-    // What a crash has left there may have any mode.
+    // A temporary file left by a crash may have any mode, so do not reuse it.
     fs::remove_file(&beside).or_else(|error| match error.kind() {
         ErrorKind::NotFound => Ok(()),
         _ => Err(error),
@@ -182,13 +196,15 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
         ));
     }
     written.inspect_err(|_| {
-        // Half of one would only take room.
+        // Remove the incomplete temporary file, which would only waste space.
         drop(fs::remove_file(&beside));
     })
 }
 
-/// Writes a file that is there in its place, at once and with all that it had, so that a crash
-/// leaves no half of a line; or leaves it as it is.
+/// Overwrites an existing file in place, and restores the old contents if the write fails.
+///
+/// A single write covers the whole length of the old contents, so that a crash leaves no partial
+/// line.
 fn overwrite(path: &Path, text: &str) -> io::Result<()> {
     let before = fs::read(path)?;
     let mut file = File::options().write(true).open(path)?;
@@ -201,12 +217,12 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
             (file.rewind().and_then(|()| file.write_all(&before)).and(Err(error)), before.len())
         }
     };
-    // This also gives back the blocks that are new. One whose first write has failed would have
-    // zeros after a crash, whatever came there.
+    // Truncating also frees newly allocated blocks. A block whose first write has failed would
+    // contain zeros after a crash, regardless of later writes.
     file.set_len(length as u64).and(written)
 }
 
-/// Keeps the file up to date until the node ends.
+/// Keeps the members file up to date until the node stops.
 pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
     let mut view = cluster.view();
     let mut has_failed = false;
@@ -215,15 +231,16 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
     let read = file.read();
     let (mut is_foreign, mut written, mut was_going) = (read.is_err(), read.ok().flatten(), false);
     loop {
-        // What could not be written is tried again, also if nobody comes or goes.
+        // Retry a failed write even if the membership does not change.
         let pause = if has_failed { AGAIN_AFTER } else { Duration::MAX };
         if let Ok(Err(_)) = timeout(pause, view.changed()).await {
             return;
         }
         let present = {
             let view = view.borrow_and_update();
-            // Those that go with it are still members then, and those that were declared dead are
-            // removed: its leader has done that in the same step.
+            // Record only the first view in which this node is exiting. In that view, the nodes
+            // that leave together with this node are still members. Downed members are already
+            // removed, because the leader removes them in the same step.
             let is_late = was_going && is_going(&view);
             was_going = is_going(&view);
             remember(&view).filter(|_| !is_late)
@@ -242,7 +259,7 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
         };
         let mut writing = JoinSet::new();
         writing.spawn_blocking_on(write, &core.tasks.runtime);
-        // There is one.
+        // The set contains exactly one task, so `join_next` never returns `None`.
         let Some(done) = writing.join_next().await else { return };
         let result = done.unwrap_or_else(|error| Err(io::Error::other(error)));
         has_failed = result.is_err();
@@ -261,15 +278,17 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
     }
 }
 
-/// Returns whether all members know that this node leaves.
+/// Returns whether all members know that this node is leaving.
 fn is_going(view: &ClusterView) -> bool {
     matches!(view.phase, Phase::Exiting | Phase::Stopped(StopCause::Left))
 }
 
-/// Returns who is worth remembering; none unless this node is a member, or goes as a full one.
+/// Returns the record to write to the file, or `None` unless this node is a member or is leaving as
+/// a full member.
 ///
-/// A member counts until it is removed. Before that others may not know that it goes, and the
-/// majorities of their files and of a shorter one need have nobody in common.
+/// A member stays in the record until it is removed. Before the removal, other nodes may not know
+/// of the departure, and a majority of their lists need not overlap with a majority of a shorter
+/// list.
 fn remember(view: &ClusterView) -> Option<Remembered> {
     let cluster = view.state.cluster().filter(|_| view.phase == Phase::Member || is_going(view))?;
     let was_up = |member: &&Member| member.up_number().is_some();
@@ -294,7 +313,8 @@ fn remember(view: &ClusterView) -> Option<Remembered> {
     (!members.is_empty()).then_some(Remembered { cluster, members, centres, roles, is_entering })
 }
 
-/// Returns the place of the youngest member without which its data centre is still remembered.
+/// Returns the index of the youngest member whose data centre has at least `OF_EACH_CENTRE` older
+/// members in the list, or the last index if there is no such member.
 fn least_needed(oldest: &[&Member]) -> usize {
     let centre = |place: usize| oldest[place].profile().data_centre();
     let older = |place: usize| (0..place).filter(|it| centre(*it) == centre(place)).count();
@@ -311,17 +331,19 @@ fn beside(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// How the first line begins: the version of the format, then the cluster's id.
+/// The prefix of the first line, which includes the format version. The cluster id follows.
 const HEAD: &str = "# tellwire members 1 of ";
-/// How a line begins that names the data centre of a member: a comment to earlier versions.
+/// The prefix of a line that names a member's data centre. Earlier versions read the line as a
+/// comment.
 const IN: &str = "# in ";
-/// The same for a role.
+/// The prefix of a line that names a member's role. Earlier versions read the line as a comment.
 const AS: &str = "# as ";
-/// Members of a data centre that are remembered before further older ones of others.
+/// The number of members per data centre that are recorded in preference to additional, older
+/// members of other data centres.
 const OF_EACH_CENTRE: usize = 5;
-/// The pause after a write that has failed.
+/// The delay before a failed write is retried.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// Links that may follow each other, as for the system.
+/// The maximum length of a chain of symbolic links, matching the limit of the operating system.
 const MOST_LINKS: u32 = 40;
 
 #[cfg(test)]
@@ -369,7 +391,7 @@ mod tests {
             roles: Vec::new(),
             is_entering: false,
         };
-        // What a crash has left of one that anybody could read.
+        // Simulate a world-readable temporary file left by a crash.
         std::fs::write(beside(&file.path), "half").unwrap();
         file.write(&remembered).unwrap();
         assert_eq!(mode(), 0o600);
@@ -395,7 +417,7 @@ mod tests {
         };
         file.write(&remembered).unwrap();
         let owners = || fs::metadata(&file.path).map(|it| (it.uid(), it.gid())).unwrap();
-        // Only root may give a file away.
+        // Only root may change a file's owner, so ignore a failure.
         drop(chown(&file.path, Some(65_534), Some(65_534)));
         let before = owners();
         file.write(&remembered).unwrap();
@@ -434,7 +456,7 @@ mod tests {
     #[test]
     fn a_file_that_cannot_be_replaced_is_written_in_its_place() {
         let file = file("place");
-        // As if it were mounted alone.
+        // Block the temporary file, so that the file cannot be replaced, as with a bind mount.
         let beside = beside(&file.path);
         fs::create_dir(&beside).unwrap();
         let members = |texts: &[&str]| Remembered {

@@ -1,8 +1,9 @@
-//! Shows the cluster that a node is in, and lets the node join, leave, and down members.
+//! Cluster membership API: inspect the cluster, join, leave, and down members.
 //!
-//! [`Node::cluster`](crate::Node::cluster) gives the handle. The membership itself is a machine in
-//! [`membership`](crate::membership), kept by one task of the node; the handle reads what that task
-//! last published and sends it commands, so no call here waits for the network unless it says so.
+//! [`Node::cluster`](crate::Node::cluster) returns the handle. The membership protocol is a state
+//! machine in [`membership`](crate::membership), driven by one task per node. The handle reads the
+//! state that the task last published, and sends commands to the task. A method waits for the
+//! network only if its documentation says so.
 //!
 //! ```standalone_crate
 //! use tellwire::Node;
@@ -118,19 +119,20 @@ struct HandleShared {
     rules: SeedRules,
     commands: mpsc::Sender<ClusterCommand>,
     view: watch::Receiver<ClusterView>,
-    /// Counts the changes of who is a member.
+    /// A counter that is incremented whenever the set of members changes.
     generation: Arc<AtomicU64>,
     events: broadcast::WeakSender<NumberedEvent>,
     inbox: Arc<GossipInbox>,
-    /// The seeds that this node was last told to join through.
+    /// The seeds that this node was last given to join through.
     given: watch::Sender<SeedList>,
-    /// Names the source of seeds if its last answer was empty.
+    /// The description of the seed source, if its last lookup returned no seeds.
     empty_source: watch::Sender<Option<String>>,
-    /// What this node says of itself.
+    /// The profile that this node advertises.
     profile: Arc<Profile>,
-    /// The expected time from a crash to the accusation.
+    /// The expected time from a member's crash until the member is marked unreachable.
     detection_time: Duration,
-    /// The time from the accusation to the decision, in the smallest cluster.
+    /// The time from marking a member unreachable until the downing decision, in the smallest
+    /// cluster.
     stable_after: Duration,
     /// The services that compute diagnostics from their state.
     sources: RwLock<Vec<DiagnosticSource>>,
@@ -138,16 +140,17 @@ struct HandleShared {
 
 type DiagnosticSource = Box<dyn Fn() -> Vec<Diagnostic> + Send + Sync>;
 
-/// Asks the task that keeps the membership for something.
+/// A command for the membership task.
 #[derive(Debug)]
 pub(crate) enum ClusterCommand {
     Join {
         seeds: Vec<Address>,
-        /// Whether a node without seeds takes these as an order, not as those that it begins with.
+        /// Whether a node without seeds treats `seeds` as a one-time manual join, instead of
+        /// adopting them as its original seeds.
         is_for_once: bool,
         done: oneshot::Sender<Result<(), machine::JoinError>>,
     },
-    /// Tells what the seeds have turned out to be.
+    /// Reports the resolved seeds.
     Seeds(FoundSeeds),
     Leave {
         duties: Duties,
@@ -162,10 +165,10 @@ pub(crate) enum ClusterCommand {
     },
 }
 
-/// An event and its place in the order.
+/// A cluster event with its sequence number.
 pub(crate) type NumberedEvent = (u64, ClusterEvent);
 
-/// What the task holds of the handle.
+/// The membership task's ends of the channels and state that the task shares with the handle.
 #[derive(Debug)]
 pub(crate) struct HandleEnds {
     pub(crate) commands: mpsc::Receiver<ClusterCommand>,
@@ -176,65 +179,70 @@ pub(crate) struct HandleEnds {
     pub(crate) given: watch::Sender<SeedList>,
 }
 
-/// Says that the task which keeps the membership is gone, with its node; nothing was changed.
+/// The error returned when the node has no membership task. Nothing was changed.
+///
+/// The node has stopped, is a client, or has a custom gossip sink in place of its membership.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the node has stopped, is a client, or has a gossip sink in place of its membership")]
 pub struct NoMembership;
 
 debug_in_words!(NoMembership);
 
-/// Why a node does not join. Nothing was sent.
+/// The error returned by `Cluster::join`. Nothing was sent.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// A seed is none; the caller's fault.
+    /// The caller passed an invalid seed.
     #[error(transparent)]
     Seed(#[from] SeedError),
-    /// The node is not in the state to join.
+    /// The membership rejected the request, for example because the node is already a member.
     #[error(transparent)]
     Refused(#[from] machine::JoinError),
-    /// There is no membership to join with.
+    /// The node has no membership task.
     #[error(transparent)]
     NoMembership(#[from] NoMembership),
 }
 
-/// Why a node does not leave, or a member is not downed. Nothing was changed.
+/// The error returned when a request to leave the cluster or to down a member is refused. Nothing
+/// was changed.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeRefused {
-    /// There is no such member, or this node is none.
+    /// The target is not a member, or this node is not a member.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// There is no membership to change.
+    /// The node has no membership task.
     #[error(transparent)]
     NoMembership(#[from] NoMembership),
 }
 
-/// Why a node has not come Up.
+/// The error returned when a node fails to become `Up`.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UpError {
-    /// The cluster does not want the node as it is; joining again needs another configuration, or
-    /// other seeds.
+    /// The cluster refused the node. To join, the node needs a different configuration or different
+    /// seeds.
     #[error("{by} does not let the node in: {why}")]
     Refused {
-        /// The member that was asked.
+        /// The member that refused the node.
         by: UniqueAddress,
-        /// What is in the way.
+        /// The reason for the refusal.
         why: JoinRefusal,
     },
-    /// None of the seeds will ever let the node in: they are nodes of another system, or of another
-    /// version, or have addresses for which this node has no transport, or may only be dialled with
-    /// [`allow_plaintext`](crate::node::NodeBuilder::allow_plaintext). The node goes on asking, in
-    /// case others take their place.
+    /// All seeds are incompatible with the node, and will never admit it.
+    ///
+    /// Each seed belongs to another system, speaks another protocol version, has an address for
+    /// which this node has no transport, or may be dialled only with
+    /// [`allow_plaintext`](crate::node::NodeBuilder::allow_plaintext). The node keeps contacting
+    /// the seeds, in case other nodes take over their addresses.
     #[error("no seed will let this node in; {seed}: {}", OneLine(.why))]
     Misfit {
-        /// One of the seeds.
+        /// One of the incompatible seeds.
         seed: Address,
-        /// What it has answered.
+        /// The reason why the seed is incompatible.
         why: String,
     },
-    /// The membership ended before the node came Up; only a new node can join again.
+    /// The membership ended before the node became `Up`. Only a new node can join again.
     #[error("the membership has ended: {0}")]
     Ended(StopCause),
     /// The node has stopped.
@@ -245,7 +253,7 @@ pub enum UpError {
 debug_in_words!(JoinError, ChangeRefused, UpError);
 
 impl Cluster {
-    /// Makes a handle, and the ends of it for the task.
+    /// Creates a handle, together with the channel ends for the membership task.
     pub(crate) fn new(
         machine: &Membership,
         profile: Profile,
@@ -286,7 +294,8 @@ impl Cluster {
         (Self { shared: Arc::new(shared) }, ends)
     }
 
-    /// Returns what the task needs that finds out who the seeds are.
+    /// Returns the parts that the seed discovery task needs, and records `given` as the original
+    /// seeds.
     pub(crate) fn seeker(
         &self,
         given: Vec<Address>,
@@ -309,30 +318,32 @@ impl Cluster {
         }
     }
 
-    /// Returns the sink for what other nodes gossip.
+    /// Returns the sink for gossip from other nodes.
     pub(crate) fn sink(&self) -> Arc<dyn GossipSink> {
         Arc::clone(&self.shared) as Arc<dyn GossipSink>
     }
 
-    /// Returns what this node says of itself, in a cluster or not.
+    /// Returns the profile that this node advertises, whether or not the node is in a cluster.
     pub(crate) fn profile(&self) -> &Arc<Profile> {
         &self.shared.profile
     }
 
-    /// Returns the expected time from a crash to the accusation.
+    /// Returns the expected time from a member's crash until the member is marked unreachable.
     pub(crate) fn detection_time(&self) -> Duration {
         self.shared.detection_time
     }
 
-    /// Returns how long this node may be silent before the other members may declare it dead; none
-    /// if it is alone.
+    /// Returns how long this node can be silent before the other members may down it, or `None` if
+    /// there are no other members.
     pub(crate) fn time_to_be_downed(&self) -> Option<Duration> {
         let is_alone = self.state().members().len() <= 1;
         (!is_alone).then(|| self.detection_time() + self.shared.stable_after)
     }
 
-    /// Returns for how long the others have not answered, if that is enough for them to declare
-    /// this node dead, and it has stood still meanwhile: then it finds that out late.
+    /// Returns how long the other members have not answered, if the silence spans a process pause
+    /// and is long enough for them to have downed this node.
+    ///
+    /// After a process pause, this node's own failure detector notices such a silence late.
     pub(crate) fn missed_too_long(&self) -> Option<Duration> {
         let missed = now().saturating_duration_since(self.shared.view.borrow().missed_since?);
         (missed > self.time_to_be_downed()?).then_some(missed)
@@ -346,62 +357,79 @@ impl Cluster {
         self.shared.sources.write().push(Box::new(source));
     }
 
-    /// Returns what the task last published, for other tasks of the node.
+    /// Returns a receiver of the views that the membership task publishes, for the node's other
+    /// tasks.
     pub(crate) fn view(&self) -> watch::Receiver<ClusterView> {
         self.shared.view.clone()
     }
 
-    /// Returns the members that this node knows, in the order of their addresses; none before it
-    /// has joined. Once its [`phase`](Self::phase) is `Stopped`, they are those that it knew last.
+    /// Returns the members known to this node, ordered by address.
+    ///
+    /// The list is empty until the node has joined. Once the node's [`phase`](Self::phase) is
+    /// `Stopped`, the list contains the last known members.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
         self.state().members().to_vec()
     }
 
-    /// Returns this node as a member, once it has joined.
+    /// Returns this node's own member entry, or `None` if the node has not joined.
     #[must_use]
     pub fn self_member(&self) -> Option<Member> {
         self.state().self_member().cloned()
     }
 
-    /// Returns the leader as this node sees it: of those it can reach, the first in the order of
-    /// addresses.
+    /// Returns the leader as seen by this node.
+    ///
+    /// The leader is the reachable `Up` or `Leaving` member with the lowest address, or a joining
+    /// member if there is no such member.
     #[must_use]
     pub fn leader(&self) -> Option<UniqueAddress> {
         self.state().leader().cloned()
     }
 
-    /// Gives everything that this node knows of the cluster, as of one moment.
+    /// Returns a consistent snapshot of the cluster state as known to this node.
     #[must_use]
     pub fn state(&self) -> ClusterState {
         self.shared.view.borrow().state.clone()
     }
 
-    /// Tells how far this node is in its own life as a member.
+    /// Returns the current phase of this node's membership lifecycle.
     #[must_use]
     pub fn phase(&self) -> Phase {
         self.shared.view.borrow().phase
     }
 
-    /// Joins through these seeds: addresses, or endpoints of this node's own system, in the order
-    /// that all nodes list them, written as for
-    /// [`NodeBuilder::seeds`](crate::node::NodeBuilder::seeds). If the first one is this node
-    /// itself and none of the others is in a cluster, it forms one.
+    /// Starts joining a cluster through the given seeds.
     ///
-    /// A node that is joining already, or is a member, asks these seeds besides those that it began
-    /// with, in place of those of an earlier call. If it is the first of them itself and still
-    /// joining, it waits for no other first seed and no former members: it forms a cluster unless a
-    /// member would let it in within `join.seed_timeout`, or one of these seeds refuses it. Then it
-    /// waits as before, and forms none later because of this call. However it was told, it joins
-    /// only where it reaches all members that the cluster names; [`explain`](Self::explain) says
-    /// whom it misses. A member forgets these seeds if one is in a cluster that is kept apart from
-    /// its own.
+    /// Each seed is an address, or an endpoint of this node's own system, written as for
+    /// [`NodeBuilder::seeds`](crate::node::NodeBuilder::seeds). All nodes should list the seeds in
+    /// the same order. If the first seed is this node and none of the other seeds is in a cluster,
+    /// this node forms a new cluster.
     ///
-    /// Returns when the node has begun to ask; [`when_up`](Self::when_up) waits for the rest.
-    /// Cancel safe: dropped half way, the node joins or does not.
+    /// The method returns as soon as the node has started to contact the seeds. Use
+    /// [`when_up`](Self::when_up) to wait until the node is a full member.
+    ///
+    /// A node that is already joining or is a member contacts these seeds in addition to its
+    /// original seeds, and in place of the seeds of an earlier call. A member forgets these seeds
+    /// if one of them belongs to a cluster that is kept apart from the member's own.
+    ///
+    /// If a node that is still joining is itself the first of these seeds, the node stops waiting
+    /// for another first seed or for former members. The node forms a cluster, unless a member
+    /// offers admission within `join.seed_timeout` or one of these seeds refuses the node. In those
+    /// two cases, the node waits as before, and this call does not make it form a cluster later.
+    ///
+    /// In all cases, the node joins a cluster only if it can reach all members that the cluster
+    /// names. [`explain`](Self::explain) lists the members that cannot be reached.
     ///
     /// # Errors
-    /// [`JoinError`]; nothing was sent.
+    ///
+    /// Returns [`JoinError`] if a seed is invalid, if the node's current phase does not allow the
+    /// request, or if the node has no membership task. Nothing was sent.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the request takes effect either fully
+    /// or not at all.
     pub async fn join<S: ToString>(
         &self,
         seeds: impl IntoIterator<Item = S>,
@@ -409,8 +437,11 @@ impl Cluster {
         self.join_through(self.shared.rules.read(seeds)?, false).await
     }
 
-    /// Joins as an operator says. A program names the seeds of a node that has none; an order to
-    /// form a cluster is for the moment, and makes no first seed of it.
+    /// Joins on an operator's command.
+    ///
+    /// A call to `join` from the program sets the original seeds of a node that has none. In
+    /// contrast, an operator's command to form a cluster applies only once, and does not make the
+    /// node a first seed.
     #[cfg(feature = "admin")]
     pub(crate) async fn join_by_order(&self, seeds: &[String]) -> Result<(), JoinError> {
         let seeds = self.read_seeds(seeds)?;
@@ -429,88 +460,132 @@ impl Cluster {
         Ok(())
     }
 
-    /// Leaves the cluster in order, and waits until it has let this node go; nothing is downed for
-    /// it.
+    /// Leaves the cluster gracefully, and waits until the cluster has released this node. No member
+    /// is downed as a result.
     ///
-    /// Returns how the membership has ended: it may have been declared dead before it was let go.
-    /// The node stays out all the same. It goes on, but cannot join again, and after some seconds
-    /// the members talk to it no more: both take a new one. Waits as long as the members do not
-    /// agree, so give it a time-out, or let [`Node::shutdown`](crate::Node::shutdown) do it. Cancel
-    /// safe: a leaving that has begun goes on.
+    /// Returns the cause that ended the membership, because the node may be downed before it is
+    /// released. In either case, the node stays out of the cluster. The node keeps running but
+    /// cannot join again, and the members quarantine it after a few seconds. Start a new node to
+    /// join or to communicate with the members again.
+    ///
+    /// The method waits for as long as the members have not converged. Apply a timeout, or leave
+    /// through [`Node::shutdown`](crate::Node::shutdown) instead.
     ///
     /// # Errors
-    /// [`ChangeRefused`] if the node is in no cluster.
+    ///
+    /// Returns [`ChangeRefused`] if the node is not in a cluster.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Once the node has started to leave, dropping the future does not
+    /// stop the process.
     pub async fn leave(&self) -> Result<StopCause, ChangeRefused> {
         self.begin_leave(Duties::None).await?;
         Ok(self.when_stopped().await?)
     }
 
-    /// Declares the members at an address dead: they are removed, and what runs there stops. There
-    /// is no way back for those incarnations, so be sure that they are gone.
+    /// Downs the members at an address: declares them dead, so that they are removed and their work
+    /// stops.
     ///
-    /// One that still runs and is cut off hears nothing of it. Singletons wait until it would have
-    /// given up by itself, but its entities may run twice. And it counts no more on this side of a
-    /// partition, so that both sides may go on. The log says so at WARN, and
-    /// [`down_with_warnings`](Self::down_with_warnings) to the caller.
+    /// A downed incarnation can never return, so make sure that the members are gone. A member that
+    /// is partitioned but still running does not learn of the command, with these consequences:
     ///
-    /// Returns when it is decided here; gossip tells the others. Cancel safe: dropped half way, it
-    /// is done or not.
+    /// - Singletons wait until the member would have downed itself, but the member's entities may
+    ///   run twice.
+    /// - The member no longer counts on this side of the partition, so both sides may survive.
+    ///
+    /// The node logs these warnings at WARN level, and
+    /// [`down_with_warnings`](Self::down_with_warnings) also returns them to the caller.
+    ///
+    /// The method returns once this node has made the change. Gossip informs the other members.
     ///
     /// # Errors
-    /// [`ChangeRefused`]; nothing was changed.
+    ///
+    /// Returns [`ChangeRefused`] if there is no member at the address, or if this node is not a
+    /// member. Nothing was changed.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the command takes effect either fully
+    /// or not at all.
     pub async fn down(&self, node: &Address) -> Result<(), ChangeRefused> {
         self.down_with_warnings(node).await.map(drop)
     }
 
-    /// Does the same as [`down`](Self::down), and says what comes of it if the member still runs, a
-    /// line for each thing; none if it is known to have ended. Cancel safe in the same way.
+    /// Downs the members at an address like [`down`](Self::down), and returns warnings.
+    ///
+    /// Each warning is one line that describes a consequence if the member is still running. The
+    /// list is empty if the member is known to have stopped.
     ///
     /// # Errors
-    /// [`ChangeRefused`]; nothing was changed.
+    ///
+    /// Returns [`ChangeRefused`] if there is no member at the address, or if this node is not a
+    /// member. Nothing was changed.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe in the same way as `down`.
     pub async fn down_with_warnings(&self, node: &Address) -> Result<Vec<String>, ChangeRefused> {
         let node = node.clone();
         Ok(self.ask(|done| ClusterCommand::Down { node, done }).await??)
     }
 
-    /// Waits until this node is Up, and gives it as a member. Cancel safe.
+    /// Waits until this node is `Up`, and returns the node's member entry.
     ///
-    /// A node that nobody has told to join waits until somebody does.
+    /// If the node has not been told to join a cluster, the method keeps waiting until the node is
+    /// told to join.
     ///
     /// # Errors
-    /// [`UpError`] if it cannot come Up any more, or the cluster has refused it.
+    ///
+    /// Returns [`UpError`] if the node can no longer become `Up`, or if the cluster has refused the
+    /// node.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
     pub async fn when_up(&self) -> Result<Member, UpError> {
         self.when(ClusterView::up).await.unwrap_or(Err(UpError::NoMembership(NoMembership)))
     }
 
-    /// Waits until the present membership of this node ends, because it has left, was downed, or
-    /// was removed, or its cluster has given itself up for another. Cancel safe.
+    /// Waits until this node's current membership ends, and returns the cause.
     ///
-    /// Unless it has left, the node then [begins anew](crate::settings::WhenDowned::Rejoin) if it
-    /// is not set otherwise.
+    /// A membership ends when the node leaves, is downed or is removed, or when its cluster
+    /// dissolves to merge into another cluster. Unless the node has left, it then
+    /// [rejoins](crate::settings::WhenDowned::Rejoin) by default.
     ///
     /// # Errors
-    /// [`NoMembership`] if the node stopped without leaving.
+    ///
+    /// Returns [`NoMembership`] if the node stopped without leaving.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
     pub async fn when_stopped(&self) -> Result<StopCause, NoMembership> {
         let before = self.shared.view.borrow().endings;
         let stopped = |view: &ClusterView| match view.phase {
             Phase::Stopped(cause) => Some(cause),
-            // It has begun anew since.
+            // The membership may have ended, and the node may already be rejoining.
             _ => view.ended.filter(|_| view.endings > before),
         };
         self.when(stopped).await.ok_or(NoMembership)
     }
 
-    /// Subscribes to what happens in the cluster from now on; the state as it is comes first.
+    /// Subscribes to cluster events. The stream starts with a snapshot of the current state.
     #[must_use]
     pub fn subscribe(&self) -> ClusterUpdates {
         ClusterUpdates::new(self.shared.view.clone(), &self.shared.events)
     }
 
-    /// Says why things are as they are: who has not seen what, what holds up convergence, when
-    /// downing will decide. Cancel safe.
+    /// Explains the current state of the cluster: which members have not seen the latest change,
+    /// what blocks convergence, and when downing will decide.
     ///
     /// # Errors
-    /// [`NoMembership`] when the node has stopped.
+    ///
+    /// Returns [`NoMembership`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
     pub async fn explain(&self) -> Result<Explanation, NoMembership> {
         let mut explanation = self.ask(|done| ClusterCommand::Explain { done }).await?;
         if matches!(&explanation.joining, Some(JoinProgress::Asking { seeds, .. }) if seeds.is_empty())
@@ -522,7 +597,7 @@ impl Cluster {
                 explanation.report(Diagnostic::new(Code::SeedLookupFailed, &own, message));
             }
         }
-        // That no service gets on without a cluster is no cause of its own.
+        // Outside a cluster, stalled services are only a consequence, so omit their diagnostics.
         if !explanation.is_outside() {
             let sources = self.shared.sources.read();
             sources.iter().flat_map(|source| source()).for_each(|next| explanation.report(next));
@@ -530,19 +605,19 @@ impl Cluster {
         Ok(explanation)
     }
 
-    /// Reads seeds as [`join`](Self::join) does.
+    /// Parses and validates seeds in the same way as [`join`](Self::join).
     #[cfg(feature = "admin")]
     pub(crate) fn read_seeds(&self, seeds: &[String]) -> Result<Vec<Address>, SeedError> {
         self.shared.rules.read(seeds)
     }
 
-    /// Returns whether the membership of this node has ended, and it begins no other one.
+    /// Returns whether this node's membership has ended and the node will not rejoin.
     pub(crate) fn stays_out(&self) -> bool {
         let view = self.shared.view.borrow();
         matches!(view.phase, Phase::Stopped(_)) && !view.begins_anew
     }
 
-    /// Counts the membership PDUs for which there was no room.
+    /// Returns the number of membership PDUs that were dropped because the inbox was full.
     pub(crate) fn dropped_pdus(&self) -> u64 {
         self.shared.inbox.dropped()
     }
@@ -560,7 +635,8 @@ impl Cluster {
         outcome.await.map_err(|_| NoMembership)
     }
 
-    /// Waits until `pick` finds what it looks for; none if the task ends before.
+    /// Waits until `pick` returns a value for the published view. Returns `None` if the membership
+    /// task ends first.
     async fn when<T>(&self, pick: impl Fn(&ClusterView) -> Option<T>) -> Option<T> {
         let mut view = self.shared.view.clone();
         loop {
@@ -575,7 +651,7 @@ impl Cluster {
 
 impl GossipSink for HandleShared {
     fn receive(&self, from: &UniqueAddress, pdu: &[u8]) {
-        // A client can be no member, so it has nothing to say and takes no room.
+        // A client cannot be a member, so drop its gossip before the gossip uses inbox capacity.
         if !from.address().is_nowhere() {
             self.inbox.receive(from, pdu);
         }
@@ -583,7 +659,8 @@ impl GossipSink for HandleShared {
 
     fn is_member(&self, node: &UniqueAddress) -> bool {
         let view = self.view.borrow();
-        // A node that is out knows who was there, and has no members any more.
+        // After its membership has ended, a node keeps the last member list but treats no peer as a
+        // member.
         let is_out = matches!(view.phase, Phase::Stopped(_));
         let member = view.state.member(node).filter(|_| !is_out);
         member.is_some_and(|member| member.status() != MemberStatus::Down)
@@ -602,5 +679,5 @@ impl GossipSink for HandleShared {
 
 debug_by!(Cluster, |it| own: it.shared.own, phase: it.phase());
 
-/// Commands that may wait for the task; more wait for room.
+/// The capacity of the membership task's command channel. Further senders wait for capacity.
 const COMMANDS: usize = 16;

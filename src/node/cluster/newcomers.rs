@@ -1,10 +1,11 @@
-//! Nodes that would become members, or have this one become a member of their cluster, where links
-//! are encrypted: [`Newcomers`].
+//! Address verification for joining nodes on encrypted links. See [`Newcomers`].
 //!
-//! Whoever has a certificate is let in by the node, and may claim each address that it names, also
-//! where nobody can dial it: a client's names a host as well. So what such a node says waits here
-//! until it has answered at its own address, which takes a certificate that is good for a server
-//! there. Whom this node has dialled before, for whatever reason, waits for nothing.
+//! The check applies to nodes that ask to become members, and to nodes that invite this node into
+//! their cluster. Any peer with a valid certificate may connect and claim any address that the
+//! certificate names, even an address at which the peer cannot be dialled: a client certificate
+//! also names a host. The peer's membership PDUs are therefore held until the peer has answered at
+//! its own address, which requires a server certificate for that address. PDUs are not held if this
+//! node has already dialled the peer for any reason.
 //!
 //! ```text
 //!   Join of a node that has dialled this one ─▶ Newcomers ─ dials it ─▶ it answers ─▶ the membership
@@ -23,28 +24,29 @@ use crate::node::core::Core;
 use crate::node::observers::log_error;
 use crate::transport::{LinkError, LinkErrorKind, Privacy};
 
-/// What those have said who have yet to answer at their addresses.
+/// The held PDUs of nodes that have not yet answered at their addresses.
 #[derive(Debug, Default)]
 pub(crate) struct Newcomers {
     waiting: HashMap<UniqueAddress, Vec<MembershipPdu>>,
-    /// Those among them that are not dialled yet.
+    /// The waiting nodes that have not been dialled yet.
     next: VecDeque<UniqueAddress>,
     dials: JoinSet<Answer>,
 }
 
-/// A node, and whether it has answered; none if somebody else finds that out.
+/// A node and the result of dialling it. The result is `None` if the dial was skipped, for example
+/// because another task is already checking the address.
 type Answer = (UniqueAddress, Option<Result<(), LinkError>>);
 
 impl Newcomers {
-    /// Takes a PDU of so many bytes from a node that is no member; returns it if it has not to
-    /// wait.
+    /// Handles a PDU of `size` bytes from a node that is not a member. Returns the PDU if it can be
+    /// processed immediately.
     pub(crate) fn receive(
         &mut self,
         core: &Arc<Core>,
         from: &UniqueAddress,
         (pdu, size): (MembershipPdu, usize),
     ) -> Option<MembershipPdu> {
-        // To a client the membership does not listen.
+        // A client needs no check, because the membership ignores clients.
         if !lets_in(&pdu) || from.address().is_nowhere() || core.has_answered(from) {
             return Some(pdu);
         }
@@ -56,14 +58,15 @@ impl Newcomers {
             self.dial(core);
         }
         let pdus = self.waiting.entry(from.clone()).or_default();
-        // What is not kept is said again within seconds.
+        // Dropping a PDU is safe, because the sender repeats it within seconds.
         if pdus.len() < MOST_PDUS && size <= LARGEST_PDU {
             pdus.push(pdu);
         }
         None
     }
 
-    /// Waits for the next node that answers, and returns what it has said. Cancel safe.
+    /// Waits for the next node that answers at its address, and returns the node's held PDUs.
+    /// Cancel safe.
     pub(crate) async fn met(&mut self, core: &Arc<Core>) -> (UniqueAddress, Vec<MembershipPdu>) {
         loop {
             let Some(dialled) = self.dials.join_next().await else {
@@ -72,7 +75,8 @@ impl Newcomers {
             let (node, answer) = match dialled {
                 Ok(answer) => answer,
                 Err(error) => {
-                    // Nobody knows whose dial that was. All of them ask again.
+                    // The failed task does not identify its node, so discard all state. The waiting
+                    // nodes will repeat their requests.
                     log_error(&error, "dialling a node that wants to be a member");
                     *self = Self::default();
                     continue;
@@ -101,7 +105,8 @@ impl Newcomers {
     }
 }
 
-/// Says what keeps this node out, as far as it can know, while it waits for a member to let it in.
+/// Returns the likely reason why this node is not admitted, while the node waits for a member to
+/// accept its join request.
 pub(crate) fn advice(core: &Core, progress: Option<&JoinProgress>) -> Option<String> {
     let Some(JoinProgress::Requested { of, .. }) = progress else { return None };
     let (own, member) = (core.address(), of.address());
@@ -118,7 +123,8 @@ pub(crate) fn advice(core: &Core, progress: Option<&JoinProgress>) -> Option<Str
     })
 }
 
-/// Returns whether a PDU has a cluster take its sender for a member, be it another cluster's.
+/// Returns whether a PDU causes its sender to be treated as a member, of this or of another
+/// cluster.
 fn lets_in(pdu: &MembershipPdu) -> bool {
     match pdu {
         MembershipPdu::Join { .. }
@@ -127,7 +133,7 @@ fn lets_in(pdu: &MembershipPdu) -> bool {
         | MembershipPdu::Card { .. }
         | MembershipPdu::Offer { .. }
         | MembershipPdu::Promise { .. } => true,
-        // They ask, are about their sender alone, or count from members only.
+        // These PDUs are queries, concern only their sender, or are accepted only from members.
         MembershipPdu::InitJoin { .. }
         | MembershipPdu::InitJoinNack { .. }
         | MembershipPdu::Returning { .. }
@@ -146,7 +152,7 @@ fn report(core: &Core, node: &UniqueAddress, error: &LinkError) {
         peer.view().last_error = Some(error.clone());
     }
     let describe = |reason: &str| match core.privacy(node.address().scheme()) {
-        // The node does answer, and the fault is on this side.
+        // The node does answer; the problem is this node's own certificate.
         _ if error.kind() == LinkErrorKind::OwnCertificate => reason.to_owned(),
         Some(Privacy::Plaintext) => {
             format!("it wants to be a member, and may not be dialled: {reason}")
@@ -164,14 +170,15 @@ fn report(core: &Core, node: &UniqueAddress, error: &LinkError) {
     core.observers.refused(node.address(), Some(node.uid()), described);
 }
 
-/// What an operator can look at.
+/// Troubleshooting advice for the operator.
 const CAUSES: &str = "see the advertised address, firewalls in between, and whether the certificate is good for a server";
-/// Nodes that are dialled at the same time, and leave room for other [doubts](crate::node::link).
+/// The maximum number of concurrent dials. The limit leaves capacity for other [identity
+/// checks](crate::node::link).
 const MOST_DIALS: usize = 8;
-/// Nodes that wait to be dialled, or for their answer.
+/// The maximum number of nodes that are waiting to be dialled or are being dialled.
 const MOST_WAITING: usize = 256;
-/// PDUs of one of them that are kept.
+/// The maximum number of PDUs held per node.
 const MOST_PDUS: usize = 4;
-/// Bytes of a PDU that is kept. Only those with the state of a whole cluster are larger, and they
-/// come from nodes that have answered before.
+/// The maximum size of a held PDU, in bytes. Only PDUs with the full cluster state are larger, and
+/// they come from nodes that have already answered.
 const LARGEST_PDU: usize = 16 * 1024;

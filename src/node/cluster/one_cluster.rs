@@ -1,11 +1,14 @@
-//! One cluster of a system: where its nodes have a lease, only one that has got it forms a cluster,
-//! whose members all renew it, as any of them may be cut off from the engine.
+//! Cluster formation lease: prevents the nodes of a system from forming more than one cluster.
 //!
-//! So two first seeds that are cut off from each other do not form two. A cluster that runs does
-//! not need the engine.
+//! If a lease is configured, a node forms a cluster only after acquiring the lease. Two first seeds
+//! that are partitioned from each other therefore do not form two clusters. All members renew the
+//! lease, because any member may lose access to the lease backend. A running cluster does not
+//! depend on the backend.
 //!
-//! A node that was given the address of the first seed, as by a copied file, takes itself for that.
-//! So one that was told what to advertise forms no cluster while another node answers there.
+//! This module also detects address conflicts. A node that was given the first seed's address, for
+//! example through a copied configuration file, regards itself as the first seed. A node with an
+//! explicitly advertised address therefore forms no cluster while another node answers at that
+//! address.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,23 +23,24 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::observers::log_trouble;
 
-/// What a node asks before it forms a cluster, and while it is in one.
+/// The lease requests and address checks that a node performs before forming a cluster, and while
+/// it is a member.
 #[derive(Default)]
 pub(crate) struct OneCluster {
     lease: Option<Arc<dyn Lease>>,
     name: String,
-    /// Whether the node was told what to advertise.
+    /// Whether the node's advertised address was configured explicitly.
     advertises: bool,
     asked: JoinSet<Answer>,
-    /// When it has asked last.
+    /// The time at which the last request started.
     last: Option<Instant>,
-    /// Says who else answers at the address of this node.
+    /// A description of the other node that answers at this node's address, if any.
     other: Option<String>,
-    /// Why it has no lease.
+    /// The reason why the lease could not be acquired.
     obstacle: Option<String>,
-    /// Since when it hears, as a member, that another cluster has the lease.
+    /// The time since which this member's renewals have found the lease held by another cluster.
     refused_since: Option<Instant>,
-    /// Since when an order to form a cluster is held up.
+    /// The time since which a manual command to form a cluster has been blocked.
     held_up_since: Option<Instant>,
     /// Whether the last answer has raised a problem with the lease of this node's cluster.
     has_lease_problem: bool,
@@ -46,7 +50,7 @@ struct Answer {
     id: ClusterId,
     is_member: bool,
     other: Option<String>,
-    /// None if there is no lease, or it was not asked for.
+    /// The result of the lease request. `None` if no lease is configured or no request was made.
     taken: Option<Result<Taken, LeaseError>>,
 }
 
@@ -57,7 +61,7 @@ impl OneCluster {
         Self { lease, name, advertises: machine.asks_first(), ..Self::default() }
     }
 
-    /// Returns when there is something to ask.
+    /// Returns the time at which the next lease request or address check is due.
     pub(crate) fn poll_timeout(&self, machine: &Membership) -> Option<Instant> {
         let pause = match machine.phase() {
             _ if !self.asked.is_empty() => return None,
@@ -67,14 +71,15 @@ impl OneCluster {
         Some(self.last.map_or_else(now, |last| last + pause))
     }
 
-    /// Returns whether the address of this node may be another one's. Of a member that is not
-    /// alone, the others would know.
+    /// Returns whether this node has to check that no other node uses its address. A member with
+    /// fellow members needs no check, because the other members would notice a conflict.
     fn doubts(&self, machine: &Membership) -> bool {
         let is_alone = machine.phase() == Phase::Member && machine.gossip().member_count() == 1;
         machine.asks_first() || self.advertises && is_alone
     }
 
-    /// Asks, if it is time: for the cluster that this node would form, or that it is in.
+    /// Starts the address check and the lease request if they are due. The request is for this
+    /// node's current cluster, or for the cluster that the node would form.
     pub(crate) fn look(&mut self, core: &Arc<Core>, machine: &mut Membership) {
         self.look_at_order(machine);
         if self.has_lease_problem && machine.phase() != Phase::Member {
@@ -109,13 +114,17 @@ impl OneCluster {
         self.asked.spawn_on(ask, &core.tasks.runtime);
     }
 
-    /// Notes an order to join, which has its own time also if it repeats the one before.
+    /// Restarts the timeout for a new join command, even if the command repeats the previous
+    /// command.
     pub(crate) fn note_order(&mut self) {
         self.held_up_since = None;
     }
 
-    /// Ends an order to form a cluster that is held up for longer than the lease of a dead one
-    /// lasts. It must not make a second one when the members lose the engine some day.
+    /// Cancels a command to form a cluster once the command has been blocked for longer than the
+    /// lease of a dead cluster can last.
+    ///
+    /// Otherwise, the command could form a second cluster much later, when the members lose access
+    /// to the lease backend.
     fn look_at_order(&mut self, machine: &mut Membership) {
         let since = self.held_up_since.take();
         if !machine.is_order_held_up() {
@@ -130,7 +139,8 @@ impl OneCluster {
         }
     }
 
-    /// Waits for the next answer; returns the cluster that may be formed. Cancel safe.
+    /// Waits for the result of the pending request, and returns the id of the cluster if the
+    /// cluster may be formed. Cancel safe.
     pub(crate) async fn answered(&mut self, core: &Core) -> Option<ClusterId> {
         let Answer { id, is_member, other, taken } = match self.asked.join_next().await {
             Some(answer) => answer.ok()?,
@@ -169,7 +179,8 @@ impl OneCluster {
                      {:?} ago",
                     FOR + RENEW_EVERY
                 );
-                // Until the lease expires, its holder may be a cluster that merged into this one.
+                // Until the lease expires, the holder may be a cluster that has merged into this
+                // node's cluster.
                 (now() > since + FOR)
                     .then(|| Diagnostic::new(Code::ClusterLeaseConflict, own, message))
             }
@@ -185,7 +196,8 @@ impl OneCluster {
         }
     }
 
-    /// Returns why this node does not form a cluster, although it is its turn.
+    /// Returns the reason why this node is blocked from forming a cluster, if the node is otherwise
+    /// ready to do so.
     pub(crate) fn obstacle(&self, machine: &Membership) -> Option<String> {
         machine.poll_forming()?;
         let other = self.other.as_ref().map(|_| "another node answers at its address");
@@ -197,8 +209,10 @@ impl OneCluster {
     }
 }
 
-/// Returns the pause of a member. Of many only the leader keeps the pace, so that the engine has no
-/// more to do for a large cluster.
+/// Returns the interval at which this member renews the lease.
+///
+/// In a large cluster, only the leader keeps the normal interval, so that the load on the lease
+/// backend does not grow with the cluster.
 fn renew_every(machine: &Membership) -> Duration {
     let turns = machine.gossip().member_count().div_ceil(MOST_RENEWALS);
     if turns <= 1 || machine.state().leader() == Some(machine.own()) {
@@ -213,7 +227,7 @@ fn words(core: &Core, other: &str) -> String {
     format!("the node{node} advertises {own}, where {other} answers")
 }
 
-/// How long an order to form a cluster waits for the lease.
+/// How long a manual command to form a cluster waits for the lease.
 const ORDER_HOLDS: Duration = FOR.saturating_add(RENEW_EVERY);
-/// Renewals of all members within that time.
+/// The approximate maximum number of renewals by all members per `RENEW_EVERY`.
 const MOST_RENEWALS: usize = 64;

@@ -1,9 +1,11 @@
-//! Members that can dial this node, and that it cannot dial: [`OneWay`].
+//! One-way connectivity detection: finds members that can dial this node, but that this node cannot
+//! dial. See [`OneWay`].
 //!
-//! Where links are not encrypted, a node is let in over the link that it has dialled. If its
-//! address leads nowhere, all is well until a node joins later, which cannot reach it and stays
-//! out. So the first two members dial it, until it answers or is no member any more: two, since it
-//! may be the first one itself.
+//! Without encryption, a node is admitted over the link that it has dialled. If the node's
+//! advertised address is unreachable, the problem stays hidden until another node tries to join,
+//! cannot reach the member, and stays out. The two members with the lowest addresses therefore dial
+//! each member until the member answers or leaves. Two members dial because the first member may
+//! itself be the unreachable node.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,12 +22,12 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::transport::{LinkError, Privacy};
 
-/// The members that have yet to answer at their addresses.
+/// The members that have not yet answered at their addresses.
 #[derive(Debug, Default)]
 pub(crate) struct OneWay {
     doubted: LiteMap<UniqueAddress, Failures>,
     dial: JoinSet<(UniqueAddress, Option<Result<(), LinkError>>)>,
-    /// Not dialled again before.
+    /// The time of the next round of dials.
     next: Option<Instant>,
     /// The subject of the problem that is raised, if any.
     reported: Option<Subject>,
@@ -39,7 +41,8 @@ struct Failures {
 }
 
 impl OneWay {
-    /// Notes who has yet to answer after members have come or gone, if this node is to dial them.
+    /// Updates the set of members to check after a membership change, if this node is one of the
+    /// members that dial.
     pub(crate) fn note_members(&mut self, core: &Core, machine: &Membership) {
         let staying = || machine.gossip().members().filter(|it| !it.status().is_ending());
         if !staying().take(DIALLERS).any(|member| member.node() == machine.own()) {
@@ -54,12 +57,13 @@ impl OneWay {
         }
     }
 
-    /// Returns when there is somebody to dial.
+    /// Returns the time of the next round of dials, if any member remains to be checked.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.next
     }
 
-    /// Dials them, if it is time, but for those that have answered meanwhile or are gone.
+    /// Starts a round of dials if the round is due. Skips members that have answered or left in the
+    /// meantime.
     pub(crate) fn look(&mut self, core: &Arc<Core>, machine: &Membership) {
         if self.next.is_none_or(|at| at > now()) {
             return;
@@ -70,7 +74,7 @@ impl OneWay {
         self.doubted.retain(|node, _| stays(node) && !core.was_dialled(node));
         self.report(core);
         self.next = (!self.doubted.is_empty()).then(|| now() + DIAL_EVERY);
-        // Who has failed least often goes first, so that all get their turn.
+        // Dial the members with the fewest failures first, so that every member gets a turn.
         let mut nodes: Vec<_> = self.doubted.iter().collect();
         nodes.sort_by_key(|(_, failures)| failures.count);
         nodes.truncate(MOST_DIALS.saturating_sub(self.dial.len()));
@@ -84,7 +88,7 @@ impl OneWay {
         }
     }
 
-    /// Waits for the end of the next dial. Cancel safe.
+    /// Waits for the next dial to finish, and records the result. Cancel safe.
     pub(crate) async fn dialled(&mut self, core: &Core) {
         let Some(dialled) = self.dial.join_next().await else {
             return std::future::pending().await;
@@ -99,7 +103,8 @@ impl OneWay {
     }
 
     fn note_failure(&mut self, core: &Core, node: &UniqueAddress, error: LinkError) {
-        // That it has crashed, stands still or is cut off is for the failure detector to say.
+        // Count a failure only for a member that is known to be running. Crashes, process pauses
+        // and partitions are left to the failure detector.
         let is_heard = core.peers.view(node.address(), |peer| now() < peer.heard_at() + DIAL_EVERY);
         if is_heard != Some(true) || !runs(core, node) {
             return;
@@ -119,7 +124,8 @@ impl OneWay {
         problem.into_iter().for_each(|problem| core.diagnostics().raise(problem));
     }
 
-    /// Reports the member that cannot be dialled, or this node if it cannot dial several members.
+    /// Returns a diagnostic about the member that cannot be dialled, or about this node if it
+    /// cannot dial several members.
     fn problem(&self, core: &Core) -> Option<Diagnostic> {
         let failing = self.doubted.iter().filter(|(node, failures)| {
             failures.count >= FAILURES && runs(core, node) && !core.was_dialled(node)
@@ -146,12 +152,15 @@ fn runs(core: &Core, node: &UniqueAddress) -> bool {
     core.live_incarnation(node.address()).as_ref() == Some(node)
 }
 
-/// Members that dial the others.
+/// The number of members that dial the other members.
 const DIALLERS: usize = 2;
-/// The time to the first dial, by which most have been dialled anyway, and between two.
+/// The interval between rounds of dials, and the delay before the first round. By then, most
+/// members have been dialled for other reasons.
 const DIAL_EVERY: Duration = Duration::from_secs(3);
-/// Dials that fail before it is said: one may, on a machine that is busy.
+/// The number of failed dials after which the problem is reported. A single dial can fail on a busy
+/// machine.
 const FAILURES: u32 = 2;
-/// Dials at the same time, which leave room for other [doubts](crate::node::link).
+/// The maximum number of concurrent dials. The limit leaves capacity for other [identity
+/// checks](crate::node::link).
 const MOST_DIALS: usize = 4;
 const MOST_DOUBTED: usize = 256;

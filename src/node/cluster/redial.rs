@@ -1,15 +1,19 @@
-//! Early redials of unreachable members, before their back-off is over: [`Redial`].
+//! Early reconnection: redials unreachable members before their backoff has expired. See
+//! [`Redial`].
 //!
-//! Back-off puts up to 10 s between two dials to one peer, and a cluster converges again only when
-//! its last link is back. So in each round of heartbeats a node dials one unreachable member at
-//! once, each in turn. As soon as one is back it dials others, since the same partition has
-//! probably cut them off too: a few in each round, in turn, because on a machine that is too busy
-//! many handshakes at once take so long that they fail, and all begin anew. While a partition
-//! lasts, this costs each node one dial a round, whatever the size of the cluster.
+//! Backoff puts up to 10 s between two dials to a peer, and a cluster converges again only when its
+//! last link is restored. In each heartbeat round, a node therefore dials one unreachable member
+//! immediately, in round-robin order. While a partition lasts, the cost is one dial per node and
+//! round, regardless of the size of the cluster.
 //!
-//! Who is asked about a cluster is dialled at once too, but only a few each second: many nodes that
-//! look for each other would otherwise do nothing but dial. One with another shared secret, say, is
-//! dialled when its back-off is over.
+//! As soon as a member is reachable again, the node dials further members, because the same
+//! partition has probably affected them. The number per round is limited: on an overloaded machine,
+//! many concurrent handshakes take so long that they all fail and start over.
+//!
+//! A node that is queried about its cluster is also dialled immediately, but only a few such nodes
+//! are dialled per second. Otherwise, many nodes that search for each other would spend all their
+//! time dialling. A node that has failed authentication, for example because of a different shared
+//! secret, is dialled only when its backoff expires.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,20 +24,22 @@ use crate::membership::state::ClusterState;
 use crate::node::core::Core;
 use crate::node::peer::Peer;
 
-/// The choice of unreachable members that are dialled before their back-off is over.
+/// Selects the unreachable members to dial before their backoff has expired.
 #[derive(Debug, Default)]
 pub(crate) struct Redial {
-    /// The number of the current round of heartbeats.
+    /// The number of the current heartbeat round.
     round: u64,
-    /// Whether others were dialled in this round already because one was back. It is done once a
-    /// round, so that a link which breaks again and again does not cause more dials.
+    /// Whether a restored link has already triggered further dials in this round. The limit of once
+    /// per round prevents a flapping link from causing more dials.
     has_found: bool,
-    /// The second in which nodes were last dialled to ask them, and how many were.
+    /// The start of the current one-second window, and the number of nodes dialled for queries in
+    /// that window.
     asked: Option<(Instant, usize)>,
 }
 
 impl Redial {
-    /// Handles a question to a node about its cluster; has it dialled if few were in this second.
+    /// Handles an outgoing query about a peer's cluster. Dials the peer immediately if the peer is
+    /// in backoff and the per-second limit allows.
     pub(crate) fn ask(&mut self, now: Instant, peer: &Peer) {
         let recent = self.asked.filter(|(since, _)| now < *since + Duration::from_secs(1));
         let (since, count) = recent.unwrap_or((now, 0));
@@ -47,7 +53,8 @@ impl Redial {
         }
     }
 
-    /// Handles a heartbeat; the first one of each round has one unreachable member dialled.
+    /// Handles a heartbeat. The first heartbeat of each round triggers a dial to one unreachable
+    /// member.
     pub(crate) fn beat(&mut self, core: &Core, state: &ClusterState, round: u64) {
         if round == self.round {
             return;
@@ -56,8 +63,8 @@ impl Redial {
         self.dial(core, state, 1);
     }
 
-    /// Handles a new link to a node; if the node was unreachable, has some other unreachable
-    /// members dialled.
+    /// Handles a new link to a node. If the node was unreachable, dials some of the other
+    /// unreachable members.
     pub(crate) fn found(&mut self, core: &Core, state: &ClusterState, node: &UniqueAddress) {
         if !self.has_found && state.unreachable().contains(node) {
             self.has_found = true;
@@ -65,7 +72,7 @@ impl Redial {
         }
     }
 
-    /// Dials so many unreachable members, others in each round.
+    /// Dials up to `count` unreachable members, rotating through the members from round to round.
     fn dial(&self, core: &Core, state: &ClusterState, count: usize) {
         let in_backoff = in_backoff(core, state);
         let round = usize::try_from(self.round).unwrap_or_default();
@@ -75,14 +82,15 @@ impl Redial {
     }
 }
 
-/// Members that are dialled in one round after one of them is back.
+/// The maximum number of members dialled in a round after a link to an unreachable member is
+/// restored.
 const FOUND_AT_ONCE: usize = 16;
-/// Nodes that are dialled in one second to ask them about their cluster.
+/// The maximum number of nodes dialled per second for queries about their cluster.
 const ASKED_AT_ONCE: usize = 4;
 
-/// Returns the unreachable members whose association is in back-off.
+/// Returns the unreachable members whose association is in backoff.
 fn in_backoff(core: &Core, state: &ClusterState) -> Vec<Arc<Peer>> {
-    // In the order of their addresses.
+    // The list is sorted by address, as the binary search below requires.
     let lost = Vec::from_iter(state.unreachable().iter().map(UniqueAddress::address));
     if lost.is_empty() {
         return Vec::new();

@@ -1,9 +1,12 @@
-//! The quarantine of members that the cluster has removed: [`PendingQuarantines`].
+//! Quarantine of removed members. See [`PendingQuarantines`].
 //!
-//! A member that was downed is quarantined at once, since others do its work from then on. One that
-//! has left may still answer, flush its tells and say goodbye, so it is quarantined after a grace
-//! period, and again one later while this node waits for its replies. So is one that was removed
-//! before this node came, when it turns up: it may have slept, and find nobody else who knows.
+//! A downed member is quarantined immediately, because other members take over its work. A member
+//! that left gracefully may still send replies, flush its tells and say goodbye, so it is
+//! quarantined after a grace period. The grace period is extended while this node waits for replies
+//! from the member.
+//!
+//! A member that was removed before this node joined gets the same grace period when it connects.
+//! Such a member may have been paused, and may find no other node that knows of its removal.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -12,22 +15,25 @@ use std::time::{Duration, Instant};
 use crate::address::UniqueAddress;
 use crate::membership::member::MemberStatus;
 
-/// The incarnations to quarantine, by time. There are no more than were removed within the grace
-/// period.
+/// The incarnations to quarantine, ordered by due time. The size is bounded by the number of
+/// members removed within the grace period.
 #[derive(Debug)]
 pub(crate) struct PendingQuarantines {
     grace: Duration,
-    /// When each is due, and when at the latest.
+    /// The due time, the incarnation, and the deadline beyond which the grace period is not
+    /// extended.
     due: BinaryHeap<Reverse<(Instant, UniqueAddress, Instant)>>,
 }
 
 impl PendingQuarantines {
-    /// Makes an empty list; `grace` is the time from a member's regular leaving to its quarantine.
+    /// Creates an empty schedule. `grace` is the time from a member's graceful departure to its
+    /// quarantine.
     pub(crate) fn new(grace: Duration) -> Self {
         Self { grace, due: BinaryHeap::new() }
     }
 
-    /// Schedules the quarantine of a removed member, which had the status `previous` before.
+    /// Schedules the quarantine of a removed member. `previous` is the member's status before the
+    /// removal.
     pub(crate) fn handle_removed(
         &mut self,
         now: Instant,
@@ -38,15 +44,17 @@ impl PendingQuarantines {
         self.due.push(Reverse((now + grace, node.clone(), now + grace * MOST_GRACES)));
     }
 
-    /// Schedules that of a node which was removed and has a link, unless it is scheduled. It may
-    /// have left in order.
+    /// Schedules the quarantine of a removed node that has a link to this node, unless the
+    /// quarantine is already scheduled. The node gets the grace period, because it may have left
+    /// gracefully.
     pub(crate) fn handle_met(&mut self, now: Instant, node: &UniqueAddress) {
         if !self.due.iter().any(|Reverse((_, due, _))| due == node) {
             self.handle_removed(now, node, MemberStatus::Exiting);
         }
     }
 
-    /// Takes the next incarnation that is due; one that this node still waits for gets more time.
+    /// Removes and returns the next incarnation that is due. An incarnation for which `is_awaited`
+    /// returns `true` gets another grace period instead, up to the deadline.
     pub(crate) fn poll(
         &mut self,
         now: Instant,
@@ -62,13 +70,14 @@ impl PendingQuarantines {
         None
     }
 
-    /// Returns when the next one is due.
+    /// Returns the time at which the next quarantine is due.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.due.peek().map(|Reverse((at, ..))| *at)
     }
 }
 
-/// The grace periods that a node gets at most while it is awaited: a minute, by default.
+/// The maximum number of grace periods for a node whose replies are awaited. With the default
+/// settings, the total is one minute.
 const MOST_GRACES: u32 = 12;
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! What keeps a node from finding its cluster: for `explain()`, for the log, and for whoever waits.
+//! Join diagnostics: the reasons why a node cannot find its cluster.
+//!
+//! The reasons appear in `explain()` and in the log, and are returned to callers that wait for the
+//! node to join.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +16,7 @@ use crate::node::peer::input::DialError;
 use crate::node::peer::{AssociationView, Peer};
 use crate::transport::{LinkError, LinkErrorKind};
 
-/// The watch over a search that does not get on, which is reported less and less often.
+/// Schedules the reports of a stalled search for the cluster, with exponential backoff.
 #[derive(Debug, Default)]
 pub(crate) struct SearchWatch {
     /// When the next report is due, and the intervals of the following reports.
@@ -21,7 +24,8 @@ pub(crate) struct SearchWatch {
 }
 
 impl SearchWatch {
-    /// Notes whether the node looks for its cluster at present; returns whether a report is due.
+    /// Records whether the node is currently searching for its cluster, and returns whether a
+    /// report is due.
     pub(crate) fn is_due(&mut self, now: Instant, is_searching: bool) -> bool {
         if !is_searching {
             self.next = None;
@@ -37,7 +41,7 @@ impl SearchWatch {
     }
 }
 
-/// Returns the nodes that this node asks to admit it and that do not answer, with the reasons.
+/// Returns the nodes that have not answered this node's join requests, each with the reason.
 pub(crate) fn silent_seeds(
     core: &Core,
     machine: &Membership,
@@ -49,7 +53,7 @@ pub(crate) fn silent_seeds(
         Some(JoinProgress::Barred { out_of_reach }) => out_of_reach,
         _ => return Vec::new(),
     };
-    // To a client nobody listens.
+    // Seeds ignore a node with a client certificate, so their silence is then expected.
     let is_heeded = core.why_no_member(core.address()).is_none();
     let silent = asked.iter().filter_map(|address| {
         let last = core.peers.view(address, |peer| {
@@ -59,7 +63,8 @@ pub(crate) fn silent_seeds(
             if is_mute && is_refused_one_way(&view) {
                 return view.last_error.clone();
             }
-            // A link outlasts a cut for a while. A quiet one is heard after each ping, if late.
+            // A link stays up for a while after a partition starts. A working idle link has traffic
+            // after each ping, so allow one and a half ping intervals.
             let is_heard =
                 (now() - peer.heard_at()) / 3 * 2 < core.settings.association.ping_interval;
             (is_mute && is_heard && now() >= since + TO_ANSWER).then(|| no_answer(MUTE))
@@ -69,11 +74,14 @@ pub(crate) fn silent_seeds(
     silent.collect()
 }
 
-/// Returns the seeds that may be in another cluster and do not answer, and what went wrong with
-/// each. That another seed has a link says nothing of these: it may be in no cluster.
+/// Returns the seeds that may be in another cluster and do not answer, each with its error.
+///
+/// A link to another seed says nothing about these seeds, because the other seed may not be in any
+/// cluster.
 pub(crate) fn unheard(core: &Core, machine: &Membership) -> Vec<(Address, LinkError)> {
     let is_alone = machine.gossip().member_count() <= 1;
-    // It has answered, as one that was a member here before this node came: so it has no link.
+    // Such a seed has answered. It has no link only because it was removed from this cluster before
+    // this node joined.
     let was_removed = |node: &UniqueAddress| !is_alone && machine.gossip().has_tombstone(node);
     let silent = |address: Address| {
         let view = core.peers.view(&address, |peer| {
@@ -84,15 +92,18 @@ pub(crate) fn unheard(core: &Core, machine: &Membership) -> Vec<(Address, LinkEr
         });
         let (is_up, why) = view.unwrap_or_default();
         let why = undialled(core, &address).or(why).filter(|_| !is_up);
-        // One that was not dialled yet may be a member that has another name.
+        // A seed that has not been dialled yet may be a member under another name, so only a lone
+        // member reports such a seed.
         let why = why.or_else(|| (is_alone && !is_up).then(|| no_answer("no answer")))?;
         Some((address, why))
     };
     machine.seeds_elsewhere().into_iter().filter_map(silent).collect()
 }
 
-/// Says why this node cannot dial another one, if it has no transport for its address: a seed may
-/// say that it has another address than the one by which it was asked.
+/// Returns an error if this node has neither a link to the address nor a transport for its scheme.
+///
+/// This can happen because a seed may advertise an address other than the address at which it was
+/// dialled.
 fn undialled(core: &Core, address: &Address) -> Option<LinkError> {
     let scheme = address.scheme();
     let is_up = || core.peers.view(address, |peer| peer.view().up_since.is_some());
@@ -104,8 +115,8 @@ fn no_answer(message: &str) -> LinkError {
     LinkError::new(LinkErrorKind::Timeout, message)
 }
 
-/// Returns why this node has no link to a node that should be a member. An active refusal says more
-/// than the error of the last dial.
+/// Returns why this node has no link to a node that should be a member. An active handshake refusal
+/// takes precedence, because it is more informative than the error of the last dial.
 pub(crate) fn link_error(core: &Core, node: &Address) -> Option<LinkError> {
     let (state, is_outsider, last_error) = core.peers.view(node, |peer| {
         let view = peer.view();
@@ -120,10 +131,13 @@ pub(crate) fn link_error(core: &Core, node: &Address) -> Option<LinkError> {
     refusal.map(|failure| failure.error).or(last_error)
 }
 
-/// Returns whether a certificate, a secret or a scheme keeps this node from all its seeds that run.
-/// Nothing if none is heard: that does not prove those gone that have refused it.
+/// Returns whether a certificate, secret or scheme mismatch separates this node from all of its
+/// running seeds.
+///
+/// Returns `None` if no seed is known to be running. Silence does not prove that the seeds which
+/// refused this node earlier are gone.
 pub(crate) fn is_unproven(core: &Core, machine: &Membership) -> Option<bool> {
-    // To a client they do not listen, though there is a link.
+    // Seeds ignore a node with a client certificate, even if there is a link.
     let is_client = core.why_no_member(core.address()).is_some();
     let is_refused = |peer: &Peer| {
         let view = peer.view();
@@ -133,7 +147,8 @@ pub(crate) fn is_unproven(core: &Core, machine: &Membership) -> Option<bool> {
             ),
             None => {
                 let kind = view.last_error_kind()?;
-                // While a cluster moves to TLS, the seeds name this node by both schemes.
+                // While a cluster migrates to TLS, the seed list names this node under both
+                // schemes.
                 let is_other_scheme = kind == LinkErrorKind::TlsMismatch
                     && !takes_place_of(core.address(), &peer.address);
                 (kind.is_authentication() || is_other_scheme).then_some(true)
@@ -145,12 +160,14 @@ pub(crate) fn is_unproven(core: &Core, machine: &Membership) -> Option<bool> {
     (!running.is_empty()).then_some(!running.contains(&false))
 }
 
-/// Returns whether none of its seeds can ever listen to this node as it is set up, whether they run
-/// or not: it has the certificate of a client, or may dial none of them.
+/// Returns whether this node's configuration prevents every seed from ever listening to it, whether
+/// or not the seeds are running.
+///
+/// This is the case if the node has a client certificate, or may not dial any of the seeds.
 pub(crate) fn has_no_voice(core: &Core, machine: &Membership) -> bool {
     let (mut has_seeds, mut may_dial) = (false, false);
     for seed in machine.known_elsewhere() {
-        // While a cluster moves to TLS, the seeds name this node by both schemes.
+        // While a cluster migrates to TLS, the seed list names this node under both schemes.
         if !takes_place_of(core.address(), seed) {
             let transport = core.transports.get(seed.scheme());
             has_seeds = true;
@@ -160,19 +177,21 @@ pub(crate) fn has_no_voice(core: &Core, machine: &Membership) -> bool {
     has_seeds && (!may_dial || core.why_no_member(core.address()).is_some())
 }
 
-/// Returns whether a peer has dialled this node, whose own dials fail over a certificate. What it
-/// says of its cluster does not count then.
+/// Returns whether a peer has dialled this node while this node's own dials to the peer fail
+/// authentication. The peer's statements about its cluster are then ignored.
 fn is_refused_one_way(view: &AssociationView) -> bool {
     view.answered != view.peer
         && view.last_error_kind().is_some_and(LinkErrorKind::is_authentication)
 }
 
-/// Returns whether a node listens where another one did, by another scheme.
+/// Returns whether two addresses differ but have the same host and port, as after a change of
+/// scheme.
 pub(super) fn takes_place_of(node: &Address, other: &Address) -> bool {
     node != other && (node.host(), node.port()) == (other.host(), other.port())
 }
 
-/// Returns a seed and why it will never let this node in, if that holds for all of them.
+/// Returns the first seed and the reason why it will never admit this node, if all seeds are
+/// incompatible.
 pub(crate) fn hopeless(core: &Core, progress: Option<&JoinProgress>) -> Option<(Address, String)> {
     let Some(JoinProgress::Asking { seeds, .. }) = progress else { return None };
     let misfit = |seed: &Address| {
@@ -183,14 +202,14 @@ pub(crate) fn hopeless(core: &Core, progress: Option<&JoinProgress>) -> Option<(
     all?.into_iter().next()
 }
 
-/// What is said of a node that has no say in whether there is a cluster.
+/// The error message for a node that has a link but does not answer queries about its cluster.
 const MUTE: &str = "there is a link, and no answer, as from a node that was told to leave, or \
     that takes this one for a client";
-/// Time from the begin of a link until an answer is missed.
+/// How long a link must have been up before a missing answer is reported.
 const TO_ANSWER: Duration = Duration::from_secs(3);
-/// Time after which a search that does not get on is reported.
+/// The delay before the first report of a stalled search.
 const FIRST_REPORT: Duration = Duration::from_secs(10);
-/// Longest time between two reports.
+/// The maximum interval between two reports.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60 * 60);
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The seeds that a node joins its cluster through, and the checks of their texts.
+//! Seed parsing and validation. Seeds are the addresses through which a node joins its cluster.
 
 use std::path::PathBuf;
 
@@ -7,53 +7,54 @@ use crate::files::shown;
 use crate::membership::machine::MAX_SEEDS;
 use crate::transport::how_to_add;
 
-/// Why a seed was refused. Nothing was sent. It is the caller's fault: the same text is refused
-/// again.
+/// The error returned for an invalid seed or an unusable source of seeds.
+///
+/// Nothing was sent. Retrying with the same text fails again.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SeedError {
-    /// A text that is neither an address nor an endpoint.
+    /// The text is neither an address nor an endpoint.
     #[error("a seed is no address: {0}")]
     Address(#[from] AddressError),
-    /// A seed of another actor system, and so of another cluster.
+    /// The seed belongs to another actor system, and therefore to another cluster.
     #[error("the seed {seed} is no node of the system `{ours}`")]
     OtherSystem {
-        /// The seed.
+        /// The rejected seed.
         seed: Address,
-        /// This node's system.
+        /// The name of this node's system.
         ours: String,
     },
-    /// A seed with a scheme that no transport of this node has.
+    /// This node has no transport for the seed's scheme.
     #[error("no transport for the scheme of the seed {seed}: {}", how_to_add(seed.scheme()))]
     UnknownScheme {
-        /// The seed.
+        /// The rejected seed.
         seed: Address,
     },
-    /// More seeds than a node may have.
+    /// The number of seeds exceeds the limit.
     #[error("more than {limit} seeds")]
     TooMany {
-        /// The largest number of seeds.
+        /// The maximum number of seeds.
         limit: usize,
     },
-    /// A file of seeds that cannot be read, or has a line that is no seed.
+    /// The seeds file cannot be read, or has a line with an invalid seed.
     #[error("the file `{}`: {why}", shown(path))]
     File {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong, with the line where there is one.
+        /// A description of the problem, with the line number if applicable.
         why: String,
     },
-    /// What [knows the seeds](crate::seeds::Seeds) does not say them.
+    /// The [seed source](crate::seeds::Seeds) returned an error or timed out.
     #[error("no seeds are found: {why}")]
     Source {
-        /// What it says.
+        /// A description of the failure.
         why: String,
     },
 }
 
 debug_in_words!(SeedError);
 
-/// The rules for the seeds of one node: its address and the schemes of its transports.
+/// The context for validating a node's seeds: the node's address and the schemes of its transports.
 #[derive(Debug, Clone)]
 pub(crate) struct SeedRules {
     pub(crate) own: Address,
@@ -61,9 +62,10 @@ pub(crate) struct SeedRules {
 }
 
 impl SeedRules {
-    /// Parses seeds and keeps their order. Each is an address, or an endpoint of this node's own
-    /// system; duplicates are dropped. One text may hold several, with white space, commas or
-    /// semicolons between them, or none.
+    /// Parses seeds, preserving their order and dropping duplicates.
+    ///
+    /// Each seed is an address, or an endpoint of this node's own system. A text may be empty, or
+    /// may contain several seeds separated by white space, commas or semicolons.
     pub(crate) fn read(
         &self,
         texts: impl IntoIterator<Item = impl ToString>,
@@ -90,19 +92,20 @@ impl SeedRules {
         if !self.schemes.contains(&seed.scheme()) {
             return Err(SeedError::UnknownScheme { seed });
         }
-        // While a cluster moves to another network, its seeds are listed by both.
+        // While a cluster migrates to another transport, the seeds are listed under both schemes.
         let is_own = (seed.host(), seed.port()) == (self.own.host(), self.own.port());
         Ok(if is_own { self.own.clone() } else { seed })
     }
 }
 
-/// Returns the seeds that one text names, each in the spelling that the grammar knows.
+/// Splits a text into seeds, and normalizes each seed for the address parser.
 pub(super) fn items(text: &str) -> impl Iterator<Item = String> {
     let is_between = |c: char| c.is_whitespace() || matches!(c, ',' | ';');
     text.split(is_between).map(tidy).filter(|item| !item.is_empty())
 }
 
-/// Adds a seed to a list, unless it is there already.
+/// Appends a seed to a list, unless the list already contains the seed. Returns an error if the
+/// list then exceeds `MAX_SEEDS`.
 pub(crate) fn add(seeds: &mut Vec<Address>, seed: Address) -> Result<(), SeedError> {
     if !seeds.contains(&seed) {
         seeds.push(seed);

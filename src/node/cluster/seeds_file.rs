@@ -1,4 +1,5 @@
-//! A file that holds seeds, which others may rewrite while the node runs: [`SeedsFile`].
+//! Seeds file: a list of seeds that other programs may rewrite while the node runs. See
+//! [`SeedsFile`].
 
 use std::fs::File;
 use std::io::Read;
@@ -7,7 +8,7 @@ use std::path::PathBuf;
 use crate::address::Address;
 use crate::node::cluster::seeds::{SeedError, SeedRules, add, items};
 
-/// A text file with seeds, and the rules for them.
+/// A text file of seeds, with the rules for validating the seeds.
 #[derive(Debug, Clone)]
 pub(crate) struct SeedsFile {
     pub(crate) path: PathBuf,
@@ -15,10 +16,11 @@ pub(crate) struct SeedsFile {
 }
 
 impl SeedsFile {
-    /// Reads the seeds as they are at the moment. What follows a `#` is a comment.
+    /// Reads the current seeds from the file. A `#` starts a comment that runs to the end of the
+    /// line.
     pub(crate) fn read(&self) -> Result<Vec<Address>, SeedError> {
         let refused = |why: String| SeedError::File { path: self.path.clone(), why };
-        // Old editors end lines with a carriage return alone.
+        // Old editors end lines with only a carriage return.
         let text = self.text().map_err(refused)?.replace("\r\n", "\n").replace('\r', "\n");
         let mut seeds = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
@@ -38,11 +40,11 @@ impl SeedsFile {
         Ok(seeds)
     }
 
-    /// Reads the text, whatever its encoding. Letters that are unclear can only matter outside of
-    /// addresses.
+    /// Reads the file as text, in any encoding. Undecodable characters are replaced; valid
+    /// addresses contain no such characters.
     pub(crate) fn text(&self) -> Result<String, String> {
         let in_words = |error: std::io::Error| error.to_string();
-        // A pipe could make the reader wait for ever.
+        // Reading from a pipe could block forever.
         if !std::fs::metadata(&self.path).map_err(in_words)?.is_file() {
             return Err("it is no regular file".to_owned());
         }
@@ -56,7 +58,8 @@ impl SeedsFile {
     }
 }
 
-/// Returns whether a text is better not shown: the file may be that of a secret, named by mistake.
+/// Returns whether a text should be omitted from error messages, because the configured path may
+/// point to a secret file by mistake.
 fn may_be_secret(item: &str) -> bool {
     !item.contains(':')
 }
@@ -65,8 +68,8 @@ fn in_line(number: usize, why: &SeedError) -> String {
     format!("line {number}: {why}")
 }
 
-/// Decodes UTF-8, or the UTF-16 that some editors on Windows write, with a mark or without. In any
-/// other encoding, addresses are the same bytes as in UTF-8.
+/// Decodes UTF-8, or UTF-16 as written by some Windows editors, with or without a byte order mark.
+/// In any other encoding, addresses have the same bytes as in UTF-8.
 fn decode(bytes: &[u8]) -> String {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
@@ -81,14 +84,15 @@ fn decode(bytes: &[u8]) -> String {
     }
 }
 
-/// Bytes in a seeds file: 64 seeds with long names and comments take a fraction of it.
+/// The maximum size of a seeds file, in bytes. Even 64 seeds with long names and comments need only
+/// a fraction of the limit.
 pub(super) const LONGEST: u64 = 64 * 1024;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Writes a file, reads its seeds, and removes it.
+    /// Writes `bytes` to a temporary file, and parses the file as a seeds file.
     fn read(name: &str, bytes: &[u8]) -> Result<Vec<String>, String> {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(format!("tellwire-seeds-{name}"));

@@ -1,4 +1,5 @@
-//! Seeds that are asked for, and the rules for them: [`SeedsSource`].
+//! Dynamic seed discovery: [`SeedsSource`] queries a `Seeds` implementation and validates the
+//! result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use crate::address::Address;
 use crate::node::cluster::seeds::{SeedError, SeedRules};
 use crate::seeds::Seeds;
 
-/// What knows where other nodes are.
+/// A dynamic source of seeds, with the rules for validating the seeds.
 #[derive(Debug, Clone)]
 pub(crate) struct SeedsSource {
     pub(crate) seeds: Arc<dyn Seeds>,
@@ -17,7 +18,7 @@ pub(crate) struct SeedsSource {
 }
 
 impl SeedsSource {
-    /// Asks for the seeds as they are at the moment.
+    /// Looks up the current seeds, with a timeout.
     pub(crate) async fn read(self) -> Result<Vec<Address>, SeedError> {
         let found = match timeout(LONGEST, self.seeds.find()).await {
             Ok(found) => found.map_err(|error| error.to_string()),
@@ -27,5 +28,5 @@ impl SeedsSource {
     }
 }
 
-/// Time for an answer; the next round asks again.
+/// The timeout for a lookup. The next discovery round retries the lookup.
 const LONGEST: Duration = Duration::from_secs(10);

@@ -1,7 +1,9 @@
-//! Finds the nodes behind the seeds, and tells the membership of them: [`Seeker`].
+//! Seed discovery task: resolves seeds to nodes, and reports the nodes to the membership. See
+//! [`Seeker`].
 //!
-//! One task per node, beside the gossiper, since name servers and files may be slow. It sleeps
-//! unless a seed has turned out to be another spelling, or the seeds are in a file.
+//! Each node runs this task separately from the gossiper, because DNS lookups and file reads can be
+//! slow. The task is idle unless a seed has turned out to be an alias for another address, or the
+//! seeds come from a file or another dynamic source.
 //!
 //! ```text
 //!   gossiper ─ asks `tcp://shop:2551` ─▶ some node: "I am tcp://web-1:2551"
@@ -34,42 +36,42 @@ use crate::node::core::Core;
 use crate::node::observers::log_error;
 use crate::node::observers::{EventStream, Observed};
 
-/// Keeps track of who the seeds of one node are.
+/// The task that tracks which nodes a node's seeds resolve to.
 pub(crate) struct Seeker {
     core: Arc<Core>,
     parts: SeekerParts,
     events: EventStream,
     spellings: Spellings,
-    /// What the membership was told last.
+    /// The seeds last reported to the membership.
     told: FoundSeeds,
     errands: JoinSet<Errand>,
-    /// The names that are being looked up.
+    /// The names with a lookup in progress.
     asked: BTreeSet<Address>,
     is_reading: bool,
     is_asking: bool,
-    /// When the last round began.
+    /// The time at which the last discovery round started.
     round: Instant,
 }
 
-/// What a seeker is made from.
+/// The inputs of a `Seeker`.
 #[derive(Debug)]
 pub(crate) struct SeekerParts {
     pub(crate) commands: mpsc::Sender<ClusterCommand>,
     pub(crate) view: watch::Receiver<ClusterView>,
-    /// The seeds that this node was told to join through.
+    /// The seeds that this node was given to join through.
     pub(crate) given: watch::Receiver<SeedList>,
     pub(crate) file: Option<SeedsFile>,
-    /// The seeds that the file had when it was read last.
+    /// The seeds from the last successful read of the file.
     pub(crate) filed: Vec<Address>,
-    /// The other source of seeds, and the seeds that it returned last.
+    /// The dynamic seed source, if any. `found` holds the source's last successful result.
     pub(crate) source: Option<SeedsSource>,
     pub(crate) found: Vec<Address>,
-    /// Names the source if its last answer was empty.
+    /// The description of the seed source, if its last lookup returned no seeds.
     pub(crate) empty_source: watch::Sender<Option<String>>,
     pub(crate) settings: JoinSettings,
 }
 
-/// What came of work that may take long.
+/// The result of a background lookup or file read.
 enum Errand {
     Places(Address, Vec<Address>),
     File(Result<Vec<Address>, SeedError>),
@@ -91,22 +93,24 @@ impl Seeker {
             parts,
         };
         seeker.ask_source();
-        // The membership has begun with this list.
+        // The membership has started with this list, so there is no need to report the list.
         seeker.rewrite();
         seeker.told = seeker.spellings.found();
         seeker
     }
 
-    /// Follows the seeds until the node ends or can be in no cluster any more.
+    /// Tracks the seeds until the node stops or can no longer join a cluster.
     pub(crate) async fn run(mut self) {
         while let Some(interval) = self.interval() {
             let timer = self.has_rounds().then(|| self.round + interval);
-            // Biased: a new list says what the events after it are about; time comes last.
+            // Biased: a new seed list determines how later events are interpreted, and the timer
+            // comes last.
             tokio::select! { biased;
                 given = self.parts.given.changed() => match given {
                     Ok(()) => {
                         self.rewrite();
-                        // The membership has the seeds as they were written.
+                        // The membership now has the unresolved seeds, so report the resolved seeds
+                        // again.
                         self.told = FoundSeeds::default();
                     }
                     Err(_) => return,
@@ -134,7 +138,8 @@ impl Seeker {
         }
     }
 
-    /// Returns the time between two rounds; none once there is nothing to look for any more.
+    /// Returns the interval between discovery rounds, or `None` once the node will never join a
+    /// cluster again.
     fn interval(&self) -> Option<Duration> {
         let view = self.parts.view.borrow();
         match view.phase {
@@ -180,7 +185,7 @@ impl Seeker {
     }
 
     fn event(&mut self, event: Observed<NodeEvent>) {
-        // Who was missed is introduced again in the next round.
+        // Missed events are harmless, because the next round introduces the same nodes again.
         let Observed::Item(NodeEvent::Introduced { asked, answered }) = event else { return };
         if !self.has_rounds() {
             self.round = now();
@@ -190,7 +195,7 @@ impl Seeker {
         }
     }
 
-    /// Begins to look up the places of a name, unless that is under way.
+    /// Starts resolving a name to its addresses, unless a lookup is already in progress.
     fn look_up(&mut self, name: Address) {
         let Some(transport) = self.core.transports.get(name.scheme()).cloned() else { return };
         if !self.asked.insert(name.clone()) {
@@ -208,7 +213,8 @@ impl Seeker {
         self.spellings.place(name, places);
     }
 
-    /// Stores the seeds from the file or the other source, or raises the problem `code`.
+    /// Stores the seeds from the file or the dynamic source, or raises the problem `code` on
+    /// failure.
     fn read(
         &mut self,
         read: Result<Vec<Address>, SeedError>,
@@ -228,7 +234,7 @@ impl Seeker {
         }
     }
 
-    /// Makes one list of the seeds that were given, those in the file, and those that were found.
+    /// Rebuilds the seed list from the given seeds, the seeds file and the dynamic source.
     fn rewrite(&mut self) {
         let mut list = self.parts.given.borrow_and_update().clone();
         for seed in self.parts.filed.iter().chain(&self.parts.found) {
@@ -241,7 +247,7 @@ impl Seeker {
         self.spellings.write(list.all(self.core.address()));
     }
 
-    /// Tells the membership what is new about the seeds.
+    /// Sends the resolved seeds to the membership if they have changed.
     async fn tell(&mut self) {
         let found = self.spellings.found();
         if found == self.told {
@@ -254,5 +260,5 @@ impl Seeker {
     }
 }
 
-/// Time for the answer of a name server; the next round asks again.
+/// The timeout for a DNS lookup. The next discovery round retries the lookup.
 const LONGEST_LOOKUP: Duration = Duration::from_secs(10);

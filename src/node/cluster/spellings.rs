@@ -1,8 +1,10 @@
-//! Finds out which nodes the seeds are: [`Spellings`].
+//! Seed name resolution: maps configured seeds to the addresses that nodes advertise. See
+//! [`Spellings`].
 //!
-//! A seed is written as people know it: `localhost`, a name with a place for each of many nodes, a
-//! name that leads to another node each time. Members know each other by the one address that each
-//! advertises, and so they must be sorted out before they count as seeds.
+//! A configured seed can be an alias such as `localhost`, a DNS name with one address for each of
+//! many nodes, or a load-balanced name that leads to a different node each time. Members identify
+//! each other only by their advertised addresses, so such names must be resolved before they count
+//! as seeds.
 
 use std::collections::BTreeSet;
 
@@ -11,23 +13,25 @@ use litemap::LiteMap;
 use crate::address::Address;
 use crate::membership::machine::MAX_SEEDS;
 
-/// The seeds as they were written, and who has answered there.
+/// The configured seeds, and the nodes that have answered at each seed.
 #[derive(Debug)]
 pub(crate) struct Spellings {
     own: Address,
     written: Vec<Address>,
-    /// The places of each name that another node than that name has answered for.
+    /// The resolved addresses of each name at which a node with a different advertised address has
+    /// answered.
     places: LiteMap<Address, BTreeSet<Address>>,
-    /// Who has answered at a name or a place, if not a node that advertises the very same.
+    /// The nodes that have answered at each name or resolved address, except nodes that advertise
+    /// exactly the dialled address.
     answered: LiteMap<Address, BTreeSet<Address>>,
 }
 
-/// What the membership is to know of the seeds.
+/// The resolved seeds, as reported to the membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct FoundSeeds {
-    /// The seeds as they advertise themselves, in the order that all nodes find them in.
+    /// The advertised addresses of the seeds, in an order that is the same on all nodes.
     pub(crate) nodes: Vec<Address>,
-    /// Names that may lead to further nodes.
+    /// The names that may lead to further nodes.
     pub(crate) names: Vec<Address>,
 }
 
@@ -37,7 +41,7 @@ impl Spellings {
         Self { own, written: Vec::new(), places, answered }
     }
 
-    /// Takes another list; what is known of the seeds that stay is kept.
+    /// Replaces the list of configured seeds, and keeps the results for the seeds that remain.
     pub(crate) fn write(&mut self, written: Vec<Address>) {
         self.written = written;
         self.places.retain(|name, _| self.written.contains(name));
@@ -48,26 +52,27 @@ impl Spellings {
         &self.written
     }
 
-    /// Takes the word of the node that answered at an address; tells whether that is a seed.
+    /// Records that the node advertising `answered` has answered at `asked`. Returns `false`, and
+    /// records nothing, unless `asked` is a seed or one of a seed's resolved addresses.
     pub(crate) fn introduce(&mut self, asked: &Address, answered: Address) -> bool {
         if !self.is_spelling(asked) {
             return false;
         }
         let known = self.answered.entry(asked.clone()).or_default();
         if known.len() >= MAX_SEEDS {
-            // Names change their nodes; those that are still there answer again.
+            // The nodes behind a name change over time. The remaining nodes will answer again.
             known.clear();
         }
         known.insert(answered);
         true
     }
 
-    /// Takes the places that a name has at the moment.
+    /// Records the addresses to which a name currently resolves.
     pub(crate) fn place(&mut self, name: Address, places: Vec<Address>) {
-        // Sorted before the rest is cut off: name servers shuffle their answers.
+        // Sort before truncating, because DNS servers shuffle their answers.
         let places: BTreeSet<_> = places.into_iter().collect();
         let places: BTreeSet<_> = places.into_iter().take(MAX_SEEDS).collect();
-        // A name server that is silent for a moment does not make the nodes go away.
+        // Ignore an empty result, so that a brief DNS outage does not remove the nodes.
         if places.is_empty() || !self.written.contains(&name) {
             return;
         }
@@ -79,12 +84,12 @@ impl Spellings {
         self.forget_strangers();
     }
 
-    /// Returns the written names that are no nodes themselves.
+    /// Returns the configured seeds that are aliases rather than advertised addresses.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Address> {
         self.written.iter().filter(|name| self.answered.contains_key(name))
     }
 
-    /// Returns the seeds as far as they are known.
+    /// Returns the seeds, resolved as far as currently known.
     pub(crate) fn found(&self) -> FoundSeeds {
         let mut found = FoundSeeds::default();
         for seed in self.written.iter().flat_map(|name| self.nodes_of(name)) {
@@ -100,7 +105,8 @@ impl Spellings {
     fn nodes_of(&self, name: &Address) -> Vec<Address> {
         let Some(answered) = self.answered.get(name) else { return vec![name.clone()] };
         match self.places.get(name).filter(|places| places.len() > 1) {
-            // In the order of their places, which is the same for all who look the name up.
+            // Order the nodes by resolved address, so that every node that looks up the name gets
+            // the same order.
             Some(places) => places.iter().flat_map(|place| self.nodes_at(place)).collect(),
             None => self.in_turns(answered),
         }
@@ -110,8 +116,10 @@ impl Spellings {
         self.answered.get(place).map_or_else(|| vec![place.clone()], |nodes| self.in_turns(nodes))
     }
 
-    /// Puts this node behind the others: one place that leads to several nodes shows each of them
-    /// others, so more than one could take itself for the first.
+    /// Returns `nodes` with this node last.
+    ///
+    /// An address that leads to several nodes shows each node a different subset, so more than one
+    /// node could otherwise regard itself as the first seed.
     fn in_turns(&self, nodes: &BTreeSet<Address>) -> Vec<Address> {
         let others = nodes.iter().filter(|node| **node != self.own);
         others.chain(nodes.get(&self.own)).cloned().collect()
@@ -140,7 +148,7 @@ mod tests {
         hosts.iter().map(|host| at(host)).collect()
     }
 
-    /// Returns the spellings of a node `own` with these seeds.
+    /// Returns the resolver of the node `own` with the given seeds.
     fn written(own: &str, seeds: &[&str]) -> Spellings {
         let mut spellings = Spellings::new(at(own));
         spellings.write(all(seeds));

@@ -1,7 +1,8 @@
-//! Streams what happens in the cluster: a snapshot first, then events in their order.
+//! Cluster event stream: a snapshot of the state, followed by events in order.
 //!
-//! The task publishes its state before the events that led to it, and numbers them; so a subscriber
-//! that takes the state after it has subscribed knows which events the state shows already.
+//! The membership task numbers its events, and publishes each state before the events that led to
+//! the state. A subscriber that takes a snapshot after subscribing can therefore tell which events
+//! the snapshot already includes.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -16,37 +17,41 @@ use crate::membership::event::ClusterEvent;
 use crate::membership::state::ClusterState;
 use crate::node::observers::Subscription;
 
-/// One item of a [`ClusterUpdates`] stream.
+/// An item of a [`ClusterUpdates`] stream.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum ClusterUpdate {
-    /// The state to begin from: the first item, and again whenever the subscriber was too slow or
-    /// the node has begun [anew](ClusterEvent::Renewed).
+    /// A snapshot of the cluster state.
+    ///
+    /// The first item is always a snapshot. Another snapshot follows whenever the subscriber has
+    /// lagged behind or the node has [rejoined](ClusterEvent::Renewed).
     Snapshot {
-        /// The state; the events that follow are those after it.
+        /// The cluster state. Subsequent events describe changes to this state.
         state: ClusterState,
-        /// Events that were skipped since the item before; 0 at first.
+        /// The number of events skipped since the previous item; 0 in the first snapshot.
         missed: u64,
     },
-    /// What happened next.
+    /// The next cluster event.
     Event(ClusterEvent),
 }
 
-/// What happens in the cluster, as a stream: a snapshot first, then events in their order.
+/// A stream of cluster changes: a snapshot of the state, followed by events in order.
 #[derive(Debug)]
 pub struct ClusterUpdates {
     view: watch::Receiver<ClusterView>,
-    /// None when the task had ended before the subscription.
+    /// The event subscription. `None` if the membership task had already ended at the time of
+    /// subscribing.
     events: Option<Subscription<NumberedEvent>>,
     sender: broadcast::WeakSender<NumberedEvent>,
-    /// The snapshot that is yet to be given.
+    /// The snapshot to yield next, if any.
     first: Option<ClusterUpdate>,
-    /// The number of the last event that was given, alone or in a snapshot.
+    /// The sequence number of the last event that was yielded or included in a snapshot.
     last: u64,
 }
 
 impl ClusterUpdates {
-    /// Subscribes before it takes the snapshot, so that nothing falls between them.
+    /// Creates a stream. Subscribes before taking the snapshot, so that no event is missed in
+    /// between.
     pub(super) fn new(
         view: watch::Receiver<ClusterView>,
         events: &broadcast::WeakSender<NumberedEvent>,
@@ -57,7 +62,11 @@ impl ClusterUpdates {
         updates
     }
 
-    /// Waits for the next item; `None` when the node has stopped. Cancel safe.
+    /// Waits for the next item. Returns `None` once the node has stopped.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<ClusterUpdate> {
         poll_fn(|cx| self.poll_update(cx)).await
     }
@@ -69,7 +78,7 @@ impl ClusterUpdates {
         loop {
             let Some(events) = &mut self.events else { return Poll::Ready(None) };
             match ready!(events.poll_recv(cx)) {
-                // The snapshot shows it already.
+                // The snapshot already includes this event.
                 Ok((number, _)) if number <= self.last => {}
                 Ok((number, event)) => {
                     self.last = number;
@@ -79,7 +88,8 @@ impl ClusterUpdates {
                     return Poll::Ready(Some(ClusterUpdate::Event(event)));
                 }
                 Err(RecvError::Lagged(_)) => {
-                    // What is left of the past would only be lagged behind once more.
+                    // Subscribe again to skip the buffered old events, which would only cause
+                    // another lag.
                     self.events = subscribe(&self.sender);
                     let missed = self.view.borrow().last.saturating_sub(self.last);
                     return Poll::Ready(Some(self.snapshot(missed)));
@@ -104,7 +114,7 @@ impl Stream for ClusterUpdates {
     }
 }
 
-/// Subscribes to the events from now on; none when the task has ended.
+/// Subscribes to future events. Returns `None` if the membership task has ended.
 fn subscribe(sender: &broadcast::WeakSender<NumberedEvent>) -> Option<Subscription<NumberedEvent>> {
     sender.upgrade().map(|events| Subscription::new(events.subscribe()))
 }
@@ -120,7 +130,8 @@ mod tests {
     use crate::node::cluster::{Cluster, HandleEnds};
     use crate::settings::Settings;
 
-    /// Makes the handle of a node of which no task runs, and the ends that its task would hold.
+    /// Creates a handle without a running membership task, and the channel ends that the task would
+    /// hold.
     fn handle() -> (Cluster, HandleEnds) {
         let own = UniqueAddress::new("mem://Test@ada:1".parse().unwrap(), Uid::new(1));
         let start = (WallClock::default().moment(), 1);

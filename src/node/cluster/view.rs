@@ -1,4 +1,5 @@
-//! What a node shows of its membership: [`ClusterView`].
+//! Published membership state: [`ClusterView`] is the snapshot that the membership task shares with
+//! the rest of the node.
 
 use std::time::Instant;
 
@@ -11,37 +12,41 @@ use crate::membership::member::{Member, MemberStatus};
 use crate::membership::state::ClusterState;
 use crate::node::clock::now;
 
-/// Is what the task that keeps the membership last published.
+/// The state last published by the membership task.
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterView {
-    /// The number of the last event that `state` shows.
+    /// The sequence number of the last event included in `state`.
     pub(crate) last: u64,
     pub(crate) phase: Phase,
     pub(crate) state: ClusterState,
-    /// Who has refused this node for good since it was last told to join, and why.
+    /// The member that has permanently refused this node since the last join request, and the
+    /// reason.
     pub(crate) refused: Option<(UniqueAddress, JoinRefusal)>,
-    /// A seed and why it will never let this node in, if that holds for all of them.
+    /// A seed and the reason why it will never admit this node. Set only if all seeds are
+    /// incompatible.
     pub(crate) hopeless: Option<(Address, String)>,
-    /// How many memberships of this node have ended, and why the last one did.
+    /// The number of this node's memberships that have ended. `ended` holds the latest cause.
     pub(crate) endings: u64,
     pub(crate) ended: Option<StopCause>,
-    /// Whether the node, whose membership has ended, is about to begin another one.
+    /// Whether the node is about to rejoin after its membership has ended.
     pub(crate) begins_anew: bool,
-    /// Whether others may still take this node for a member, though its membership has ended.
+    /// Whether other nodes may still regard this node as a member, although its membership has
+    /// ended.
     pub(crate) is_missed: bool,
-    /// The last member that may still run what it had, and [from when on](Self::lost_at) it has its
-    /// time to notice that it may not.
+    /// The latest lost member that may still be running its work, with the [start of the
+    /// period](Self::lost_at) in which the member should notice that it has to stop.
     pub(crate) lost: Option<(Instant, UniqueAddress)>,
-    /// From when on this node has to expect that the others have declared it dead.
+    /// The time from which this node must assume that the other members have downed it.
     pub(crate) gives_way_at: Option<Instant>,
-    /// Since when the others may have missed this node, if it has stood still meanwhile.
+    /// The time since which the other members may not have heard from this node. Set only if a
+    /// process pause has occurred since then.
     pub(crate) missed_since: Option<Instant>,
-    /// The second since 1970 in which the last cluster was formed that this node has met beside its
-    /// own, and that is gone.
+    /// The formation time, in seconds since 1970, of the latest other cluster that this node has
+    /// met and that no longer exists.
     pub(crate) stray_formed: Option<u64>,
 }
 
-/// How the membership stands at the moment.
+/// The current state of this node's membership, as input for `ClusterView::update`.
 pub(super) struct OwnMembership {
     pub(super) phase: Phase,
     pub(super) state: ClusterState,
@@ -50,13 +55,14 @@ pub(super) struct OwnMembership {
     pub(super) missed_since: Option<Instant>,
     pub(super) stray_formed: Option<u64>,
     pub(super) lost: Option<(Instant, UniqueAddress)>,
-    /// Whether the cluster has removed this node before it heard of that.
+    /// Whether the cluster had already removed this node when the node learned of the end of its
+    /// membership.
     pub(super) is_given_up: bool,
 }
 
-/// What the events since the last view say of this node.
+/// A summary of how the events since the last view affect this node.
 pub(super) struct EventSummary {
-    /// The number of the events.
+    /// The number of events.
     count: u64,
     refused: Option<(UniqueAddress, JoinRefusal)>,
     ended: Option<StopCause>,
@@ -64,7 +70,7 @@ pub(super) struct EventSummary {
 }
 
 impl ClusterView {
-    /// Makes the view of a node of which nothing has been told yet.
+    /// Creates the initial view, before any event has been published.
     pub(crate) fn new(phase: Phase, state: ClusterState) -> Self {
         Self {
             last: 0,
@@ -83,7 +89,7 @@ impl ClusterView {
         }
     }
 
-    /// Shows how the membership stands after some events; returns whether that is worth a look.
+    /// Updates the view after a batch of events, and returns whether watchers should be notified.
     pub(super) fn update(&mut self, own: OwnMembership, events: EventSummary) -> bool {
         let OwnMembership {
             phase,
@@ -98,14 +104,14 @@ impl ClusterView {
         let is_new = events.count > 0
             || (phase, begins_anew) != (self.phase, self.begins_anew)
             || state != self.state;
-        // Who has refused the former incarnation may let in the present one, and who refused this
-        // one may be gone.
+        // Clear an outdated refusal. A member that refused the previous incarnation may admit the
+        // current incarnation, and a member that refused the current incarnation may be gone.
         if events.is_renewed || phase == Phase::Member {
             self.refused = None;
         }
         self.refused = events.refused.or_else(|| self.refused.take());
-        // Who begins anew was out of reach for those that go on, or tells them by its next
-        // handshake.
+        // A rejoin clears the flag: either the surviving members could not reach this node, or the
+        // next handshake informs them.
         let was_missed = self.is_missed && !events.is_renewed;
         self.is_missed = match events.ended {
             Some(cause) => was_missed || !(is_given_up || is_end_known(cause, &state)),
@@ -120,17 +126,22 @@ impl ClusterView {
         is_new
     }
 
-    /// Returns from when on a member that was declared dead has its time to notice that. An order
-    /// by hand does not make it sooner. Only the node that has got the order knows of it, which is
-    /// enough for a singleton: that needs the word of every member.
+    /// Returns the start of the period in which the latest downed member should notice that it was
+    /// downed.
+    ///
+    /// Manual downing does not start the period earlier than automatic downing would. Only the node
+    /// that received the command knows of it. That is sufficient for singletons, because starting a
+    /// singleton requires the agreement of every member.
     pub(crate) fn lost_at(&self) -> Option<Instant> {
         Some(self.lost.as_ref()?.0)
     }
 
-    /// Returns whether this node is a member, and may run what runs once in the whole cluster: it
-    /// need not fear that others have declared it dead, and begin the same.
+    /// Returns whether this node may run work that must run only once in the cluster.
+    ///
+    /// The node must be a member, and must have no reason to assume that the other members have
+    /// downed it and started the same work.
     pub(crate) fn takes_part(&self) -> bool {
-        // Before the other side of a partition, which may decide sooner, starts it.
+        // Stop before the other side of a partition, which may decide sooner, starts the same work.
         let gives_way = self.gives_way_at.is_some_and(|at| at <= now());
         matches!(self.phase, Phase::Member | Phase::Exiting) && !gives_way
     }
@@ -145,14 +156,14 @@ impl ClusterView {
         if let Some((seed, why)) = self.hopeless.clone().filter(|_| self.phase == Phase::Joining) {
             return Some(Err(UpError::Misfit { seed, why }));
         }
-        // Who is on its way out has been Up if it has a number.
+        // A member that is already leaving has been `Up` if it has an up number.
         let member = self.state.self_member().filter(|member| member.up_number().is_some())?;
         Some(Ok(member.clone()))
     }
 }
 
 impl EventSummary {
-    /// Reads the events of the node `own`.
+    /// Summarizes `events` from the perspective of the node `own`.
     pub(super) fn new(events: &[ClusterEvent], own: &UniqueAddress) -> Self {
         let ended = |event: &ClusterEvent| match event {
             ClusterEvent::Stopped(cause) => Some(*cause),
@@ -168,7 +179,8 @@ impl EventSummary {
     }
 }
 
-/// Returns who has refused the node `own` for good, if that is what the event tells.
+/// Returns the refusing member and the reason, if the event is a permanent refusal of the node
+/// `own`.
 fn refusal(event: &ClusterEvent, own: &UniqueAddress) -> Option<(UniqueAddress, JoinRefusal)> {
     match event {
         ClusterEvent::JoinRefused { joiner, by, why } if joiner == own => {
@@ -178,11 +190,11 @@ fn refusal(event: &ClusterEvent, own: &UniqueAddress) -> Option<(UniqueAddress, 
     }
 }
 
-/// Returns the member that was declared dead, if that is what the event tells.
+/// Returns the downed member, if the event reports a downing.
 pub(super) fn loss(event: &ClusterEvent) -> Option<&Member> {
     match event {
         ClusterEvent::Downed(member) => Some(member),
-        // News came late.
+        // If gossip arrived late, this node sees the removal without the preceding downing.
         ClusterEvent::Removed { member, previous } => match previous {
             MemberStatus::Leaving | MemberStatus::Exiting | MemberStatus::Down => None,
             _ => Some(member),
