@@ -1,4 +1,4 @@
-//! The core of a node: the state that all its tasks share.
+//! Shared node state: `Core` holds the state that all tasks of a node share.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -38,35 +38,34 @@ use crate::transport::{Plaintext, Privacy, Transport};
 /// The state that all tasks of a node share.
 pub(crate) struct Core {
     pub(crate) identity: Identity,
-    /// The uid of this node, which another one follows when the node begins anew.
+    /// The UID of the current incarnation. A rejoin replaces the UID.
     uid: AtomicU64,
-    /// The endpoints that the node listens on, which may differ from the address that it
-    /// advertises.
+    /// The endpoints on which the node listens. They may differ from the advertised address.
     pub(crate) bound: Vec<Endpoint>,
     pub(crate) settings: Settings,
-    /// Whether frames travel compressed where the peer wants that too.
+    /// Whether to compress frames for peers that also enable compression.
     #[cfg(feature = "lz4")]
     pub(crate) packs: bool,
-    /// What peers have to know to be let in.
+    /// The shared secret that peers must know in order to connect.
     pub(crate) secret: Option<SharedSecret>,
     pub(crate) registry: CodecRegistry,
     pub(crate) transports: HashMap<&'static str, Arc<dyn Transport>>,
-    /// Whom this node may dial without encryption.
+    /// The policy for which hosts this node may dial without encryption.
     pub(crate) plaintext: Plaintext,
     pub(crate) directory: Directory,
     pub(crate) slots: Slots,
-    /// The user's sink, which gets the tells instead of the directory.
+    /// The user's sink, which receives tells in place of the directory.
     pub(crate) sink: Option<Arc<dyn RemoteMessageSink>>,
-    /// The sink for gossip: this node's membership, or the user's own.
+    /// The receiver of gossip: this node's membership, or a sink provided by the user.
     pub(crate) gossip: Arc<dyn GossipSink>,
     pub(crate) observers: Arc<Observers>,
     pub(crate) losses: Losses,
     pub(crate) entropy: Entropy,
     pub(crate) clock: WallClock,
-    /// The common grid of times that timers of idle links are rounded up to, so that many fire
+    /// The time grid to which the timers of idle links are rounded up, so that many timers fire
     /// together.
     pub(crate) timer_slack: TimerSlack,
-    /// The rate limit of log lines that peers can cause.
+    /// The rate limiter for log lines that peers can provoke.
     pub(crate) log: Throttle,
     pub(crate) peers: PeerTable,
     pub(crate) tasks: Tasks,
@@ -75,14 +74,14 @@ pub(crate) struct Core {
 /// The source of a node's random numbers.
 #[derive(Debug)]
 pub(crate) enum Entropy {
-    /// The operating system.
+    /// Randomness from the operating system.
     System,
-    /// A generator with a fixed seed, so that a test can be repeated.
+    /// A generator with a fixed seed, for reproducible tests.
     #[cfg_attr(not(feature = "testkit"), expect(dead_code, reason = "tests alone have seeds"))]
     Seeded(Mutex<fastrand::Rng>),
 }
 
-/// The parts that the builder makes a core of.
+/// The parts from which the builder creates a `Core`.
 pub(crate) struct CoreParts {
     pub(crate) identity: Identity,
     pub(crate) bound: Vec<Endpoint>,
@@ -100,7 +99,7 @@ pub(crate) struct CoreParts {
 }
 
 impl Core {
-    /// Makes the core and this node's own peer; must run inside a tokio runtime.
+    /// Creates the core and the loopback peer. Must be called inside a tokio runtime.
     pub(crate) fn new(parts: CoreParts, runtime: Handle) -> Arc<Self> {
         let address = parts.identity.local.address().clone();
         let own = Peer::new(address.clone(), &parts.settings, None, parts.entropy.draw());
@@ -136,26 +135,29 @@ impl Core {
         self.identity.local.address()
     }
 
-    /// Returns who can read what goes by a scheme; none if this node has no transport for it.
+    /// Returns the privacy level of the transport for a scheme, or `None` if this node has no such
+    /// transport.
     pub(crate) fn privacy(&self, scheme: &str) -> Option<Privacy> {
         self.transports.get(scheme).map(|transport| transport.privacy())
     }
 
-    /// Returns which incarnation of this node is the present one.
+    /// Returns the address and UID of this node's current incarnation.
     pub(crate) fn local(&self) -> UniqueAddress {
         UniqueAddress::new(self.address().clone(), Uid::new(self.uid.load(Ordering::Acquire)))
     }
 
-    /// Returns what this node tells of itself in each handshake.
+    /// Returns the identity that this node presents in each handshake.
     pub(crate) fn identity(&self) -> Identity {
         Identity { local: self.local(), ..self.identity.clone() }
     }
 
-    /// Begins anew with another uid, as if the process had restarted, but with its actors and what
-    /// waits for the peers; returns it once no link of the former one is left.
+    /// Switches to a new incarnation with a fresh UID, as if the process had restarted.
+    ///
+    /// Actors and the messages queued for peers are kept. Returns the new incarnation once no link
+    /// of the previous incarnation remains.
     pub(crate) async fn renew(&self) -> UniqueAddress {
         self.uid.store(self.entropy.draw(), Ordering::Release);
-        // Peers that are made from here on have the new identity already.
+        // Peers created from this point on already use the new identity.
         for peer in self.peers.remote() {
             peer.renew(self.identity()).await;
         }
@@ -172,7 +174,8 @@ impl Core {
         deduplicate(self.transports.values().flat_map(|next| next.diagnostics(self.address())))
     }
 
-    /// Updates the registry with the problems of the certificate, and publishes the new ones.
+    /// Updates the certificate problems in the diagnostics registry, and publishes new problems as
+    /// events.
     pub(crate) fn check_certificates(&self) {
         let own = self.address().into();
         for problem in
@@ -182,12 +185,13 @@ impl Core {
         }
     }
 
-    /// Says why a node that this one dials takes it for a client, if so.
+    /// Returns the reason why the node at `to` would treat this node as a client when dialled, if
+    /// any.
     pub(crate) fn why_no_member(&self, to: &Address) -> Option<String> {
         self.transports.get(to.scheme())?.why_no_member()
     }
 
-    /// Registers a local path for the message types that `acceptors` take.
+    /// Registers a local path for the message types that `acceptors` accept.
     pub(crate) fn register(
         &self,
         path: &ActorPath,
@@ -211,15 +215,15 @@ impl Core {
         self.directory.insert(path, acceptors, backlog, from)
     }
 
-    /// Finds the codec entry of a message to a local path.
+    /// Returns the codec entry for a message addressed to a local path.
     pub(crate) fn codec(&self, local: &str, wire_name: &str) -> Option<&'static CodecEntry> {
         self.registry.find(wire_name).or_else(|| self.directory.entry(local, wire_name))
     }
 
-    /// Makes a route to an actor, or a service, for the messages of one type that a peer sends.
+    /// Creates a route to an actor or a service, for one message type from one peer.
     ///
-    /// Decides who may say what, for all of them: a service declares it beside its messages, and an
-    /// actor by its registration.
+    /// This method makes all access control decisions. A service declares the allowed senders
+    /// together with its message types, and an actor declares them in its registration.
     pub(crate) fn route(
         &self,
         local: &str,
@@ -244,14 +248,18 @@ impl Core {
         Ok(Grant { route, is_limited })
     }
 
-    /// Returns whether a node is one of these peers at the moment: for what is said in a message,
-    /// and [`route`](Self::route) does not see.
+    /// Returns whether `node` currently belongs to `peers`.
+    ///
+    /// Use this method to check access to a target named inside a message, which
+    /// [`route`](Self::route) cannot see.
     pub(crate) fn is_among(&self, peers: &Peers, node: &Address) -> bool {
         self.peers.view(node, |peer| peers.check(peer, &*self.gossip).is_ok()).unwrap_or(false)
     }
 
-    /// Limits the number of tells that a peer reports as refused to what it can have received. A
-    /// member may also have tells that were sent to another member, and have moved with a shard.
+    /// Caps the number of tells that a peer reports as refused at the number that the peer can have
+    /// received.
+    ///
+    /// A member may also hold tells that were sent to another member and then moved with a shard.
     #[cold]
     pub(crate) fn plausible_refusals(&self, peer: &Peer, reported: u64) -> u64 {
         let sent = peer.outbox.counts().tells;
@@ -261,46 +269,52 @@ impl Core {
         reported.min(self.peers.tells_sent())
     }
 
-    /// Returns whether a node is kept out of the cluster, though it may be a member.
+    /// Returns whether a node is excluded from the cluster as a client, even if the node is listed
+    /// as a member.
     pub(crate) fn keeps_out(&self, node: &Address) -> bool {
         self.peers.view(node, |peer| peer.view().is_outsider()).unwrap_or(false)
     }
 
-    /// Returns whether the members are still those of a generation.
+    /// Returns whether `generation` is still the current generation of the member set.
     pub(crate) fn is_present(&self, generation: Option<u64>) -> bool {
         generation.is_some() && generation == self.gossip.generation()
     }
 
-    /// Ends the registration at a local path; returns whether there was one.
+    /// Removes the registration at a local path, and returns whether the path was registered.
     pub(crate) fn unregister(&self, local: &str) -> bool {
         let removed = self.directory.remove(local);
         removed.inspect(|registered| self.abandon(registered)).is_some()
     }
 
-    /// Ends this registration, but not a later one at the same path.
+    /// Removes the given registration, but not a later registration at the same path.
     pub(crate) fn unregister_exactly(&self, registered: &Arc<Registered>) {
         self.directory.remove_registered(registered);
         self.abandon(registered);
     }
 
-    /// Ends every registration, for good: who starts an actor again whenever it stops is refused.
+    /// Removes all registrations and refuses new ones, so that code which restarts a stopped actor
+    /// cannot register the actor again.
     pub(crate) fn unregister_all(&self) {
         self.directory.end();
-        // One by one: dropping a mailbox may run code that comes back here.
+        // Remove the registrations one at a time, because dropping a mailbox may run code that
+        // calls back into the core.
         for local in self.directory.paths() {
             self.unregister(&local);
         }
     }
 
-    /// Returns whether the node as a whole has room for more waiting messages of a peer. Such
-    /// messages outlast their sender, and each new client comes with new credit.
+    /// Returns whether the node-wide limit allows more messages from `peer` to wait in backlogs.
+    /// Members are exempt from the limit.
+    ///
+    /// The limit is needed because waiting messages outlive their sender, and each new client gets
+    /// fresh credit.
     pub(crate) fn may_hold_more(&self, peer: &Peer) -> bool {
         let most = (self.settings.inbound.max_held_bytes as u64).saturating_mul(PEERS_IN_ALL);
         self.observers.counters.held.load(Ordering::Relaxed) < most
             || Peers::Members.check(peer, &*self.gossip).is_ok()
     }
 
-    /// Turns the backlog of an ended registration into dead letters.
+    /// Turns the backlog of a removed registration into dead letters.
     fn abandon(&self, registered: &Registered) {
         if let Some(backlog) = registered.backlog() {
             backlog::abandon(&self.observers, registered, backlog.end());
@@ -321,13 +335,14 @@ impl Core {
 }
 
 impl Entropy {
-    /// Returns random numbers that a seed determines.
+    /// Creates a deterministic source of random numbers from a seed.
     #[cfg(feature = "testkit")]
     pub(crate) fn seeded(seed: u64) -> Self {
         Self::Seeded(Mutex::new(fastrand::Rng::with_seed(seed)))
     }
 
-    /// Draws 64 random bits; those of the operating system come through the keys of a hasher.
+    /// Returns 64 random bits. Randomness from the operating system is obtained through the keys of
+    /// a `RandomState`.
     pub(crate) fn draw(&self) -> u64 {
         match self {
             Self::System => RandomState::new().hash_one(Instant::now()),
@@ -335,7 +350,7 @@ impl Entropy {
         }
     }
 
-    /// Draws a uid for a starting node and returns its unique address.
+    /// Draws a UID for a starting node, and returns the node's unique address.
     pub(crate) fn incarnation(&self, address: Address) -> UniqueAddress {
         UniqueAddress::new(address, Uid::new(self.draw()))
     }
@@ -347,6 +362,6 @@ impl std::fmt::Debug for Core {
     }
 }
 
-/// The waiting messages of all peers above which only members may add more, as a multiple of the
-/// limit for one peer.
+/// The node-wide limit on waiting messages, as a multiple of the per-peer limit
+/// `inbound.max_held_bytes`. Above the limit, only members may add messages.
 const PEERS_IN_ALL: u64 = 8;

@@ -1,8 +1,8 @@
-//! The door for services: how what stands on a node takes part in it.
+//! Service hooks: the interface through which a service integrates with its node.
 //!
-//! A service is one value on each node ([`Node::service`]). It has messages of its own, hears of
-//! each actor that ends, and does something before the node leaves. The node's own services come in
-//! here as those of users do.
+//! A service is a value that exists once per node (see [`Node::service`]). A service can receive
+//! its own messages, be notified of each actor that stops, and run work before the node leaves its
+//! cluster. Built-in services use the same hooks as user-defined services.
 
 use std::future::Future;
 use std::marker::PhantomData;
@@ -20,35 +20,38 @@ use crate::node::mailbox::{Delivery, Mailbox, Refused};
 use crate::node::peer::reply_to::ReplyTo;
 use crate::path::ActorPath;
 
-/// A service that a node begins with.
+/// The description of a built-in service that starts with the node.
 pub(crate) struct ServicePlan {
-    /// Where it is on each node, if others speak to it.
+    /// The path of the service on each node, if peers send it messages.
     pub(crate) path: Option<&'static str>,
-    /// Its own messages.
+    /// The service's own message types.
     pub(crate) codecs: &'static [CodecEntry],
-    /// Who may send them, wherever to.
+    /// The peers that may send these message types, to any path.
     pub(crate) from: Peers,
-    /// Starts it, and returns what [`takes`] its messages.
+    /// Starts the service, and returns the acceptor for its messages, as created by [`takes`].
     pub(crate) start: Start,
 }
 
 type Start = fn(&Arc<Core>, &Cluster) -> Option<Box<dyn Acceptor>>;
 
-/// An actor of this node that has ended, and so freed its path.
+/// A notification that a local actor has stopped and released its path.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct ActorEnd<'a> {
-    /// Its path on this node, such as `/user/cart`.
+    /// The actor's local path, such as `/user/cart`.
     pub path: &'a str,
-    /// Whether it has ended by a panic.
+    /// Whether the actor stopped because of a panic.
     pub has_panicked: bool,
 }
 
 impl Node {
-    /// Calls a service of yours for each actor of this node that ends. The call must not block.
+    /// Registers a callback for each local actor that stops. The callback must not block.
     ///
-    /// It stays for the life of the node: make it where the [service](Self::service) begins, with a
-    /// [`WeakNode`](crate::node::WeakNode) if it needs the node.
+    /// The callback stays registered for the lifetime of the node, so register it where the
+    /// [service](Self::service) is created. If the callback needs the node, capture a
+    /// [`WeakNode`](crate::node::WeakNode).
+    ///
+    /// # Examples
     ///
     /// ```standalone_crate
     /// use std::sync::atomic::{AtomicU64, Ordering};
@@ -69,14 +72,21 @@ impl Node {
         }));
     }
 
-    /// Has a service of yours do something before this node leaves its cluster, in a shutdown too:
-    /// hand over what it alone has, while all actors still run.
+    /// Registers work to run before this node leaves its cluster, including during a shutdown.
     ///
-    /// All such work together gets 5/8 of a deadline, or half of `cluster.leave_timeout`. What takes
-    /// longer, or panics, is logged, and the [report](crate::node::ShutdownReport) is not
-    /// `in_time`. A node that is in no cluster has nobody to hand anything to, and does none. It is
-    /// done again if a shutdown begins before the node has left. Like
-    /// [`on_actor_end`](Self::on_actor_end) it stays for the life of the node.
+    /// Use this hook to hand over data that only this node has. All actors are still running at
+    /// that point.
+    ///
+    /// All registered work shares a time limit: 5/8 of the shutdown deadline, or half of
+    /// `cluster.leave_timeout`. Work that exceeds the limit or panics is logged, and `in_time` is
+    /// `false` in the [shutdown report](crate::node::ShutdownReport).
+    ///
+    /// A node that is not in a cluster skips the work, because there is no member to hand anything
+    /// to. The work runs again if a shutdown starts before the node has left. As with
+    /// [`on_actor_end`](Self::on_actor_end), the hook stays registered for the lifetime of the
+    /// node.
+    ///
+    /// # Examples
     ///
     /// ```standalone_crate
     /// use tellwire::Node;
@@ -106,8 +116,10 @@ pub(super) fn open(core: &Arc<Core>, cluster: &Cluster, plans: &[ServicePlan]) {
     core.directory.services().begin(plans.iter().map(start).collect());
 }
 
-/// Has a service hand over what this node alone has, as soon as the node begins to leave: while all
-/// actors still run, and peers are let in.
+/// Registers a service's handover of data that only this node has.
+///
+/// The handover starts as soon as the node begins to leave, while all actors are still running and
+/// peers are still admitted.
 #[cfg(feature = "entities")]
 pub(crate) fn handing_over<S, F>(core: &Core, service: &Arc<S>, give: fn(Arc<S>, Duration) -> F)
 where
@@ -117,7 +129,7 @@ where
     core.directory.services().handing_over(farewell(service, give));
 }
 
-/// Has the report of the shutdown say that a service could not hand over all.
+/// Records for the shutdown report that a service could not complete its handover.
 #[cfg(feature = "entities")]
 pub(crate) fn leave_undone(core: &Core) {
     core.directory.services().leave_undone();
@@ -136,7 +148,8 @@ where
     Some(acceptor::<M>(Arc::new(ServiceMailbox { service, take, message: PhantomData })))
 }
 
-/// Calls a service for each registration that ends, with its number.
+/// Registers a service callback for each actor registration that ends. The callback receives the
+/// registration's number and whether the actor panicked.
 pub(crate) fn on_end<S: Send + Sync + 'static>(
     core: &Core,
     service: &Arc<S>,
@@ -150,7 +163,7 @@ pub(crate) fn on_end<S: Send + Sync + 'static>(
     }));
 }
 
-/// Has a service do something before its node leaves.
+/// Registers work that a service runs before its node leaves the cluster.
 pub(crate) fn before_leaving<S, F>(core: &Core, service: &Arc<S>, leave: fn(Arc<S>, Duration) -> F)
 where
     S: Send + Sync + 'static,
@@ -175,8 +188,8 @@ where
     })
 }
 
-/// How a service takes a message: with the path that it was sent from, and the way to reply to an
-/// ask.
+/// A service's message handler. The handler receives the message, the sender's path and, for an
+/// ask, the reply handle.
 type Take<S, M> = fn(&Arc<S>, M, &ActorPath, Option<ReplyTo>);
 
 struct ServiceMailbox<S, M> {
@@ -188,7 +201,8 @@ struct ServiceMailbox<S, M> {
 impl<S: Send + Sync + 'static, M: RemoteMessage> Mailbox<M> for ServiceMailbox<S, M> {
     fn try_deliver(&self, delivery: Delivery<M>) -> Result<(), Refused<M>> {
         let Delivery { message, envelope } = delivery;
-        // Without a sender nobody can be answered, and services always name theirs.
+        // Drop a message without a sender: it cannot be answered, and services always name their
+        // sender.
         if let Some((service, from)) = self.service.upgrade().zip(envelope.sender.as_ref()) {
             (self.take)(&service, message, from, envelope.reply);
         }

@@ -1,4 +1,4 @@
-//! Why there is no way to an actor, why a message was not sent, and why an ask has no reply.
+//! Error types for resolving paths, sending tells and making asks.
 
 use std::time::Duration;
 
@@ -7,34 +7,34 @@ use crate::event::{OneLine, Reason};
 use crate::path::PathError;
 use crate::transport::how_to_add;
 
-/// Why a path gives no ref.
+/// The error returned when a path cannot be resolved to a reference.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ResolveError {
-    /// The path breaks the grammar; the caller's fault.
+    /// The caller passed a syntactically invalid path.
     #[error(transparent)]
     Path(#[from] PathError),
-    /// No transport of this node speaks the scheme of the path's address; the caller's fault.
+    /// This node has no transport for the scheme of the path's address.
     #[error("no transport for scheme `{scheme}`: {}", how_to_add(scheme))]
     UnknownScheme {
-        /// The scheme.
+        /// The unsupported scheme.
         scheme: String,
     },
-    /// The path belongs to another actor system, which this node does not talk to.
+    /// The path belongs to another actor system. Nodes communicate only within their own system.
     #[error("the path is in system `{theirs}`, this node in `{ours}`")]
     OtherSystem {
-        /// This node's system.
+        /// The name of this node's system.
         ours: String,
-        /// The path's system.
+        /// The name of the system in the path.
         theirs: String,
     },
-    /// This node knows as many peers as it may (`inbound.max_peers`).
+    /// This node has reached its maximum number of peers (`inbound.max_peers`).
     #[error("this node knows {limit} peers or more, and takes no other (`inbound.max_peers`)")]
     TooManyPeers {
-        /// The bound.
+        /// The maximum number of peers.
         limit: usize,
     },
-    /// This node itself is meant where only a peer can be.
+    /// The address is this node's own, but the operation requires a peer.
     #[error("the address is this node's own")]
     Own,
     /// This node has stopped.
@@ -42,78 +42,85 @@ pub enum ResolveError {
     Stopped,
 }
 
-/// Why a tell was refused; nothing was sent.
+/// The error returned when a tell is refused. Nothing was sent.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TellError {
-    /// The outbox to the peer is full, or the actor is slow and as much waits for it as may. Try
-    /// again later, or wait with [`RemoteRef::send`](crate::RemoteRef::send).
+    /// The peer's outbox is full, or the limit of messages queued for a slow actor has been
+    /// reached.
+    ///
+    /// Retry later, or use [`RemoteRef::send`](crate::RemoteRef::send) to wait for capacity.
     #[error(
         "the outbox to the peer or the slow actor has no room, which the `outbox` settings bound; `send` waits \
          for some"
     )]
     Full,
-    /// The encoded message is larger than either node takes. The caller's fault; do not retry.
+    /// The encoded message exceeds the size limit of this node or of the peer. Do not retry.
     #[error(
         "a message of {size} bytes is larger than {limit} (`inbound.max_message` of either node)"
     )]
     TooLarge {
-        /// Its encoded size in bytes.
+        /// The size of the encoded message, in bytes.
         size: usize,
-        /// The bound in bytes: the smaller of both nodes' `inbound.max_message`.
+        /// The size limit, in bytes: the smaller of the two nodes' `inbound.max_message`.
         limit: usize,
     },
-    /// The message cannot be encoded. The caller's fault; do not retry.
+    /// The message cannot be encoded. Do not retry.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// The peer's registry accepts the type in no version and format that this program has. Nothing
-    /// was sent; a retry is refused until the peer is restarted with another build, which has a
-    /// line for it in [`remote_messages!`](crate::remote_messages).
+    /// The peer accepts the message type in none of the versions and formats that this program has.
+    ///
+    /// Retries fail until the peer is restarted with a build that lists the type in
+    /// [`remote_messages!`](crate::remote_messages).
     #[error("the peer does not accept `{manifest}`, nor any older version or other format of it")]
     UnknownToPeer {
         /// The manifest of the message.
         manifest: &'static str,
     },
-    /// Both nodes know the manifest, with different schemas: the peer would decode nonsense.
-    /// Nothing was sent; a retry is refused until one of the two is restarted with another build.
+    /// Both nodes know the manifest, but with different schemas, so the peer would decode the
+    /// message incorrectly.
+    ///
+    /// Retries fail until one of the nodes is restarted with a different build.
     #[error("`{manifest}` has the schema {here:016x} here and {there:016x} at the peer")]
     SchemaMismatch {
-        /// The manifest.
+        /// The manifest of the message.
         manifest: &'static str,
         /// The schema hash on this node.
         here: u64,
         /// The schema hash on the peer.
         there: u64,
     },
-    /// The peer takes the message in other formats than the one at hand; nothing was sent. The
-    /// format is allowed where the message is registered: `codecs = [Bincode, Json]`.
+    /// The peer accepts the message type only in other formats.
+    ///
+    /// Enable a common format where the message type is registered, for example with
+    /// `codecs = [Bincode, Json]`.
     #[error(
         "the peer takes `{manifest}` as {}, not as {codec}: add that format to its `codecs` there, or \
          one of theirs here",
         formats.join(", ")
     )]
     OtherFormats {
-        /// The manifest.
+        /// The manifest of the message.
         manifest: &'static str,
-        /// The format at hand.
+        /// The format in which the message would have been sent.
         codec: String,
-        /// Those that the peer takes.
+        /// The formats that the peer accepts.
         formats: Vec<String>,
     },
-    /// A text that is no wire name; the caller's fault.
+    /// The caller passed a text that is not a valid wire name.
     #[error(
         "`{}` is no wire name: write format and manifest, as in `json:shop.v1.AddItem`",
         crate::event::OneLine(wire_name)
     )]
     WireName {
-        /// The beginning of the text.
+        /// The beginning of the invalid text.
         wire_name: String,
     },
-    /// This program has sent messages of so many [other names](crate::RemoteRef::tell_encoded), as
-    /// many as it may.
+    /// This program has reached the limit on distinct wire names for [untyped
+    /// messages](crate::RemoteRef::tell_encoded).
     #[error("{limit} names of messages without a type are in use, as many as may be")]
     TooManyNames {
-        /// The bound.
+        /// The maximum number of distinct wire names.
         limit: u16,
     },
     /// This node has stopped. Do not retry.
@@ -122,7 +129,8 @@ pub enum TellError {
 }
 
 impl TellError {
-    /// Returns why there is no reply if this is why it was not sent.
+    /// Returns the reason to report for a missing reply, if this error prevented the reply from
+    /// being sent.
     pub(crate) fn reason(&self) -> Reason {
         match self {
             Self::Full => Reason::OutboxFull,
@@ -138,51 +146,58 @@ impl TellError {
     }
 }
 
-/// Why an ask has no reply. [`may_have_run`](Self::may_have_run) says whether it was processed all
-/// the same.
+/// The error returned when an ask does not get a reply.
+///
+/// Use [`may_have_run`](Self::may_have_run) to find out whether the actor may have processed the
+/// ask anyway.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AskError {
-    /// The ask was refused; nothing was sent.
+    /// The ask was refused. Nothing was sent.
     #[error(transparent)]
     Tell(#[from] TellError),
-    /// Too many asks to the peer wait for their reply (`outbox.max_asks`); nothing was sent.
+    /// Too many asks to the peer are pending (`outbox.max_asks`). Nothing was sent.
     #[error("{limit} asks to the peer wait, as many as may (`outbox.max_asks`)")]
     TooManyAsks {
-        /// The bound.
+        /// The maximum number of pending asks per peer.
         limit: usize,
     },
-    /// The deadline is over. Whether the ask was processed is not known.
+    /// The ask timed out. The actor may or may not have processed the ask.
     #[error("no reply within {0:?}")]
     Timeout(Duration),
-    /// The ask ended without a reply. With [`Reason::LinkLost`], [`Reason::NewIncarnation`],
-    /// [`Reason::NoReply`] and [`Reason::Panicked`] it may have been processed, and with
-    /// [`Reason::TooLarge`] and [`Reason::OutboxFull`], which may be about the reply; with the
-    /// others it was not.
+    /// The ask ended without a reply.
+    ///
+    /// With [`Reason::LinkLost`], [`Reason::NewIncarnation`], [`Reason::NoReply`] and
+    /// [`Reason::Panicked`], the actor may have processed the ask. The same applies to
+    /// [`Reason::TooLarge`] and [`Reason::OutboxFull`], which may refer to the reply. With any
+    /// other reason, the ask was not processed.
     #[error("the ask has failed: {}{}", .0, where_to_look(*.0))]
     Failed(Reason),
-    /// The peer was not reached at all in that time, for this reason. A message that waits for it
-    /// may still arrive if it comes back soon.
+    /// The peer could not be reached in time. A queued message may still be delivered if the peer
+    /// becomes reachable soon.
     #[error("{}{}", crate::compat::phrase::NOT_REACHED, OneLine(.why))]
     Unreached {
-        /// What the last attempt failed with, in words.
+        /// The error message of the last connection attempt.
         why: String,
     },
-    /// The actor has failed, and says why in these words. It may have done part of its work.
+    /// The actor failed with the given error message. The actor may have done part of the work.
     #[error("the actor has failed: {}", OneLine(.0))]
     ActorFailed(String),
-    /// The reply came and could not be decoded here.
+    /// The reply arrived, but this node could not decode it.
     #[error("the reply cannot be decoded: {0}")]
     Reply(DecodeError),
-    /// A built-in actor or an entity has asked itself. It could never reply, because it handles one
-    /// message at a time. Nothing was sent.
+    /// A built-in actor or an entity has asked itself. Nothing was sent.
+    ///
+    /// The actor could never reply, because an actor handles one message at a time.
     #[error("an actor cannot ask itself, because it handles one message at a time; use `tell`")]
     SelfAsk,
 }
 
 impl AskError {
-    /// Returns whether the actor may have processed the ask, or may still do so. If not, it can be
-    /// asked again, or another one, and nothing is done twice.
+    /// Returns whether the actor may have processed the ask, or may still do so.
+    ///
+    /// If the result is `false`, the ask can be retried on the same or another actor without being
+    /// processed twice.
     #[must_use]
     pub fn may_have_run(&self) -> bool {
         match self {
@@ -195,7 +210,7 @@ impl AskError {
     }
 }
 
-/// Says where the cause is that a reason has no room for.
+/// Returns a hint on where to find the underlying cause, for reasons that cannot carry the details.
 fn where_to_look(reason: Reason) -> &'static str {
     match reason {
         Reason::HandshakeRefused => " (the log says why, as does `NodeEvent::HandshakeRefused`)",

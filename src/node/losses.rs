@@ -1,4 +1,5 @@
-//! What does not arrive: each message ends as one dead letter with a reason, or tells its asker.
+//! Undelivered message handling: each lost message becomes one dead letter with a reason, or fails
+//! its ask.
 
 use std::sync::Arc;
 
@@ -10,14 +11,16 @@ use crate::node::outbox::Undelivered;
 use crate::node::peer::Peer;
 use crate::path::ActorPath;
 
-/// Who is told of what was on its way to peers and is lost.
+/// Reports outbound messages that were lost or could not be sent.
 pub(crate) struct Losses {
     observers: Arc<Observers>,
     services: Arc<Services>,
 }
 
-/// Where nodes take the questions of operators. Who asks is told if one is lost, and it is no
-/// message of the program, so it is no dead letter.
+/// The path at which nodes accept admin queries.
+///
+/// A lost query is not a dead letter, because the query is not an application message and its
+/// caller is notified.
 pub(crate) const QUESTIONS: &str = "/system/admin";
 
 impl Losses {
@@ -25,7 +28,8 @@ impl Losses {
         Self { observers: Arc::clone(observers), services: Arc::clone(services) }
     }
 
-    /// Turns everything that is queued for a peer into dead letters; asks end with the reason.
+    /// Turns all messages queued for a peer into dead letters, and fails the asks among them with
+    /// `reason`. Returns the number of dead letters.
     pub(crate) fn discard(&self, peer: &Peer, reason: Reason, why: &str) -> u64 {
         let mut count = 0;
         let passed = peer.outbox.discard(|undelivered| {
@@ -35,8 +39,8 @@ impl Losses {
                 self.unsent(reason, (1, missed), || describe(reason, peer, undelivered, why));
             }
             if let Undelivered::Tell { ask: Some(ask), .. } = undelivered {
-                // An ask that waited for credit has no position among the frames, so `fail_passed`
-                // below misses it.
+                // An ask that was waiting for credit has no frame position, so `fail_passed` below
+                // does not cover the ask.
                 peer.asks.complete(ask, Answer::Failed(reason));
             }
         });
@@ -44,24 +48,24 @@ impl Losses {
         count
     }
 
-    /// Turns queued messages that are larger than the peer accepts into dead letters; asks end with
-    /// the reason.
+    /// Turns queued messages that exceed the peer's size limit into dead letters, and fails the
+    /// corresponding asks with `Reason::TooLarge`.
     pub(crate) fn discard_large(&self, peer: &Peer) {
         let (limit, reason) = (peer.max_message(), Reason::TooLarge);
         let why = format!("the peer takes {limit} bytes (`inbound.max_message`)");
         peer.outbox.limit(limit, |undelivered| self.end_waiting(peer, undelivered, reason, &why));
     }
 
-    /// Has a large message whose link broke sent from its beginning on the next link; after too
-    /// many broken links it becomes a dead letter.
+    /// Rewinds a large message whose link broke, so that the next link sends the message from the
+    /// start. After too many broken links, the message becomes a dead letter.
     pub(crate) fn restart_large_message(&self, peer: &Peer) {
         let why = "it was begun on too many links that broke";
         let reason = Reason::LinkLost;
         peer.outbox.rewind(|undelivered| self.end_waiting(peer, undelivered, reason, why));
     }
 
-    /// Turns one message that is queued for a peer into a dead letter, and tells the asker the
-    /// reason.
+    /// Turns a message queued for a peer into a dead letter, and reports the reason to the caller
+    /// of the corresponding ask.
     fn end_waiting(&self, peer: &Peer, undelivered: Undelivered<'_>, reason: Reason, why: &str) {
         if !self.is_of_service(&undelivered) {
             let missed = u64::from(!undelivered.is_ask());
@@ -119,8 +123,8 @@ impl Losses {
         });
     }
 
-    /// Returns whether a message is a service's own: they say again what was lost, so nobody
-    /// misses it.
+    /// Returns whether a message belongs to a built-in service. Such a message is not a dead
+    /// letter, because services repeat lost messages.
     fn is_of_service(&self, undelivered: &Undelivered<'_>) -> bool {
         let (Undelivered::Tell { manifest, .. } | Undelivered::Reply { manifest, .. }) =
             undelivered;
@@ -128,8 +132,10 @@ impl Losses {
             || matches!(undelivered, Undelivered::Tell { target: QUESTIONS, ask: Some(_), .. })
     }
 
-    /// Records dead letters that were on their way to a peer, and how many of them somebody may
-    /// miss: not asks, whose callers are told.
+    /// Records `count` dead letters for outbound messages.
+    ///
+    /// `missed` is the number of these messages whose loss could go unnoticed. The number excludes
+    /// asks, because their callers are notified.
     fn unsent(
         &self,
         reason: Reason,

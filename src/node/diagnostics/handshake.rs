@@ -1,43 +1,44 @@
-//! Failed handshakes, as events for programs and as diagnostics for operators.
+//! Handshake failure reporting: events for programs, and diagnostics for operators.
 
 use crate::address::{Address, Uid};
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 use crate::event::{NodeEvent, OneLine};
 use crate::transport::LinkError;
 
-/// A handshake that this node or its peer has refused.
+/// A handshake refused by this node or by its peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HandshakeFailure {
-    /// The address that this node dialled, or that the peer claimed.
+    /// The address dialled by this node or claimed by the peer.
     pub(crate) peer: Option<Address>,
-    /// The incarnation that this node has refused.
+    /// The UID of the incarnation refused by this node.
     pub(crate) uid: Option<Uid>,
     pub(crate) caller: Caller,
-    /// The address that an anonymous peer advertises, and at which it does not answer.
+    /// The advertised address of an anonymous peer, if the peer does not answer there.
     pub(crate) disputed: Option<Address>,
     pub(crate) error: LinkError,
 }
 
-/// How far the peer's address identifies the peer. The variants carry the host of the connection.
+/// How reliably the peer's address identifies the peer. Each `String` is the remote host of the
+/// connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// A node that this node has dialled, or knows already.
+    /// A node that this node has dialled or already knows.
     Known,
-    /// A node with an address that is new to this node, and that may be made up.
+    /// A node whose address is new to this node, and may be spoofed.
     Stranger(String),
-    /// A client. A client has a different address each time.
+    /// A client. Clients have a different address on each start.
     Client(String),
     /// A peer that has sent no address, or the address of another node.
     Anonymous(String),
 }
 
 impl HandshakeFailure {
-    /// Creates the failure of a handshake with a node that this node knows.
+    /// Creates a failure for a handshake with a known node.
     pub(crate) fn of_peer(peer: &Address, uid: Option<Uid>, error: LinkError) -> Self {
         Self { peer: Some(peer.clone()), uid, caller: Caller::Known, disputed: None, error }
     }
 
-    /// Creates the failure of a connection from `host` whose peer has not identified itself.
+    /// Creates a failure for a connection from `host` whose peer has not identified itself.
     pub(crate) fn of_host(host: &str, error: LinkError) -> Self {
         let caller = Caller::Anonymous(host.to_owned());
         Self { peer: None, uid: None, caller, disputed: None, error }
@@ -56,8 +57,9 @@ impl HandshakeFailure {
         }
     }
 
-    /// Returns the name under which a peer's failures are limited, so that one peer cannot
-    /// displace the others. Failures of this node's own dials have no such limit.
+    /// Returns the key for the per-origin limit on failures, which prevents one peer from
+    /// displacing the failures of other peers. Returns `None` for this node's own dials, which have
+    /// no such limit.
     pub(crate) fn origin(&self) -> Option<&str> {
         self.host().or(self.uid.and(self.peer.as_ref()).map(Address::as_str))
     }
@@ -73,7 +75,7 @@ impl HandshakeFailure {
         NodeEvent::HandshakeRefused { peer: self.peer.clone(), uid: self.uid, why }
     }
 
-    /// Returns the event as people see it: without an address that does not identify the peer.
+    /// Returns the event for display, omitting an address that does not identify the peer.
     pub(crate) fn describe(&self) -> NodeEvent {
         Self { peer: self.named_peer().cloned(), ..self.clone() }.event()
     }

@@ -1,4 +1,4 @@
-//! The problems that a node's components report: the [`Registry`], and failed handshakes.
+//! Node diagnostics: the [`Registry`] of problems that components report, and handshake failures.
 //!
 //! Problems that follow from current state, such as an unreachable member, are not stored here.
 //! They are computed on request, and have the same type.

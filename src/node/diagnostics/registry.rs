@@ -1,4 +1,5 @@
-//! The registry of a node's active problems. The registry logs them, expires them and bounds them.
+//! Diagnostics registry: stores a node's active problems, logs them, expires them and limits their
+//! number.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -12,11 +13,11 @@ use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::logging::{Condition, Throttle};
 use crate::node::clock::{now, sleep_until};
 
-/// The active problems of one node, identified by code, subject and message.
+/// The active problems of a node, identified by code, subject and message.
 ///
-/// A component that knows when its problem ends calls [`raise`](Self::raise) and
+/// If a component knows when its problem ends, the component calls [`raise`](Self::raise) and
 /// [`clear`](Self::clear). A failure without a definite end is [reported](Self::report), and
-/// expires unless it recurs.
+/// expires unless the failure recurs.
 #[derive(Debug)]
 pub(crate) struct Registry {
     entries: Mutex<Vec<Entry>>,
@@ -37,7 +38,7 @@ impl Registry {
         Self { entries: Mutex::default(), throttle, added: Notify::new() }
     }
 
-    /// Raises a problem, in place of any other with the same code and subject.
+    /// Raises a problem, replacing any other problem with the same code and subject.
     pub(crate) fn raise(&self, diagnostic: Diagnostic) {
         self.set(diagnostic.code, &diagnostic.subject.clone(), [diagnostic]);
     }
@@ -47,8 +48,8 @@ impl Registry {
         self.set(code, &subject.into(), []);
     }
 
-    /// Replaces the problems with this code and subject, and returns those that are new or due
-    /// for a reminder.
+    /// Replaces the problems with this code and subject, and returns the problems that are new or
+    /// due for a reminder.
     pub(crate) fn set(
         &self,
         code: Code,
@@ -104,7 +105,7 @@ impl Registry {
         }
     }
 
-    /// Removes expired problems on time, so that their end is logged. Never returns.
+    /// Removes problems as they expire, so that their resolution is logged on time. Never returns.
     pub(crate) async fn run(&self) {
         loop {
             let next = self.entries().iter().filter_map(Entry::expiry).min();
@@ -115,7 +116,7 @@ impl Registry {
         }
     }
 
-    /// Adds or updates an entry, and returns whether it is new or was logged again.
+    /// Adds or updates an entry, and returns whether the entry is new or was logged again.
     fn insert(
         &self,
         entries: &mut Vec<Entry>,
@@ -175,9 +176,11 @@ impl Entry {
     }
 }
 
-/// Returns whether there is capacity for a new entry. Problems that other hosts provoke have a
-/// capacity of their own. When it is used up, the oldest entry with the most common message makes
-/// way, because that entry is the least informative.
+/// Returns whether there is capacity for a new entry, evicting an entry if necessary.
+///
+/// Problems that other hosts provoke have a separate capacity. When that capacity is exhausted, the
+/// oldest entry with the most common message is evicted, because such an entry is the least
+/// informative.
 fn make_room(entries: &mut Vec<Entry>, code: Code, origin: Option<&str>) -> bool {
     let is_rival = |entry: &Entry| {
         entry.diagnostic().code == code && entry.origin().is_some() == origin.is_some()
@@ -203,10 +206,11 @@ fn make_room(entries: &mut Vec<Entry>, code: Code, origin: Option<&str>) -> bool
     true
 }
 
-/// Twice the longest backoff between dials, so that a peer which keeps failing stays active.
+/// How long a failure stays active after its last occurrence. The value is twice the maximum
+/// backoff between dials, so that the entry for a peer that keeps failing does not expire.
 const EXPIRY: Duration = Duration::from_secs(60);
 const MAX_PER_CODE: usize = 256;
-/// The number of failed handshakes that one peer or host can keep active.
+/// The maximum number of active handshake failures per peer or host.
 pub(crate) const MAX_PER_ORIGIN: usize = 8;
 
 #[cfg(test)]
