@@ -1,5 +1,6 @@
-//! The answers that one read of a link has brought: whom to wake, and what they show to have
-//! arrived.
+//! Ask completion batching: collects the answers from one read of a link.
+//!
+//! The batch records which callers to wake, and which frames the answers implicitly acknowledge.
 
 use std::task::Waker;
 
@@ -14,18 +15,20 @@ use crate::wire::{TextId, TextRef};
 pub(super) struct Answered {
     /// The number of asks answered since the last `take_asks`.
     asks: u64,
-    /// The wakers of the askers, until `wake` is called.
+    /// The wakers of the callers whose asks have completed, held until `wake` is called.
     askers: Vec<Waker>,
-    /// The frames that have arrived at the peer, as its answers show, since the last
+    /// The frames that the peer's answers have implicitly acknowledged since the last
     /// `take_reached`.
     reached: Passed,
-    /// The last looked-up manifest id and its codec, as many replies in a row are of the same type.
+    /// The most recently resolved manifest id and its codec. The cache helps because consecutive
+    /// replies often have the same type.
     last: Option<(TextId, Option<&'static CodecEntry>)>,
 }
 
 impl Answered {
-    /// Completes an ask. The answer also shows that all frames up to the ask have arrived at the
-    /// peer. The asker is not woken before `wake` is called.
+    /// Completes an ask, without waking the caller until `wake` is called.
+    ///
+    /// The answer also proves that all frames up to the ask have arrived at the peer.
     pub(super) fn answer(&mut self, peer: &Peer, correlation: u64, answer: Answer<'_>) {
         self.asks += 1;
         let Some((position, asker)) = peer.asks.answer(correlation, answer) else { return };
@@ -33,20 +36,23 @@ impl Answered {
         self.askers.extend(asker);
     }
 
-    /// Wakes all askers whose asks have ended, in one go. If each were woken between two replies,
-    /// tokio would wake another thread again and again. Waking all but the first asker only when
-    /// the thread is idle makes up to 1.2 times as many asks, but one that computes for long holds
-    /// up the others; yielding between replies costs a quarter.
+    /// Wakes the callers of all completed asks together.
+    ///
+    /// Waking each caller between two replies would make tokio wake another thread repeatedly. Two
+    /// alternatives have drawbacks. Waking all but the first caller only when the thread is idle
+    /// raises ask throughput by up to 20 %, but lets a CPU-bound caller delay the others. Yielding
+    /// between replies costs a quarter of the throughput.
     pub(super) fn wake(&mut self) {
         self.askers.drain(..).for_each(Waker::wake);
     }
 
-    /// Notes that all frames up to an ask have arrived at the peer.
+    /// Records that all frames up to an ask have arrived at the peer.
     pub(super) fn reach(&mut self, ask: Option<Position>) {
         self.reached.add(ask);
     }
 
-    /// Returns the codec of a reply. What `find` returned for an id is valid as long as the link.
+    /// Returns the codec of a reply. The result of `find` for an id can be cached, because it stays
+    /// valid for the lifetime of the link.
     pub(super) fn codec(
         &mut self,
         manifest: TextRef<'_>,
@@ -66,14 +72,14 @@ impl Answered {
         std::mem::take(&mut self.asks)
     }
 
-    /// Returns the frames that have arrived at the peer, as learned since the last call.
+    /// Returns the frames that answers have implicitly acknowledged since the last call.
     pub(super) fn take_reached(&mut self) -> Passed {
         std::mem::take(&mut self.reached)
     }
 }
 
 impl Drop for Answered {
-    /// Wakes the askers that are left, also after a panic.
+    /// Wakes the remaining callers, even during a panic.
     fn drop(&mut self) {
         self.wake();
     }
@@ -91,7 +97,7 @@ mod tests {
     use crate::node::clock::now;
     use crate::settings::Settings;
 
-    /// The number of askers that were woken.
+    /// A waker that counts its wakeups.
     #[derive(Default)]
     struct Askers(AtomicU32);
 
@@ -101,7 +107,7 @@ mod tests {
         }
     }
 
-    /// An asker that waits.
+    /// A pending ask that returns its waker on completion.
     struct Asker(Waker);
 
     impl Completion for Asker {

@@ -1,7 +1,8 @@
-//! The delivery of a tell by its names: to a custom sink, or through a route that is used once.
+//! Uncached tell delivery: delivers a tell by its target and wire name, to a custom sink or through
+//! a single-use route.
 //!
-//! Tells whose target and manifest came as dictionary ids take the resolved routes of the link
-//! instead (`routes.rs`).
+//! Tells whose target and manifest arrive as dictionary ids use the link's cached routes instead
+//! (`routes.rs`).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::node::peer::reply_to::ReplyTo;
 use crate::path::ActorPath;
 use crate::transport::PeerNames;
 
-/// A tell with its target and its wire name as texts.
+/// A tell whose target and wire name are resolved to strings.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NamedTell<'a> {
     pub(crate) target: &'a str,
@@ -29,8 +30,8 @@ pub(crate) struct NamedTell<'a> {
     pub(crate) payload: &'a [u8],
 }
 
-/// A tell to be delivered by its names, with the node, the peer and the account that it is charged
-/// to.
+/// A tell to deliver by name, with the receiving node, the sending peer and the flow control
+/// account to charge.
 pub(super) struct TellByName<'a> {
     pub(super) core: &'a Arc<Core>,
     pub(super) from: &'a LinkPeer,
@@ -38,8 +39,8 @@ pub(super) struct TellByName<'a> {
     pub(super) tell: NamedTell<'a>,
 }
 
-/// Delivers a tell by its names; returns the registration that it was for, and the rejection if it
-/// was rejected.
+/// Delivers a tell by name. Returns the target's registration if there is one, and the rejection if
+/// the tell was rejected.
 pub(super) fn deliver_by_name(
     delivery: &TellByName<'_>,
     charges: &mut Charges,
@@ -99,7 +100,7 @@ impl TellByName<'_> {
         (Some(registered), outcome)
     }
 
-    /// Returns whether one of the node's services takes it, and not the user's sink.
+    /// Returns whether the tell is for one of the node's services rather than for the user's sink.
     fn is_for_service(&self) -> bool {
         let TellByName { core, from, tell, .. } = self;
         let codec = core.registry.find(tell.wire_name);

@@ -1,7 +1,9 @@
-//! The charges of one link: how much of the peer's credit its tells use while they are dispatched.
+//! Flow control accounting for one link: tracks how much of the peer's credit is used by tells
+//! during dispatch.
 //!
-//! Tells are counted without a lock, and settled with the peer's accounts whenever the batches are
-//! delivered: only then is it known which messages are done and which wait in a backlog.
+//! Tells are counted without a lock, and are settled with the peer's accounts whenever the batches
+//! are delivered. Only at that point is it known which messages are finished and which are waiting
+//! in a backlog.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,13 +17,13 @@ use crate::node::mailbox::rejected::Rejected;
 use crate::node::outbox::send_window::AccountId;
 use crate::node::peer::Peer;
 
-/// The tells of one link that are not settled yet, by account.
+/// The unsettled tells of one link, by account.
 pub(crate) struct Charges {
     peer: Arc<Peer>,
-    /// The messages and bytes since the last settlement, without those that wait in a backlog;
-    /// indexed by account.
+    /// The messages and bytes since the last settlement, indexed by account. Excludes messages that
+    /// are waiting in a backlog.
     unsettled: Vec<Amount>,
-    /// The accounts that have something to settle.
+    /// The accounts with an unsettled amount.
     touched: Vec<AccountId>,
 }
 
@@ -30,7 +32,7 @@ impl Charges {
         Self { peer, unsettled: Vec::new(), touched: Vec::new() }
     }
 
-    /// Counts tells for an account.
+    /// Charges tells to an account.
     pub(crate) fn count(&mut self, id: AccountId, tells: Amount) {
         if self.unsettled.len() <= id.index() {
             self.unsettled.resize(id.index() + 1, Amount::default());
@@ -42,8 +44,10 @@ impl Charges {
         *unsettled = unsettled.plus(tells);
     }
 
-    /// Puts a message into the backlog of its registration. It is rejected instead if the peer has
-    /// exceeded its credit, there is [no room](Core::may_hold_more), or the registration has ended.
+    /// Puts a message into the backlog of its registration.
+    ///
+    /// Rejects the message if the peer has exceeded its credit, the node has [no
+    /// capacity](Core::may_hold_more), or the registration has ended.
     pub(crate) fn park(
         &mut self,
         core: &Arc<Core>,
@@ -76,8 +80,8 @@ impl Charges {
         Ok(())
     }
 
-    /// Returns the credit of what was counted to the peer. `registered` returns the registration of
-    /// an account.
+    /// Returns the credit for the counted tells to the peer. `registered` maps an account to its
+    /// registration.
     pub(crate) fn settle<'a>(
         &mut self,
         registered: impl Fn(AccountId) -> Option<&'a Arc<Registered>>,

@@ -1,8 +1,12 @@
-//! The dispatch of messages that came in chunks: large ones are decoded on another thread.
+//! Large message dispatch: messages that arrived in chunks are decoded on another thread if they
+//! are large enough.
 //!
-//! Some cannot be deferred and are dispatched like any other: tells for a custom sink, which runs
-//! on this task; those whose target or type is unknown; those for a registration with
-//! `WhenFull::Refuse`, which has no backlog; and those of a peer that has used up its credit here.
+//! Decoding cannot be deferred for the following tells, which are dispatched normally:
+//!
+//! - Tells for a custom sink, because the sink runs on the reading task.
+//! - Tells whose target or type is unknown.
+//! - Tells for a registration with `WhenFull::Refuse`, which has no backlog.
+//! - Tells from a peer that has exhausted its credit.
 
 use std::sync::Arc;
 
@@ -20,7 +24,7 @@ use crate::node::outbox::send_window::AccountId;
 use crate::wire::{FrameKind, RawFrame, TellHeader, TextRef};
 
 impl Dispatcher {
-    /// Dispatches a frame that was put together from chunks.
+    /// Dispatches a frame that was reassembled from chunks.
     pub(super) fn reassembled(
         &mut self,
         (kind, body): (FrameKind, Vec<u8>),
@@ -49,14 +53,16 @@ impl Dispatcher {
         }
     }
 
-    /// Returns whether a reply is large enough for another thread, and not too many are deferred
-    /// already.
+    /// Returns whether a reply is large enough to decode on another thread, and the limit on
+    /// deferred replies allows another.
     fn may_defer_reply(&self, size: usize) -> bool {
         size > MAX_INLINE && Arc::strong_count(&self.replies) <= MAX_REPLIES
     }
 
-    /// Completes an ask on another thread, which decodes the reply. The ask stays open until
-    /// decoding begins, and can time out until then. A reply that nobody waits for is not decoded.
+    /// Decodes a reply and completes its ask on another thread.
+    ///
+    /// The ask stays pending, and can time out, until decoding starts. A reply without a pending
+    /// ask is not decoded.
     fn defer_reply(&mut self, correlation: u64, wire_name: String, encoded: EncodedFrame) {
         let peer = Arc::clone(&self.from.peer);
         if peer.negotiation.mismatch(&wire_name).is_some() {
@@ -77,8 +83,8 @@ impl Dispatcher {
 }
 
 impl Tells {
-    /// Returns the route of a tell if that may wait in a backlog until it is decoded. Delivers all
-    /// earlier messages first, to keep the order.
+    /// Returns the route key of a tell if the tell may wait in a backlog while it is decoded.
+    /// Delivers all earlier messages first, to preserve their order.
     fn deferrable(
         &mut self,
         from: &LinkPeer,
@@ -107,7 +113,7 @@ impl Tells {
         Ok(is_allowed.then_some(key))
     }
 
-    /// Puts a tell into the backlog, and has it decoded on another thread.
+    /// Puts a tell into the backlog, and schedules its decoding on another thread.
     fn defer(&mut self, from: &LinkPeer, key: Key, encoded: EncodedFrame, envelope: Envelope) {
         let account = AccountId::of(TextRef::Id(key.0));
         let size = encoded.payload().len();
@@ -123,7 +129,9 @@ impl Tells {
     }
 }
 
-/// The largest message, in bytes, that is decoded on the reading task; that takes about 0.1 ms.
+/// The maximum size, in bytes, of a message that is decoded on the reading task. Decoding this size
+/// takes about 0.1 ms.
 const MAX_INLINE: usize = 128 * 1024;
-/// The largest number of one link's replies that are decoded on other threads, or wait for one.
+/// The maximum number of replies per link that are being decoded on other threads or are waiting
+/// for a thread.
 const MAX_REPLIES: usize = 2;

@@ -1,4 +1,5 @@
-//! The peer as one link knows it: which of its incarnations speaks, and what its numbers stand for.
+//! Per-link peer state: the peer's incarnation, and the dictionary that maps the peer's ids to
+//! strings.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,18 +22,18 @@ use crate::wire::{Dictionary, TellHeader, TextId, TextRef};
 /// The peer at the other end of one link.
 pub(super) struct LinkPeer {
     pub(super) peer: Arc<Peer>,
-    /// The link; none for the loopback, whose frames are always let through.
+    /// The id of the link. `None` for the loopback, whose frames always pass the gate.
     link: Option<LinkId>,
     /// The incarnation of the peer, known once the link is activated.
     pub(super) node: Option<UniqueAddress>,
-    /// Who the peer has proved to be, for a sink.
+    /// The peer's authenticated names, which are passed to a custom sink.
     pub(super) names: Option<PeerNames>,
-    /// The texts that the peer has given numbers on this link.
+    /// The strings for which the peer has defined ids on this link.
     pub(super) dictionary: Dictionary,
-    /// The paths that some of them are.
+    /// A cache of the dictionary entries that have been parsed as sender paths.
     senders: HashMap<TextId, Arc<ActorPath>>,
-    /// The deadline of the latest ask of the current read. Further asks with the same timeout share
-    /// it, which saves reading the clock for each.
+    /// The deadline of the latest ask in the current read. Later asks with the same timeout share
+    /// the deadline, which saves a clock read per ask.
     deadline: Option<Deadline>,
 }
 
@@ -47,7 +48,8 @@ impl LinkPeer {
         Self { peer, link, node, names, dictionary, senders: HashMap::new(), deadline: None }
     }
 
-    /// Returns whether the gate lets the link deliver, and learns from it which incarnation speaks.
+    /// Returns whether the gate allows this link to deliver frames. On the first success, copies
+    /// the peer's incarnation from the gate.
     pub(super) fn enter(&mut self, gate: &Gate) -> bool {
         self.deadline = None;
         let is_active = self.link.is_none() || gate.active == self.link;
@@ -57,13 +59,14 @@ impl LinkPeer {
         is_active
     }
 
-    /// Returns an error if the peer has another schema for the type: such bytes are never decoded.
+    /// Returns an error if the peer has a different schema for the type. Such a payload is never
+    /// decoded.
     pub(super) fn check_schema(&self, wire_name: &str) -> Result<(), DeliverError> {
         let Some(mismatch) = self.peer.negotiation.mismatch(wire_name) else { return Ok(()) };
         Err(DeliverError { reason: Reason::SchemaMismatch, detail: Some(mismatch.to_string()) })
     }
 
-    /// Makes the envelope of a message: its sender, and the handle to reply with.
+    /// Builds the envelope of a message, including the sender and the reply handle.
     #[inline(always)]
     pub(super) fn envelope(&mut self, header: &TellHeader<'_>) -> Result<Envelope, FrameFault> {
         let sender = match header.sender {
@@ -94,7 +97,8 @@ impl LinkPeer {
         }
     }
 
-    /// Returns the sender's path. Only this node itself may name a sender on another node.
+    /// Returns the sender's path. Only the loopback may name a sender on another node; such a path
+    /// from a peer is ignored.
     fn sender(&mut self, text: TextRef<'_>) -> Result<Option<Arc<ActorPath>>, FrameFault> {
         if let TextRef::Id(id) = text {
             if let Some(path) = self.senders.get(&id) {
@@ -114,7 +118,7 @@ impl LinkPeer {
         Ok(path)
     }
 
-    /// Adds the target and the wire name to a rejected message that came by ids.
+    /// Adds the target and the wire name to a rejected message that arrived with dictionary ids.
     pub(super) fn named(&self, (target, manifest): Key, rejected: Rejected) -> RejectedTell {
         let text = |id| self.dictionary.get(id).unwrap_or_default().to_owned();
         RejectedTell { target: text(target), wire_name: text(manifest), rejected }

@@ -1,5 +1,5 @@
-//! The loopback: tells to this node's own actors, which take the same encoder, outbox and
-//! dispatcher as tells to other nodes.
+//! Loopback delivery: tells to local actors pass through the same encoder, outbox and dispatcher as
+//! tells to other nodes.
 
 use std::sync::Arc;
 
@@ -8,19 +8,20 @@ use crate::node::core::Core;
 use crate::node::inbound::Dispatcher;
 use crate::node::outbox::Batch;
 
-/// Dispatches the tells of this node to itself, until the node ends.
+/// Dispatches the tells that this node sends to itself, until the node stops.
 pub(crate) async fn run(core: Arc<Core>) {
     let peer = Arc::clone(core.peers.own());
     let mut dispatcher = Dispatcher::new(Arc::clone(&core), Arc::clone(&peer), None, None);
     let (mut batch, mut defined) = (Batch::default(), 0);
     loop {
-        // Biased: the end of the node comes before any work.
+        // Biased: cancellation takes priority over pending work.
         tokio::select! { biased;
             () = core.tasks.cancel.cancelled() => break,
             () = peer.outbox.demand() => {}
         }
         peer.grant_itself();
-        // An actor that tells itself without end must not keep the node from ending.
+        // Check for cancellation, so that an actor that keeps telling itself cannot prevent the
+        // node from stopping.
         while !core.tasks.cancel.is_cancelled() && !peer.outbox.is_drained() {
             peer.outbox.take_local(&mut batch, &mut defined);
             peer.note_asks(batch.asks.drain(..));

@@ -1,7 +1,8 @@
-//! The dispatcher of inbound frames: control, gossip, tells and replies.
+//! Inbound frame dispatcher: routes control frames, gossip, tells and replies.
 //!
-//! It is synchronous and never waits for a mailbox. It holds the peer's gate while it dispatches
-//! the frames of one read, so that a link which replaces another delivers strictly after it.
+//! The dispatcher is synchronous and never waits for a mailbox. The dispatcher holds the peer's
+//! gate while processing the frames of one read, so that a replacement link delivers strictly after
+//! the link that it replaces.
 
 mod answered;
 mod by_name;
@@ -54,21 +55,23 @@ pub(crate) struct Dispatcher {
     from: LinkPeer,
     /// Whether the link may deliver the frames that are being dispatched.
     is_active: bool,
-    /// Whether the peer has said which link it takes.
+    /// Whether the peer has sent its `Activate` on this link.
     has_met: bool,
-    /// When it was last said that the peer is kept out of the cluster.
+    /// The time of the last report that the peer is excluded from the cluster.
     told_outsider: Option<Instant>,
     tells: Tells,
     answered: Answered,
     listing: Listing,
-    /// The chunks of an incomplete message, which is dropped with the link.
+    /// The chunks of an incomplete message. The message is dropped if the link ends.
     reassembly: Reassembly,
-    /// A counter: each reply that is being decoded on another thread holds one more reference.
+    /// A reference count of deferred replies. Each reply that is being decoded on another thread
+    /// holds a clone.
     replies: Arc<()>,
     tally: Tally,
 }
 
-/// The tells and replies of one read, which are counted at its end.
+/// The number of tells and replies in one read. The node's counters are updated at the end of the
+/// read.
 #[derive(Debug, Default)]
 struct Tally {
     tells: u64,
@@ -78,23 +81,26 @@ struct Tally {
 /// The reason why dispatching stopped.
 #[derive(Debug)]
 pub(crate) enum Pause {
-    /// The end of what was read: the link has to read on.
+    /// All complete frames are dispatched, and the link has to read more data.
     ReadOn,
-    /// The end of a turn: those whose asks were answered are to run before the others.
+    /// The reader should yield, so that callers whose asks were answered can run before more
+    /// replies are dispatched.
     Turn,
-    /// A PDU that the association has to handle before anything that follows it on the link.
+    /// A PDU that the association must handle before any later frame on the link.
     Control(ControlPdu),
-    /// The peer takes packs.
+    /// The peer accepts compressed frames.
     #[cfg(feature = "lz4")]
     Packs,
-    /// The frames of a pack, which come before what follows it on the link.
+    /// The decompressed frames of a `PACKED` frame, which must be dispatched before any later frame
+    /// on the link.
     #[cfg(feature = "lz4")]
     Unpacked(Vec<u8>),
-    /// The place of so many bytes of the second stream; 0 if the peer reads it.
+    /// The given number of bytes from the bulk stream take effect at this position. 0 announces
+    /// that the peer reads the bulk stream.
     Bulk(u32),
-    /// A part of the exchange of proofs, which the link answers itself.
+    /// A step of the shared secret exchange, which the link handles itself.
     Proof(ProofPdu),
-    /// A frame on a link that may not deliver, because another one has replaced it.
+    /// A frame arrived on a link that may not deliver, because another link has replaced it.
     Replaced,
 }
 
@@ -125,7 +131,8 @@ impl Dispatcher {
         }
     }
 
-    /// Dispatches the frames in the decoder, up to a PDU that the association has to handle first.
+    /// Dispatches the frames in the decoder until the frames run out or the caller has to act, for
+    /// example on a PDU for the association.
     pub(crate) fn dispatch(&mut self, decoder: &mut FrameDecoder) -> Result<Pause, FrameFault> {
         let peer = Arc::clone(&self.from.peer);
         let gate = peer.gate();
@@ -150,7 +157,8 @@ impl Dispatcher {
             if takes_together {
                 if let Some(tells) = decoder.next_plain_tells(MOST_TOGETHER, MAX_ENCODED) {
                     let count = tells.count as u64;
-                    // A name that is not defined is a fault of the first one already.
+                    // An undefined id fails on the first tell, so an error leaves no tell of the
+                    // run uncounted.
                     self.tells.push_all(&self.from, tells)?;
                     self.tally.tells += count;
                     continue;
@@ -169,7 +177,8 @@ impl Dispatcher {
         Ok(Pause::Turn)
     }
 
-    /// Dispatches one frame of this node's own; its faults are bugs, so they only end the frame.
+    /// Dispatches frames that this node has sent to itself. A fault indicates a bug, so it is
+    /// logged and only the affected frame is skipped.
     pub(crate) fn dispatch_local(&mut self, mut bytes: &[u8]) {
         let peer = Arc::clone(&self.from.peer);
         let gate = peer.gate();
@@ -188,7 +197,7 @@ impl Dispatcher {
         self.answered.take_asks()
     }
 
-    /// Returns the number of the message in chunks that is incomplete.
+    /// Returns the number of the chunked message that is being reassembled, if any.
     pub(crate) fn partial(&self) -> Option<u32> {
         self.reassembly.partial()
     }
@@ -220,7 +229,7 @@ impl Dispatcher {
             ClusterFrame::Unknown | ClusterFrame::Packs | ClusterFrame::Packed(_) => {
                 Counters::add(&self.core.observers.counters.unknown_frames, 1);
             }
-            // All others deliver something.
+            // All remaining frame kinds require the link to be active.
             _ if !self.is_active => {
                 Counters::add(&self.core.observers.counters.fenced_links, 1);
                 return Ok(Some(Pause::Replaced));
@@ -250,8 +259,8 @@ impl Dispatcher {
         self.core.packs && self.is_active
     }
 
-    /// Handles the control PDUs that concern tells and asks; returns the others for the
-    /// association.
+    /// Handles the control PDUs that concern tells and asks, and returns the other PDUs for the
+    /// association to handle.
     fn control(&mut self, pdu: ControlPdu) -> Result<Option<Pause>, FrameFault> {
         let peer = &self.from.peer;
         match pdu {
@@ -262,7 +271,8 @@ impl Dispatcher {
             ControlPdu::Welcome(_)
             | ControlPdu::Refuse(_)
             | ControlPdu::Goodbye
-            // It comes before the peer has forgotten what another incarnation had sent it.
+            // Ignore the receive count of this ping: the peer sends it before resetting the count
+            // of messages from a previous incarnation.
             | ControlPdu::Ping { nonce: PROOF_NONCE, .. } => return Ok(Some(Pause::Control(pdu))),
             ControlPdu::Ping { received, .. } | ControlPdu::Pong { received, .. } => {
                 if self.is_active {
@@ -276,7 +286,8 @@ impl Dispatcher {
                     self.core.losses.refused_by(peer, reason, count, &target, manifest);
                 }
             }
-            // What another link says of tells and asks may concern those of somebody else.
+            // On an inactive link, PDUs about tells and asks may refer to another incarnation's
+            // messages.
             _ if !self.is_active => {}
             ControlPdu::Received { received } => peer.outbox.acknowledge(received),
             ControlPdu::Credit { grants } => peer.outbox.grant(&grants),
@@ -291,8 +302,10 @@ impl Dispatcher {
         Ok(None)
     }
 
-    /// Returns whether what the peer has refused was told by this process: in front of its
-    /// Activate, by a former incarnation of it, if there was a link before this one.
+    /// Returns whether a `Refused` PDU refers to tells that this process sent.
+    ///
+    /// A `Refused` PDU that precedes the peer's `Activate` refers to a previous incarnation of this
+    /// node. That incarnation belonged to this process only if there was an earlier link.
     fn is_meant(&self) -> bool {
         if self.has_met {
             return self.is_active;
@@ -300,8 +313,8 @@ impl Dispatcher {
         self.from.peer.view().activations > u64::from(self.is_active)
     }
 
-    /// Adds a part of the list of codecs that the peer accepts, and compares the list once it is
-    /// complete.
+    /// Adds a part of the peer's list of accepted codecs, and compares the list with the local
+    /// registry once the list is complete.
     fn codecs(&mut self, lines: &str, rest: Rest) -> Result<(), FrameFault> {
         let Some((listed, takes_unlisted)) = self.listing.add(lines, rest)? else { return Ok(()) };
         let LinkPeer { peer, node, .. } = &self.from;
@@ -321,20 +334,21 @@ impl Dispatcher {
         }
         if let Some(from) = &self.from.node {
             let outcome = catch_unwind(AssertUnwindSafe(|| self.core.gossip.receive(from, pdu)));
-            // Asked for a line only if there is one to write: others may need it.
+            // Consult the throttle only after a panic, because other log lines share the budget.
             if let Some(held_back) = outcome.err().and_then(|_| self.core.log.admit()) {
                 tracing::error!(peer = %from, held_back, "the gossip sink panicked");
             }
         }
     }
 
-    /// Says why the peer cannot become a member, and again before that is forgotten.
+    /// Reports why the peer cannot become a member, and repeats the report before it expires.
     fn refuse_member(&mut self, pdu: &[u8]) {
         let Some(from) = self.from.node.as_ref().filter(|from| !from.address().is_nowhere()) else {
             return;
         };
         let now = now();
-        // Members ask at the addresses of those that they have lost.
+        // Members probe the addresses of lost members, so an answer that merely denies membership
+        // is not an attempt to join.
         let is_due = self.told_outsider.is_none_or(|told| now >= told + TOLD_AGAIN);
         if is_due && !says_no_member(pdu) {
             self.told_outsider = Some(now);
@@ -376,8 +390,8 @@ impl Dispatcher {
         }
     }
 
-    /// Finishes the frames of one turn: delivers the batches, updates the counters, tells the peer
-    /// what was refused, and wakes the askers.
+    /// Finishes a dispatch turn: delivers the batches, updates the counters, reports refusals to
+    /// the peer, and wakes the callers of completed asks.
     fn finish(&mut self, gate: MutexGuard<'_, Gate>) {
         let peer = &self.from.peer;
         self.tells.deliver(&self.from);
@@ -394,14 +408,16 @@ impl Dispatcher {
     }
 }
 
-/// Replies after which those who waited for them run: the small asks that they may send next are
-/// worth a write, which the peer can then answer while this node takes the other replies.
+/// The number of replies after which the reader yields to the waiting callers.
+///
+/// The callers' next small asks are then enough to justify a write, and the peer can answer them
+/// while this node dispatches the remaining replies.
 const REPLIES_IN_A_TURN: u64 = 40;
-/// Time after which it is said again that a peer is no member: a failure is forgotten after a
-/// minute.
+/// The interval at which the report that a peer cannot be a member is repeated. A handshake failure
+/// expires after a minute.
 const TOLD_AGAIN: Duration = Duration::from_secs(30);
-/// Tells that are put into a batch at once, before it is looked whether that is full.
+/// The maximum number of tells added to a batch between two checks of whether the batch is full.
 const MOST_TOGETHER: usize = 1024;
-/// The largest size, in bytes, of all that a frame has besides its message: header, texts,
+/// The maximum size, in bytes, of a frame's overhead besides the payload: header, strings and
 /// extensions.
 pub(crate) const HEADER_ROOM: usize = 64 * 1024;

@@ -1,7 +1,7 @@
-//! The reassembly of large messages from their chunks, one message at a time.
+//! Chunk reassembly: rebuilds large messages from their chunks, one message at a time.
 //!
-//! The memory used grows with the bytes that have arrived, never with the size that a peer
-//! announces. The announced size is checked against the limit first.
+//! Memory use grows with the bytes that have arrived, never with the size that a peer announces.
+//! The announced size is checked against the limit first.
 //!
 //! ```text
 //!            FIRST                    LAST
@@ -13,15 +13,15 @@
 use crate::frame::ChunkFault;
 use crate::wire::{ChunkHeader, ChunkStart, FrameKind};
 
-/// The reassembly of one link's large messages.
+/// The reassembly state for one link's large messages.
 #[derive(Debug)]
 pub(crate) struct Reassembly {
-    /// The largest body of a complete frame, in bytes.
+    /// The maximum body size of a complete frame, in bytes.
     limit: usize,
     partial: Option<PartialMessage>,
 }
 
-/// A message of which chunks are missing.
+/// A message whose last chunk has not arrived yet.
 #[derive(Debug)]
 struct PartialMessage {
     message: u32,
@@ -35,12 +35,12 @@ impl Reassembly {
         Self { limit, partial: None }
     }
 
-    /// Returns the number of the message that is incomplete.
+    /// Returns the number of the message that is being reassembled, if any.
     pub(crate) fn partial(&self) -> Option<u32> {
         self.partial.as_ref().map(|partial| partial.message)
     }
 
-    /// Adds a chunk; returns kind and body of the frame if it was the last.
+    /// Adds a chunk. After the last chunk, returns the kind and body of the complete frame.
     pub(crate) fn add(
         &mut self,
         header: ChunkHeader,
@@ -84,7 +84,7 @@ impl PartialMessage {
             return Err(ChunkFault::Total { bytes: arrived, total });
         }
         if self.body.capacity() < arrived {
-            // Twice the bytes that have arrived, but at most the total.
+            // Grow to twice the bytes that have arrived, but never beyond the announced total.
             self.body.reserve_exact((2 * arrived).min(total) - self.body.len());
         }
         self.body.extend_from_slice(bytes);

@@ -1,7 +1,7 @@
-//! The resolved routes of one link, found by a pair of dictionary ids without hashing.
+//! Per-link route cache: finds a resolved route by a pair of dictionary ids, without hashing.
 //!
-//! The peer chooses the ids. The table is indexed by them, so no choice of ids can make it slow.
-//! Both the number of routes and the number of messages in their batches are bounded.
+//! The peer chooses the ids. Because the table is indexed directly by id, no choice of ids can make
+//! lookups slow. Both the number of routes and the number of batched messages are bounded.
 
 use std::sync::Arc;
 
@@ -19,15 +19,15 @@ pub(crate) type Key = (TextId, TextId);
 
 /// The resolved routes of one link.
 pub(crate) struct Routes {
-    /// Who sends on the link.
+    /// Whether the messages come from a peer or from this node.
     sender: Sender,
-    /// The routes, indexed by the target's id; each target has about one for each message type.
+    /// The routes, indexed by target id. Each target has about one route per message type.
     by_target: Vec<Vec<ResolvedRoute>>,
     /// The routes with messages since the last flush, in the order of their first message.
     filled: Vec<Key>,
     /// The number of routes.
     len: usize,
-    /// Whether some of them are limited to some peers.
+    /// Whether any route is restricted to certain peers.
     has_limited: bool,
     /// The number of messages in all batches.
     held: usize,
@@ -36,39 +36,41 @@ pub(crate) struct Routes {
 /// The reason why a message was not added to a batch.
 #[derive(Debug)]
 pub(crate) enum Unpushed {
-    /// Messages of another type for the same actor, which wait in a batch: without a flush this one
-    /// would overtake them.
+    /// Messages of another type for the same actor are waiting in a batch. The caller must flush
+    /// first, or this message would overtake them.
     Flush(Envelope),
-    /// A missing route, or one whose registration has ended: flush what waits, then resolve it.
+    /// The route is missing, or its registration has ended. The caller must flush the batches and
+    /// then resolve the route.
     Resolve(Envelope),
-    /// A rejection, for example because decoding failed. The message is counted already.
+    /// The message was rejected, for example because decoding failed. The message has already been
+    /// counted.
     Rejected(Rejected),
 }
 
-/// A route with its message type and its registration.
+/// A cached route, with its message type and registration.
 struct ResolvedRoute {
     manifest: TextId,
     route: Box<dyn Route>,
     /// The registration that the route leads to.
     registered: Arc<Registered>,
-    /// Whether not all peers get such a route.
+    /// Whether the route is restricted to certain peers.
     is_limited: bool,
-    /// The messages and bytes since the last flush; not zero if the batch has messages.
+    /// The messages and bytes since the last flush. Nonzero if the batch has messages.
     uncharged: Amount,
 }
 
 impl Routes {
-    /// Makes an empty table for the messages of `sender`.
+    /// Creates an empty table for the messages of `sender`.
     pub(crate) fn new(sender: Sender) -> Self {
         let (by_target, filled) = (Vec::new(), Vec::new());
         Self { sender, by_target, filled, len: 0, has_limited: false, held: 0 }
     }
 
-    /// Adds a route, and removes the old one with the same key. All batches must be empty.
+    /// Adds a route, replacing any route with the same key. All batches must be empty.
     pub(crate) fn insert(&mut self, (target, manifest): Key, grant: Grant) {
         let Grant { route, is_limited } = grant;
         if self.len >= MAX_ROUTES {
-            // Nothing is lost: each route is resolved again at its next message.
+            // Clearing the cache is safe, because each route is resolved again on its next message.
             *self = Self::new(self.sender);
         }
         if self.by_target.len() <= target.index() {
@@ -83,12 +85,13 @@ impl Routes {
         self.has_limited |= is_limited;
     }
 
-    /// Returns whether some routes are limited to some peers.
+    /// Returns whether any route is restricted to certain peers.
     pub(crate) fn has_limited(&self) -> bool {
         self.has_limited
     }
 
-    /// Forgets these routes: each is resolved again at its next message. All batches must be empty.
+    /// Evicts the restricted routes, so that each is resolved again on its next message. All
+    /// batches must be empty.
     pub(crate) fn forget_limited(&mut self) {
         self.by_target.iter_mut().for_each(|routes| routes.retain(|route| !route.is_limited));
         self.len = self.by_target.iter().map(Vec::len).sum();
@@ -116,8 +119,8 @@ impl Routes {
         resolved.route.push(payload, envelope).map_err(Unpushed::Rejected)
     }
 
-    /// Does the same for many plain tells at once. Returns false if that cannot be done: each has
-    /// to be pushed then.
+    /// Counts a run of plain tells and adds the run to the batch of its route. Returns `false` if
+    /// the run cannot be added as a whole; the caller must then push each tell separately.
     pub(crate) fn push_tells(&mut self, tells: &PlainTells<'_>) -> bool {
         let key = (tells.target, tells.manifest);
         let Ok(resolved) = ready(&mut self.by_target, self.sender, key) else { return false };
@@ -133,8 +136,8 @@ impl Routes {
         true
     }
 
-    /// Splits a message into a placeholder for the backlog and the work of decoding it, and returns
-    /// both with the registration. All batches must be empty.
+    /// Splits a message into a placeholder for the backlog and a decoding job, and returns both
+    /// with the registration. All batches must be empty.
     pub(crate) fn defer(
         &mut self,
         key: Key,
@@ -146,7 +149,7 @@ impl Routes {
         Some((Arc::clone(&resolved.registered), parked, decoding))
     }
 
-    /// Returns whether there is a route whose registration still takes messages.
+    /// Returns whether `key` has a route whose registration still accepts messages.
     pub(crate) fn has(&mut self, key: Key) -> bool {
         let sender = self.sender;
         find(&mut self.by_target, key)
@@ -160,8 +163,8 @@ impl Routes {
         self.filled.iter().filter_map(move |key| Some((key.0, resolved(key)?.uncharged)))
     }
 
-    /// Delivers every batch and resets the counts. Returns how many messages the mailboxes took,
-    /// and passes the others to `on_leftover`.
+    /// Delivers every batch and resets the counts. Returns the number of messages that the
+    /// mailboxes accepted, and passes the other messages to `on_leftover`.
     pub(crate) fn flush(
         &mut self,
         mut on_leftover: impl FnMut(Key, &Arc<Registered>, Leftover),
@@ -187,7 +190,7 @@ impl Routes {
         Some(&self.by_target.get(target)?.last()?.registered)
     }
 
-    /// Returns whether the batches have as many messages as they may, so that a flush is due.
+    /// Returns whether the batches have reached their message limit and must be flushed.
     pub(crate) fn is_full(&self) -> bool {
         self.held >= MAX_HELD
     }
@@ -200,15 +203,15 @@ impl ResolvedRoute {
     }
 }
 
-/// Why a route cannot take a message now.
+/// The reason why a route cannot accept a message now.
 enum Obstacle {
-    /// Messages of another type for the same actor wait in a batch.
+    /// Messages of another type for the same actor are waiting in a batch.
     Others,
-    /// There is none, or its registration has ended.
+    /// The route is missing, or its registration has ended.
     NoRoute,
 }
 
-/// Returns the route for the next message.
+/// Returns the route for a key, if the route can accept the next message.
 #[inline]
 fn ready(
     by_target: &mut [Vec<ResolvedRoute>],
@@ -221,8 +224,8 @@ fn ready(
     let is_others = |other: &ResolvedRoute| other.has_messages() && other.manifest != manifest;
     let has_others = routes.len() > 1 && routes.iter().any(is_others);
     let resolved = routes.get_mut(at).ok_or(Obstacle::NoRoute)?;
-    // Checked before the other batches: the caller flushes them anyway before it resolves the
-    // route.
+    // An ended registration takes precedence over pending batches, because the caller flushes the
+    // batches anyway before resolving the route.
     match resolved.registered.is_open_to(sender) {
         false => Err(Obstacle::NoRoute),
         true if has_others => Err(Obstacle::Others),
@@ -237,14 +240,14 @@ fn find(
     by_target.get_mut(target.index())?.iter_mut().find(|resolved| resolved.manifest == manifest)
 }
 
-/// The largest number of routes of a link. It is needed as a peer can define many ids for one
-/// actor.
+/// The maximum number of routes per link. The limit is needed because a peer can define many ids
+/// for one actor.
 const MAX_ROUTES: usize = 1024;
-/// The number of routes up to which each keeps its whole buffer, as large as one read; with more
-/// routes, each keeps a little.
+/// The maximum number of routes at which each route keeps its full buffer, which is as large as one
+/// read. With more routes, the buffers are shrunk after each flush.
 const FEW_ROUTES: usize = 32;
-/// The largest number of messages in all batches of a link. One read rarely brings as many; the
-/// limit bounds the memory that each batch keeps.
+/// The maximum number of messages in all batches of a link. A single read rarely reaches the limit,
+/// which bounds the memory that each batch retains.
 const MAX_HELD: usize = 1024;
 
 #[cfg(test)]
@@ -257,7 +260,7 @@ mod tests {
 
     type Seen = Arc<Mutex<Vec<(&'static str, u8)>>>;
 
-    /// A route that records its messages under its name.
+    /// A test route that records each flushed message under the route's name.
     struct Noting {
         name: &'static str,
         batch: Vec<u8>,
@@ -304,7 +307,7 @@ mod tests {
         routes.insert((id(key.0), id(key.1)), grant);
     }
 
-    /// Pushes a message of one byte, and says what became of it.
+    /// Pushes a one-byte message, and returns the name of the outcome.
     fn push(routes: &mut Routes, key: (u16, u16), byte: u8) -> &'static str {
         match routes.push((id(key.0), id(key.1)), &[byte], Envelope::default()) {
             Ok(()) => "pushed",

@@ -1,9 +1,9 @@
-//! The tells of one link, on their way to the mailboxes.
+//! Tell batching: collects the tells of one link and delivers them to the mailboxes.
 //!
-//! Most come by two numbers, those of their target and manifest, and wait in the batch of their
-//! route until the frames of one read are dispatched. Whatever may not overtake them delivers the
-//! batches first. Only then is it known which tells are done, so only then are they charged to the
-//! peer.
+//! Most tells identify their target and manifest by dictionary ids, and wait in the batch of their
+//! route until all frames of a read are dispatched. A message that must not overtake the batched
+//! tells flushes the batches first. Tells are charged to the peer at the flush, because only then
+//! is it known which tells are finished.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,14 +25,14 @@ use crate::node::outbox::send_window::AccountId;
 use crate::node::peer::Peer;
 use crate::wire::{PlainTells, TellHeader, TextRef};
 
-/// The tells of one link that are not delivered yet, and the ways to their actors.
+/// The undelivered tells of one link, and the routes to their actors.
 pub(super) struct Tells {
     pub(super) core: Arc<Core>,
     pub(super) routes: Routes,
     pub(super) charges: Charges,
-    /// The generation of the members when it was last looked what the peer may send.
+    /// The generation of the member set at the last check of the peer's permissions.
     members: Option<u64>,
-    /// How many the mailboxes have taken since the last `take_delivered`.
+    /// The number of tells that the mailboxes have accepted since the last `take_delivered`.
     delivered: u64,
 }
 
@@ -42,16 +42,18 @@ impl Tells {
         Self { core, routes, charges, members: None, delivered: 0 }
     }
 
-    /// Has it looked again what the peer may send, if the members are others.
+    /// Evicts the restricted routes if the member set has changed, so that the peer's permissions
+    /// are checked again.
     pub(super) fn heed_members(&mut self) {
         if self.routes.has_limited() && !self.core.is_present(self.members) {
-            // Read first: what changes from here on is seen the next time.
+            // Read the generation first, so that the next call detects any change from this point
+            // on.
             self.members = self.core.gossip.generation();
             self.routes.forget_limited();
         }
     }
 
-    /// Takes a tell of whatever form.
+    /// Handles a tell, whether addressed by dictionary ids or by literal strings.
     pub(super) fn take(
         &mut self,
         from: &mut LinkPeer,
@@ -67,7 +69,7 @@ impl Tells {
         }
     }
 
-    /// Takes a tell by its dictionary ids, through a route that is resolved once per link.
+    /// Handles a tell addressed by dictionary ids, using a route that is resolved once per link.
     #[inline]
     pub(super) fn push(
         &mut self,
@@ -85,7 +87,7 @@ impl Tells {
         Ok(())
     }
 
-    /// Takes plain tells that came one behind the other.
+    /// Handles a run of consecutive plain tells.
     pub(super) fn push_all(
         &mut self,
         from: &LinkPeer,
@@ -101,8 +103,8 @@ impl Tells {
         tells.payloads().try_for_each(|payload| self.push(from, key, payload, Envelope::default()))
     }
 
-    /// Takes a tell that its route did not take at once: delivers the others, resolves the route
-    /// and tries again.
+    /// Handles a tell that its route did not accept immediately: flushes the batches, resolves the
+    /// route if necessary, and retries.
     #[cold]
     fn push_again(
         &mut self,
@@ -150,7 +152,8 @@ impl Tells {
         self.charges.count(account, Amount::one(payload.len() as u64));
     }
 
-    /// Looks for the way to the actor; the inner error says why the peer gets none.
+    /// Resolves and caches the route for a key. The inner error is the reason why the peer gets no
+    /// route.
     pub(super) fn resolve_route(
         &mut self,
         from: &LinkPeer,
@@ -165,7 +168,7 @@ impl Tells {
         Ok(grant.map(|grant| self.routes.insert(key, grant)))
     }
 
-    /// Delivers a tell at once, by the texts of its target and its manifest.
+    /// Delivers a tell immediately, by the strings of its target and manifest.
     fn deliver_by_name(
         &mut self,
         from: &LinkPeer,
@@ -173,7 +176,7 @@ impl Tells {
         payload: &[u8],
         envelope: Envelope,
     ) -> Result<(), FrameFault> {
-        // Messages for the same actor may wait in a batch.
+        // Flush first, because earlier messages for the same actor may be waiting in a batch.
         self.deliver(from);
         let tell = NamedTell {
             target: from.dictionary.resolve(header.target)?,
@@ -194,7 +197,7 @@ impl Tells {
         Ok(())
     }
 
-    /// Delivers every batch, settles the charges, and reports what was rejected.
+    /// Delivers every batch, settles the charges, and reports the rejected tells.
     pub(super) fn deliver(&mut self, from: &LinkPeer) {
         let rejected = self.flush(from);
         self.report(from, rejected);
@@ -220,12 +223,13 @@ impl Tells {
         rejected
     }
 
-    /// Returns how many tells the mailboxes have taken since the last call.
+    /// Returns the number of tells that the mailboxes have accepted since the last call.
     pub(super) fn take_delivered(&mut self) -> u64 {
         std::mem::take(&mut self.delivered)
     }
 
-    /// Tells whoever has to know of rejected tells: this node's user, the asker or the peer.
+    /// Reports rejected tells to the local observers, the caller of the ask or the peer, as
+    /// appropriate.
     pub(super) fn report(&self, from: &LinkPeer, rejected: impl IntoIterator<Item = RejectedTell>) {
         let peer = &from.peer;
         for mut tell in rejected {
@@ -236,16 +240,16 @@ impl Tells {
             let services = self.core.directory.services();
             let is_of_service = services.is_theirs(&tell.target, &tell.wire_name);
             if tell.reason() == Reason::NotAccepted && is_of_service {
-                // A member may speak before this node has heard that it is one, and says all of it
-                // again.
+                // A new member's service may send messages before this node has learned of the
+                // membership. Services repeat their messages, so nothing is lost.
                 tracing::debug!(peer = %peer.address, target = tell.target, "no member");
                 tell.answer();
                 continue;
             }
             if tell.reason() == Reason::NotAccepted && tell.asks_a_service() {
-                // So may a question come that it passes on. Whoever has asked is told, so nothing
-                // is lost.
-                // One use of the command line asks several times, and an open page each second.
+                // A query that a new member forwards can also arrive early. The caller is notified,
+                // so nothing is lost. Log only when the target changes, because a CLI command sends
+                // several queries, and an open dashboard sends a query every second.
                 let denied = peer.view().denied.replace(tell.target.clone());
                 let is_said = denied.as_ref() == Some(&tell.target);
                 if let Some(held_back) = (!is_said).then(|| self.core.log.admit()).flatten() {
@@ -257,7 +261,8 @@ impl Tells {
                 continue;
             }
             if (is_late || tell.reason() == Reason::UnknownPath) && tell.asks_a_service() {
-                // Whoever wants to know whether this node has the service, or still has, asks it.
+                // Peers send asks to probe whether this node has a service, or still has it, so the
+                // rejection is expected.
                 tracing::debug!(peer = %peer.address, target = tell.target, "no such service");
                 tell.answer();
                 continue;
