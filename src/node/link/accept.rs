@@ -1,9 +1,9 @@
-//! The accept loop, and the start of the handshake on inbound links.
+//! Connection listener: the accept loop, and the start of the handshake on inbound links.
 //!
-//! The loop survives every accept error and waits 5 ms to 1 s before it tries again. A link has to
-//! send its Hello within the handshake timeout and 16 KiB, or it is closed. The number of links
-//! that are not activated yet is bounded (`max_handshakes`); those that say nothing give way to
-//! others.
+//! The loop survives every accept error, and retries with a backoff of 5 ms to 1 s. A link is
+//! closed unless it sends a `Hello` of at most 16 KiB within the handshake timeout.
+//! `max_handshakes` limits the number of links that are not yet activated; silent links are evicted
+//! in favor of new links.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -36,18 +36,18 @@ use crate::node::seats::{Seat, Seats};
 use crate::transport::{Link, LinkError, Listener, PeerNames, TransportError, with_causes};
 use crate::wire::FrameDecoder;
 
-/// Returns the seats for handshakes, which all listeners of a node share.
+/// Creates the pool of handshake slots that all listeners of a node share.
 pub(crate) fn handshakes(core: &Core) -> Arc<Seats> {
     let (inbound, observe) = (&core.settings.inbound, &core.settings.observe);
     let limit = within_open_files((inbound.max_handshakes, "inbound.max_handshakes"));
     Seats::new("handshakes", limit.0, limit.1, observe.log_lines_per_second)
 }
 
-/// Accepts links until the node closes.
+/// Accepts links until the node starts closing.
 pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: Box<dyn Listener>) {
     let closing = core.tasks.closing.clone();
     let mut backoff = Backoff::new(SHORTEST_PAUSE, LONGEST_PAUSE);
-    // When accepting has last failed, until that is over.
+    // The time of the last accept error, for as long as the problem is active.
     let mut failed_at = None;
     loop {
         // Biased: a closing node accepts no more links.
@@ -64,7 +64,7 @@ pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: B
             Ok(link) => {
                 backoff.reset();
                 admit(&core, &handshakes, link);
-                // Who has given way has to close its link before ever more are accepted.
+                // Let an evicted handshake close its link before more links are accepted.
                 tokio::task::yield_now().await;
             }
             Err(TransportError::Closed) => return,
@@ -79,7 +79,7 @@ pub(crate) async fn run(core: Arc<Core>, handshakes: Arc<Seats>, mut listener: B
     }
 }
 
-/// Starts the handshake of a link, unless too many are in progress.
+/// Starts the handshake of a link, unless too many handshakes are in progress.
 fn admit(core: &Arc<Core>, handshakes: &Arc<Seats>, link: Link) {
     let Some(seat) = handshakes.take(host_of(link.remote())) else {
         Counters::add(&core.observers.counters.handshakes_refused, 1);
@@ -108,7 +108,8 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
             seat.keep();
             let beside = core.linked_at(hello.from.address());
             if let Some(doubt) = core.doubt(&hello.from, peer_names.is_some()).await {
-                // The dials of a process outlast it while this one stands still.
+                // While this process is paused, connections from a process that has since exited
+                // can wait in the accept queue. Do not report such connections.
                 if !matches!(doubt, Doubt::Uid) && has_hung_up(&mut reader) {
                     return;
                 }
@@ -140,10 +141,11 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
             refuse(&core, &mut writer, (&hello, &remote), refusal).await;
         }
         Err(HelloError::Silent) => tracing::trace!(remote, "a link ended without a word"),
-        // The seats have said so.
+        // `Seats` has already logged the eviction.
         Err(HelloError::GaveWay) => Counters::add(&core.observers.counters.handshakes_refused, 1),
         Err(error) => {
-            // Any plain text tells it that a node runs here. A proxy without one hangs up.
+            // Any plaintext answer shows the dialler that a node runs here. A proxy without a node
+            // behind it closes the connection instead.
             let is_answered = error.is_tls() || matches!(error, HelloError::Version(..));
             note_unheard(&core, &remote, error);
             if is_answered {
@@ -154,7 +156,8 @@ async fn handshake(core: Arc<Core>, mut link: Link, seat: Seat) {
     }
 }
 
-/// Reads and checks the Hello of a dialler. Returns it with what it has shown of the secret.
+/// Reads and validates a dialler's `Hello`. Returns the `Hello` with the result of the shared
+/// secret exchange, or with the reason for a refusal.
 async fn greet(
     core: &Core,
     names: Option<&PeerNames>,
@@ -167,7 +170,8 @@ async fn greet(
         Ok(()) => {
             let exchanged =
                 proof::exchange(core, (versions, &hello), reader, writer, decoder).await;
-            // Who only looks who is here goes once it was told.
+            // A dialler that only checks this node's identity disconnects after the challenge,
+            // which is not an error.
             exchanged.map_err(|error| if error.is_end() { HelloError::Silent } else { error })?
         }
         Err(refusal) => Err(refusal),
@@ -175,14 +179,14 @@ async fn greet(
     Ok((hello, checked))
 }
 
-/// Returns whether a dialler that is to be refused waits for no answer any more.
+/// Returns whether a dialler that is about to be refused has already closed the connection.
 fn has_hung_up(reader: &mut LinkReader) -> bool {
     let mut byte = [0];
     let (mut read, mut context) = (ReadBuf::new(&mut byte), Context::from_waker(Waker::noop()));
     Pin::new(reader).poll_read(&mut context, &mut read).is_ready() && read.filled().is_empty()
 }
 
-/// Checks what a dialler claims.
+/// Validates the identity that a dialler claims in its `Hello`.
 fn check(core: &Core, hello: &Hello, names: Option<&PeerNames>) -> Result<(), Refusal> {
     core.identity().check(hello)?;
     let claimed = hello.from.address();
@@ -192,7 +196,8 @@ fn check(core: &Core, hello: &Hello, names: Option<&PeerNames>) -> Result<(), Re
     let is_of_node =
         || core.gossip.has_member_at(claimed) || core.peers.view(claimed, is_sought) == Some(true);
     let but = if shown.are_of_client() && is_of_node() {
-        // Else it would be taken for the next incarnation whenever that node is slow to answer.
+        // Without this check, the client would be taken for the next incarnation whenever the real
+        // node is slow to answer.
         ", but is for clients alone, and a member or seed has that address"
     } else if is_of_other_client(core, claimed, &shown) {
         ", but a client with other names has had that address"
@@ -202,8 +207,10 @@ fn check(core: &Core, hello: &Hello, names: Option<&PeerNames>) -> Result<(), Re
     Err(Refusal::Certificate { claimed: claimed.clone(), names: listed(&shown) + but })
 }
 
-/// Returns whether a client with another certificate has had an address. No certificate names such
-/// a one, nor can anybody be asked there, so it stays with who came first.
+/// Returns whether a client with a different certificate has already used a client address.
+///
+/// No certificate names a client address, and such an address cannot be dialled for verification,
+/// so the address stays with the first client that used it.
 fn is_of_other_client(core: &Core, address: &Address, shown: &PeerNames) -> bool {
     let Some(peer) = core.peers.get(address) else { return false };
     let view = peer.view();
@@ -227,7 +234,8 @@ async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
     }
 }
 
-/// Returns the peer that a link is for, or why there is no place for it.
+/// Returns the peer for an accepted link, or the refusal and its message if the node cannot take
+/// another peer.
 fn place_for(core: &Arc<Core>, accepted: &AcceptedLink) -> Result<Arc<Peer>, (Refusal, String)> {
     let AcceptedLink { hello, new, .. } = accepted;
     let is_client = hello.from.address().is_nowhere()
@@ -242,22 +250,24 @@ fn place_for(core: &Arc<Core>, accepted: &AcceptedLink) -> Result<Arc<Peer>, (Re
     })
 }
 
-/// Notes that this node has dialled itself under another name. The uid tells that from another node
-/// with the same address.
+/// Records that this node has dialled itself under another name. The UID distinguishes this case
+/// from another node with the same address.
 fn note_own_dial(core: &Core, hello: &Hello) {
     if hello.from == core.local() {
         core.peers.view(&hello.to, |peer| peer.view().is_this_node = true);
     }
 }
 
-/// The wait after the first accept error; it doubles with each further one.
+/// The backoff after the first accept error. The backoff doubles with each further error.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
-/// The longest wait after an accept error.
+/// The maximum backoff after an accept error.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// The time without a further error after which accepting works again: while files are short, it
-/// succeeds whenever one is closed.
+/// The time without accept errors after which the problem is cleared. A single success is not
+/// enough: during a shortage of file descriptors, accepting succeeds whenever a descriptor is
+/// closed.
 const FAILS_FOR: Duration = Duration::from_secs(5);
-/// Why a client is refused that the table of peers has room for.
+/// The error message for a client that is refused for lack of file descriptors, although the peer
+/// table has capacity.
 const FEW_FILES: &str = "this node keeps the last files that it may open for nodes (`ulimit -n`)";
 
 #[cfg(test)]

@@ -1,15 +1,19 @@
-//! When a link ends by itself: at an age, when its peer would not be let in again, and when the
-//! peer would let this node be a member on a new one.
+//! Link expiry: closes links because of their age or because a certificate has changed.
 //!
-//! The first two follow from `association.max_link_age`. Links between nodes that listen end at
-//! that age, and are made anew with the certificates of that time. Nobody can dial a client, so its
-//! link stays. But any link ends within that time after the certificate of its peer, or after the
-//! authority that has signed it is gone. That of a node ends within seconds then: if the members
-//! ended theirs one after the other, downing could keep that node rather than the first of them.
+//! A node closes a link in three cases. The first two apply only if `association.max_link_age` is
+//! set.
 //!
-//! The third one needs no setting. Who has shown the certificate of a client is kept out of the
-//! cluster for as long as that link is there ([`outsider`](crate::node::peer)), so it makes its
-//! links anew once it has that of a node.
+//! 1. **The link has reached its maximum age.** Links between listening nodes are closed at that
+//!    age, and are re-established with the current certificates. A client's link stays open,
+//!    because a client cannot be dialled.
+//! 2. **The peer's certificate is no longer valid.** Any link is closed within `max_link_age` after
+//!    the peer's certificate expires or the issuing authority is no longer trusted. A link to a
+//!    listening node is closed within seconds. If the members closed their links at different
+//!    times, downing could keep the node with the invalid certificate instead of the first member
+//!    that disconnected.
+//! 3. **This node's client certificate has been replaced with a node certificate.** A peer that has
+//!    presented a client certificate is excluded from the cluster for as long as the link exists
+//!    (see [`outsider`](crate::node::peer)). The node therefore re-establishes its links.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -19,12 +23,12 @@ use crate::node::clock::now;
 use crate::node::peer::input::Input;
 use crate::transport::{LinkError, LinkErrorKind};
 
-/// The age at which a link ends, if there is one.
+/// Tracks a link's age, and decides when the link expires.
 pub(super) struct Age {
     born: Instant,
     most: Option<Duration>,
     is_of_client: bool,
-    /// The batches that were written although it is over.
+    /// The number of batches written since the link expired.
     overdue: u8,
 }
 
@@ -35,8 +39,10 @@ impl Age {
         Self { born: now(), most: core.settings.association.max_link_age, is_of_client, overdue: 0 }
     }
 
-    /// Returns whether the link is to end now, before the next batch. Some are still written: the
-    /// reply to the last ask may be in them.
+    /// Returns whether the link should be closed now, before the next batch.
+    ///
+    /// An expired link still writes up to `LAST_BATCHES` batches, because they may contain the
+    /// reply to the last ask.
     pub(super) fn ends(&mut self, context: &LinkContext) -> bool {
         if !self.is_over(context) {
             self.overdue = 0;
@@ -55,9 +61,10 @@ impl Age {
         true
     }
 
-    /// Says why a link has ended that the peer has closed in order.
+    /// Returns the error to report for a link that the peer has closed gracefully, adding the cause
+    /// if the link expired.
     pub(super) fn why_closed(&self, context: &LinkContext, error: LinkError) -> LinkError {
-        // For the peer it may have begun a moment sooner.
+        // Allow some slack, because the link may have started slightly earlier on the peer's side.
         let is_old = |most| !self.is_of_client && now() - self.born + BETWEEN_LOOKS >= most;
         match context.shared.own_reason.get() {
             Some(own) => own.clone(),
@@ -68,8 +75,9 @@ impl Age {
         }
     }
 
-    /// Returns whether its time is over. Not while an ask waits for a reply, which would be lost,
-    /// unless that goes on for long.
+    /// Returns whether the link has expired.
+    ///
+    /// Pending asks postpone the expiry for a limited time, because their replies would be lost.
     fn is_over(&self, context: &LinkContext) -> bool {
         let (misjudged, peer) = (context.shared.misjudged.get(), &context.peer);
         if self.most.is_none() && misjudged.is_none() {
@@ -77,7 +85,8 @@ impl Age {
         }
         let now = now();
         let past = |since: &Instant| now.saturating_duration_since(*since);
-        // For each cause that holds, whether asks have held it up for too long.
+        // One entry per cause of expiry: `None` if the cause does not apply, and otherwise whether
+        // the grace period for pending asks is over.
         let is_late = [
             misjudged.map(|since| past(since) >= PATIENCE),
             self.most.and_then(|most| {
@@ -95,8 +104,10 @@ impl Age {
     }
 }
 
-/// Has the link end if its peer would not be let in again: first in order, and then whatever the
-/// peer does, which could go on to send for ever and read nothing.
+/// Closes the link once the peer's certificate is no longer valid.
+///
+/// Tries a graceful close first, and then drops the link unconditionally, because the peer could
+/// keep sending forever without reading.
 pub(super) async fn watch_right(context: &LinkContext) {
     let (most, names) = (context.core.settings.association.max_link_age, &context.peer_names);
     let (Some(most), Some(names)) = (most, names) else { return };
@@ -123,8 +134,11 @@ pub(super) async fn watch_right(context: &LinkContext) {
     report(context, Input::Lost { link: context.link, error, is_fault: false }).await;
 }
 
-/// Has the link end in order once this node, which has shown the peer the certificate of a client,
-/// has that of a node. A node that nobody can dial is a client whatever it shows.
+/// Closes the link gracefully once this node, which presented a client certificate to the peer, has
+/// a node certificate.
+///
+/// Does nothing on a node that cannot be dialled, because such a node is a client regardless of its
+/// certificate.
 pub(super) async fn watch_own_right(context: &LinkContext) {
     let LinkContext { core, peer, shared, .. } = context;
     if core.address().is_nowhere() {
@@ -146,12 +160,14 @@ pub(super) async fn watch_own_right(context: &LinkContext) {
     while !has_ended_within(BETWEEN_LOOKS, context).await {
         shared.cork.wake();
     }
-    // A peer that dials this node in the clear sees no certificate, so this node has to dial.
+    // This node has to dial, because a peer that dials this node without encryption sees no
+    // certificate.
     peer.call();
     peer.redial_now();
 }
 
-/// Returns the time for each of the [`PARTS`].
+/// Returns the duration of each phase of closing a link whose certificate is invalid. See
+/// [`PARTS`].
 fn part(context: &LinkContext, most: Duration) -> Duration {
     if context.peer.address.is_nowhere() { most / PARTS } else { BETWEEN_LOOKS }
 }
@@ -161,14 +177,16 @@ async fn has_ended_within(time: Duration, context: &LinkContext) -> bool {
 }
 
 const AT_ITS_AGE: &str = "at the age of `association.max_link_age`";
-/// The parts of `max_link_age`: one to see that a certificate is not good any more, one for the
-/// asks, and one for the peer to leave.
+/// The divisor of `max_link_age` that gives the duration of a phase for a client's link. There are
+/// three phases: detecting the invalid certificate, finishing pending asks, and waiting for the
+/// peer to disconnect.
 const PARTS: u32 = 4;
-/// The most batches that a link writes after its time.
+/// The maximum number of batches that a link writes after it has expired.
 const LAST_BATCHES: u8 = 8;
-/// Time after which a node looks whether it, or another node, has the certificate that it needs.
+/// The interval at which a node checks its own certificate and the certificates of other nodes.
 const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
-/// Time for which asks that wait for a reply keep a node out that may be a member by now.
+/// The maximum time for which pending asks delay the reconnection of a node that has become
+/// eligible for membership.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
@@ -185,9 +203,9 @@ mod tests {
     use crate::transport::{InProcessNetwork, Proven};
     use crate::{AssociationState, Node, Settings};
 
-    /// Starts a node that ends links at the age of a minute, on a network where the first
-    /// certificates that it sees end when the test says so; returns it with the number of those
-    /// that have.
+    /// Starts a node with a maximum link age of one minute, and returns the node with a counter.
+    ///
+    /// Setting the counter to `n` makes the first `n` certificates that the node has seen expire.
     async fn start(net: &InProcessNetwork) -> (Node, Arc<AtomicU64>) {
         let (seen, ended) = (AtomicU64::new(0), Arc::<AtomicU64>::default());
         let of_test = Arc::clone(&ended);
@@ -225,7 +243,7 @@ mod tests {
         let net = InProcessNetwork::new();
         let (server, _) = start(&net).await;
         let mut settings = Settings::local();
-        // So it is the server that ends the link.
+        // Use a slightly higher limit here, so that the server closes the link.
         settings.association.max_link_age = Some(MINUTE + Duration::from_millis(900));
         let node = Node::builder("Test").listen("mem://ada:1").transport(net).settings(settings);
         let node = node.start().await.unwrap();

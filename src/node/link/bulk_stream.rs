@@ -1,12 +1,16 @@
-//! The second stream of a link, on which bulk messages travel, so that a packet of theirs that is
-//! lost holds up no control frame.
+//! Bulk stream: a link's second stream, which carries large messages to avoid head-of-line
+//! blocking.
+//!
+//! A lost packet of a large message therefore does not delay control frames.
 //!
 //! ```text
 //! first stream   … TELL │ BULK 65 560 │ PING │ TELL …
 //! bulk stream    … ═══════ 65 560 bytes of frames ═══════
 //! ```
-//! Frames on the bulk stream take effect where the first one says, so there is one order for all.
-//! As long as some of them are missing, control and gossip frames overtake what is behind the BULK.
+//!
+//! Frames on the bulk stream take effect at the position of the `BULK` frame in the first stream,
+//! so all frames have a single order. While bulk bytes are missing, control and gossip frames
+//! overtake the other frames that follow the `BULK` frame.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -19,24 +23,25 @@ use crate::node::observers::log_own_fault;
 use crate::node::peer::input::{LinkReader, LinkWriter};
 use crate::wire::{FrameDecoder, FrameError};
 
-/// The reader of a bulk stream, and the frames that wait for what it has yet to bring.
+/// The reader of a bulk stream, with the frames from the first stream that wait for missing bulk
+/// bytes.
 pub(super) struct BulkReader {
     reader: LinkReader,
-    /// Bytes that the next frames still lack.
+    /// The number of announced bulk bytes that have not arrived yet.
     missing: usize,
-    /// What has come of them.
+    /// The announced bulk bytes that have arrived so far.
     incomplete: Vec<u8>,
-    /// The next frames, once all are there.
+    /// The announced bulk frames, once all of their bytes have arrived.
     whole: Option<FrameDecoder>,
-    /// Whether there may be frames that come before the next ones of the first stream.
+    /// Whether this reader may hold frames that precede the next frames of the first stream.
     is_ahead: bool,
-    /// When the present wait for them was first looked at.
+    /// The time at which `is_late` first observed the current wait for bulk bytes.
     since: Option<Instant>,
-    /// Frames from behind the BULK that do not wait.
+    /// The frames after the `BULK` frame that may overtake the bulk frames.
     urgent: FrameDecoder,
-    /// Frames from behind the BULK that do.
+    /// The frames after the `BULK` frame that must wait for the bulk frames.
     later: FrameDecoder,
-    /// Whether the first stream has ended, and the last frames are still missing.
+    /// Whether the first stream has ended while bulk bytes were still missing.
     has_first_ended: bool,
 }
 
@@ -55,7 +60,7 @@ impl BulkReader {
         }
     }
 
-    /// Waits for so many bytes from here on.
+    /// Starts waiting for `length` bytes on the bulk stream, as announced by a `BULK` frame.
     pub(super) fn begin(&mut self, length: u32) -> Result<(), FrameFault> {
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         if length > MOST_HELD {
@@ -65,17 +70,19 @@ impl BulkReader {
         Ok(())
     }
 
-    /// Returns whether bytes are missing.
+    /// Returns whether announced bulk bytes are still missing.
     pub(super) fn is_waiting(&self) -> bool {
         self.missing > 0
     }
 
-    /// Returns whether there may be frames that come before the next ones of the first stream.
+    /// Returns whether this reader may hold frames that precede the next frames of the first
+    /// stream.
     pub(super) fn is_ahead(&self) -> bool {
         self.is_ahead
     }
 
-    /// Returns where the next frames are, given those of the first stream.
+    /// Returns the decoder with the next frames to dispatch. `first` is the decoder of the first
+    /// stream.
     pub(super) fn frames<'a>(&'a mut self, first: &'a mut FrameDecoder) -> &'a mut FrameDecoder {
         if self.missing > 0 {
             return self.sort(first);
@@ -87,7 +94,8 @@ impl BulkReader {
         }
     }
 
-    /// Goes on behind the frames that were dispatched last, which must be whole.
+    /// Advances past the decoder that was dispatched last. Returns an error if the bulk bytes ended
+    /// in the middle of a frame.
     pub(super) fn go_on(&mut self) -> Result<(), FrameFault> {
         match self.whole.take() {
             Some(whole) if whole.is_mid_frame() => {
@@ -101,21 +109,23 @@ impl BulkReader {
         }
     }
 
-    /// Returns the frames that need not wait, and puts the others aside.
+    /// Returns the frames from the first stream that may overtake, and buffers the other frames for
+    /// later.
     fn sort<'a>(&'a mut self, first: &'a mut FrameDecoder) -> &'a mut FrameDecoder {
         while !self.is_full() {
             match first.next_frame() {
                 Ok(Some(raw)) if frame::may_overtake(raw) => self.urgent.push(raw),
                 Ok(Some(raw)) => self.later.push(raw),
                 Ok(None) => break,
-                // Comes again, for the one who dispatches.
+                // The dispatcher gets the same error when it reads from `first`.
                 Err(_) => return first,
             }
         }
         &mut self.urgent
     }
 
-    /// Reads from either stream, and returns the number of bytes; 0 at the end. Cancel safe.
+    /// Reads from either stream, and returns the number of bytes read, or 0 at the end of the
+    /// stream. Cancel safe.
     pub(super) async fn read(
         &mut self,
         first: &mut LinkReader,
@@ -124,7 +134,8 @@ impl BulkReader {
         loop {
             let wants_first = !self.has_first_ended && !self.is_full();
             let mut bulk = (&mut self.reader).take(self.missing as u64);
-            // Biased: what overtakes comes first.
+            // Biased: the first stream takes priority, because it carries the frames that may
+            // overtake.
             tokio::select! { biased;
                 read = first.read(decoder.space()), if wants_first => match read? {
                     0 => self.has_first_ended = true,
@@ -145,7 +156,7 @@ impl BulkReader {
         }
     }
 
-    /// Returns whether the missing frames take longer than `patience`, and a slow link, allow.
+    /// Returns whether the missing bulk bytes have been awaited for longer than `patience`.
     pub(super) fn is_late(&mut self, now: fn() -> Instant, patience: Duration) -> bool {
         if self.missing == 0 {
             return false;
@@ -159,8 +170,8 @@ impl BulkReader {
     }
 }
 
-/// Writes frames to the bulk stream, and the control frames that come up meanwhile to the first
-/// one.
+/// Writes frames to the bulk stream. Control frames that are queued in the meantime are written to
+/// the first stream.
 pub(super) async fn write(
     context: &LinkContext,
     (first, bulk): (&mut LinkWriter, &mut LinkWriter),
@@ -180,7 +191,8 @@ pub(super) async fn write(
             first.flush().await?;
             control.clear();
         }
-        // Biased: once the frames are written, all others have their turn again.
+        // Biased: return as soon as the bulk frames are written, so that all other frames get their
+        // turn again.
         tokio::select! { biased;
             written = writing.as_mut() => return written,
             () = context.shared.cork.woken() => {}
@@ -194,6 +206,6 @@ pub(super) async fn write(
     }
 }
 
-/// Bytes that may be missing at a time, and that are put aside meanwhile: more than a node writes
-/// at once.
+/// The maximum number of bytes that a `BULK` frame may announce, and the limit on frames buffered
+/// while waiting. The value exceeds the size of a node's write batch.
 const MOST_HELD: usize = 256 * 1024;

@@ -1,4 +1,4 @@
-//! Dialling a peer: whether it may be dialled, and what is said if nobody answers.
+//! Outbound connections: checks whether a peer may be dialled, dials it, and describes timeouts.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::node::core::Core;
 use crate::node::peer::input::DialError;
 use crate::transport::{Link, Transport};
 
-/// Opens a link to a peer within a time.
+/// Opens a link to a peer, with the timeout `limit`.
 pub(super) async fn dial(core: &Core, to: &Address, limit: Duration) -> Result<Link, DialError> {
     if to.is_nowhere() {
         return Err(DialError::Client);
@@ -29,12 +29,13 @@ pub(super) async fn dial(core: &Core, to: &Address, limit: Duration) -> Result<L
     }
 }
 
-/// Returns where the name of a peer leads, if that is found out at once.
+/// Resolves a peer's host name. Returns an empty list unless the lookup finishes within `LOOKUP`.
 pub(super) async fn places(transport: &dyn Transport, to: &Address) -> Vec<Address> {
     tokio::time::timeout(LOOKUP, transport.places(to)).await.unwrap_or_default()
 }
 
-/// Says where the name of a peer leads; nothing if its address has none.
+/// Describes how a peer's host name resolves, for an error message. Returns an empty string if the
+/// address needs no resolution.
 async fn way(transport: &dyn Transport, to: &Address) -> String {
     let places = places(transport, to).await;
     if places.first() == Some(to) {
@@ -47,7 +48,7 @@ async fn way(transport: &dyn Transport, to: &Address) -> String {
     }
 }
 
-/// How long a name server, which has been asked before, has for its answer.
+/// The timeout for a DNS lookup. The timeout is short because the name has been looked up before.
 const LOOKUP: Duration = Duration::from_millis(250);
-/// The most places of a name that are shown.
+/// The maximum number of resolved addresses in an error message.
 const MOST_SHOWN: usize = 8;

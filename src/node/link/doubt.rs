@@ -1,12 +1,17 @@
-//! Who a node is that claims the uid or the address of another live one, or wants to be a member.
+//! Peer identity checks: verifies a node that claims the UID or address of another live node, or
+//! that asks to become a member.
 //!
-//! Anybody who is let in may claim all that. Right is who answers at its address when it is
-//! dialled; over TLS that takes a certificate for the address. A client can be dialled nowhere, so
-//! it keeps no uid from anybody, and its address as long as its link is there.
+//! Any admitted peer can make these claims. To resolve a conflict, this node dials the claimed
+//! address and trusts the node that answers. Over TLS, answering requires a certificate for the
+//! address. A client cannot be dialled, so a client never keeps a UID against another node, and
+//! keeps its address only while its link exists.
 //!
-//! Where nobody answers, the later one is taken for a restart; unless the earlier one only stands
-//! still, the two were seen to run at the same time, or the later one has shown no certificate
-//! where a member had to.
+//! If no node answers, the newer incarnation is treated as a restart, except in these cases:
+//!
+//! - The older incarnation is only paused.
+//! - The two incarnations were seen running at the same time.
+//! - The newer incarnation has presented no certificate, at an address where a member had to
+//!   present one.
 
 use std::mem::take;
 use std::time::Duration;
@@ -28,38 +33,41 @@ use crate::secret::ProofPdu;
 use crate::transport::{Link, LinkError, LinkErrorKind, Privacy, classify};
 use crate::wire::FrameDecoder;
 
-/// What is heard at an address that is dialled.
+/// The outcome of dialling an address for an identity check.
 enum Heard {
     Node(UniqueAddress),
     Refusal(Refusal),
-    /// The connection was taken, as a system does for a process that stands still.
+    /// The connection was accepted but not answered, as happens when the operating system accepts
+    /// connections for a paused process.
     Nothing,
     Failure(LinkError),
 }
 
-/// How a dialler stands that wants the address of another incarnation.
+/// The kind of claim that a dialler makes to the address of a known incarnation.
 #[derive(Clone, Copy)]
 enum Claim {
-    /// That one is a member, or has a link.
+    /// The known incarnation is a member or has a link.
     Restart,
-    /// The dialler has shown no certificate, and that one is a member.
+    /// The dialler has presented no certificate, and the known incarnation is a member.
     UnprovenRestart,
-    /// The same of a member that has gone: what is told to it waits for the next one there.
+    /// The dialler has presented no certificate, and the address belonged to a former member.
+    /// Messages to the former member are queued for the next incarnation at the address.
     UnprovenHeir,
-    /// The two were seen to run at the same time.
+    /// The dialler and the known incarnation were seen running at the same time.
     Rival,
 }
 
-/// Why a dialler is not taken for who it says.
+/// The reason why a dialler's claimed identity is rejected.
 #[derive(Clone, Copy)]
 pub(super) enum Doubt {
-    /// Another node has its uid.
+    /// Another node has the dialler's UID.
     Uid,
-    /// Another incarnation has its address, as far as can be told.
+    /// Another incarnation has the dialler's address, as far as this node can tell.
     Taken,
-    /// That one answers there, or has done so and stands still.
+    /// Another incarnation answers at the address, or has answered there before and is paused.
     AnotherAnswers,
-    /// It has to answer there to take the place of that one, and nobody does.
+    /// The dialler must answer at the address in order to replace the known incarnation, but no
+    /// node answers.
     NobodyAnswers,
 }
 
@@ -70,8 +78,9 @@ impl Doubt {
 }
 
 impl Core {
-    /// Returns why a node that has dialled this one, with a certificate or without, is not who it
-    /// says, if that is so.
+    /// Checks the identity that a dialler claims, and returns the reason if the claim is rejected.
+    ///
+    /// `is_named` is whether the dialler has presented a certificate.
     pub(super) async fn doubt(&self, dialler: &UniqueAddress, is_named: bool) -> Option<Doubt> {
         if let Some(holder) = self.uid_holder(dialler) {
             if self.answers(dialler).await == Some(true) && self.release_uid(&holder).await {
@@ -88,7 +97,8 @@ impl Core {
         self.weigh(dialler, &known, is_unproven).await
     }
 
-    /// Returns why a dialler does not take the place of the incarnation that is known, if so.
+    /// Decides whether a dialler may replace the known incarnation at its address, and returns the
+    /// reason if not.
     async fn weigh(
         &self,
         dialler: &UniqueAddress,
@@ -98,7 +108,7 @@ impl Core {
         let at = dialler.address();
         let claim = self.claim(dialler, known, is_unproven)?;
         if at.is_nowhere() {
-            // A client that is started again has another address.
+            // A restarted client has a new address, so this dialler cannot be a restart.
             return Some(Doubt::Taken);
         }
         let heard = self.dial_back_in_turn(known).await;
@@ -112,19 +122,22 @@ impl Core {
                 Some(Doubt::AnotherAnswers)
             }
             (Some(Heard::Nothing), Claim::Rival) => Some(Doubt::AnotherAnswers),
-            // Had its process ended, its system would have ended the link too.
+            // If the known process had exited, its operating system would also have closed the
+            // link.
             (Some(Heard::Nothing), Claim::Restart | Claim::UnprovenHeir) => {
                 is_linked.then_some(Doubt::Taken)
             }
             (Some(_), Claim::Restart) => None,
             (Some(_), _) => Some(Doubt::NobodyAnswers),
-            // Two that have begun anew at the same time would wait for each other for ever.
+            // Without this exception, two nodes that rejoin at the same time would wait for each
+            // other forever.
             (None, Claim::Restart) if !is_linked || self.peers.is_called_back(at) => None,
             (None, _) => Some(Doubt::Taken),
         }
     }
 
-    /// Returns what speaks against a dialler in the place of the known incarnation, if anything.
+    /// Classifies a dialler's claim to the address of the known incarnation. Returns `None` if the
+    /// claim needs no verification.
     fn claim(
         &self,
         dialler: &UniqueAddress,
@@ -145,13 +158,14 @@ impl Core {
         }
     }
 
-    /// Returns the incarnation at an address with which there is a link, be it in its handshake.
+    /// Returns the UID of the incarnation at an address that has a link to this node, even if the
+    /// link is still in its handshake.
     pub(super) fn linked_at(&self, at: &Address) -> Option<Uid> {
         self.peers.view(at, |peer| peer.view().linked).flatten()
     }
 
-    /// Dials a node back. If others want to do that, or too much else is dialled, it waits for its
-    /// turn; none if that does not come.
+    /// Dials a node back, first waiting if the same address or too many other addresses are being
+    /// checked. Returns `None` if the wait times out.
     async fn dial_back_in_turn(&self, node: &UniqueAddress) -> Option<Heard> {
         let given_up = Instant::now() + self.time_to_answer();
         loop {
@@ -167,7 +181,7 @@ impl Core {
         self.settings.association.handshake_timeout / 4
     }
 
-    /// Returns which other live node has the uid of this one.
+    /// Returns the other live node that has the same UID as `node`, if any.
     pub(super) fn uid_holder(&self, node: &UniqueAddress) -> Option<UniqueAddress> {
         if node.uid() == self.local().uid() {
             return Some(self.local());
@@ -175,8 +189,8 @@ impl Core {
         self.peers.holder_of(node.uid()).filter(|holder| holder != node)
     }
 
-    /// Frees a uid for who has answered with it at another address, unless its holder answers too.
-    /// Returns whether it is free.
+    /// Releases a UID for a node that has answered with the UID at another address, unless `holder`
+    /// also answers. Returns whether the UID was released.
     pub(super) async fn release_uid(&self, holder: &UniqueAddress) -> bool {
         if *holder == self.local() || self.answers(holder).await != Some(false) {
             return false;
@@ -188,22 +202,24 @@ impl Core {
         true
     }
 
-    /// Reports that a uid stays with its holder.
+    /// Logs that a node was refused because `holder` has the same UID.
     pub(super) fn log_uid_taken(&self, holder: &UniqueAddress, refused: &UniqueAddress) {
         if let Some(held_back) = self.log.admit_once(format!("uid {holder} {refused}")) {
             tracing::error!(%refused, %holder, held_back, "two live nodes have the same uid");
         }
     }
 
-    /// Returns which incarnation of a node this one has a link with.
+    /// Returns the incarnation at an address with which this node has an active link, if any.
     pub(crate) fn live_incarnation(&self, at: &Address) -> Option<UniqueAddress> {
         let peer = self.peers.get(at)?;
         let view = peer.view();
         view.peer.clone().filter(|_| view.up_since.is_some())
     }
 
-    /// Returns whether a node has answered at its own address, unless this one dials in the clear
-    /// there, where an answer would prove nothing. Whom it may not dial at all has not.
+    /// Returns whether a node has answered at its own address, or needs no such verification.
+    ///
+    /// No verification is needed if this node dials the address without encryption, because an
+    /// answer would prove nothing. A node that may not be dialled at all counts as unverified.
     pub(crate) fn has_answered(&self, node: &UniqueAddress) -> bool {
         let at = node.address();
         let has_to_answer = self.transports.get(at.scheme()).is_some_and(|it| match it.privacy() {
@@ -214,19 +230,21 @@ impl Core {
         !has_to_answer || self.was_dialled(node)
     }
 
-    /// Returns whether a node has answered when this one dialled its address.
+    /// Returns whether `node` has answered a dial from this node to its address.
     pub(crate) fn was_dialled(&self, node: &UniqueAddress) -> bool {
         let has_answered = |peer: &Peer| peer.view().answered.as_ref() == Some(node);
         self.peers.view(node.address(), has_answered) == Some(true)
     }
 
-    /// Says which other node answers at the address of this one, if any does, be it only to peers.
-    /// That nobody answers proves nothing: many networks have no way from a node to what it
-    /// advertises.
+    /// Returns a description of another node that answers at this node's address, even if only
+    /// peers can reach the other node.
+    ///
+    /// The absence of an answer proves nothing, because in many networks a node cannot reach its
+    /// own advertised address.
     pub(crate) async fn other_at_own_address(&self) -> Option<String> {
         let own = self.address();
         let is_this_node = || self.peers.view(own, |it| take(&mut it.view().is_this_node));
-        // Of a dial that was given up.
+        // Clear a flag that an abandoned dial may have left.
         is_this_node();
         let is_other = match self.greet(own).await {
             Heard::Refusal(Refusal::OwnAddress) => is_this_node() == Some(false),
@@ -243,13 +261,14 @@ impl Core {
         is_other.then(|| "another node with the same address".to_owned())
     }
 
-    /// Returns whether it is this node that answers at its address; none if that is being found
-    /// out, or too much else.
+    /// Returns whether `node` itself answers at its address. Returns `None` if the same address or
+    /// too many other addresses are already being checked.
     async fn answers(&self, node: &UniqueAddress) -> Option<bool> {
         self.call_back(node).await.map(|answered| answered.is_ok())
     }
 
-    /// The same, with what went wrong.
+    /// Checks whether `node` answers at its address like `answers`, but returns the error on
+    /// failure.
     pub(crate) async fn call_back(&self, node: &UniqueAddress) -> Option<Result<(), LinkError>> {
         Some(match self.dial_back(node).await? {
             Heard::Node(answered) if answered == *node => Ok(()),
@@ -264,7 +283,7 @@ impl Core {
         })
     }
 
-    /// The same, with all that was heard.
+    /// Dials the address of `node` like `answers`, but returns the full outcome.
     async fn dial_back(&self, node: &UniqueAddress) -> Option<Heard> {
         let _begun = self.peers.call_back(node.address())?;
         let heard = self.greet(node.address()).await;
@@ -279,7 +298,7 @@ impl Core {
         LinkError::new(LinkErrorKind::Timeout, message)
     }
 
-    /// Dials an address only to hear who is there.
+    /// Dials an address only to identify the node that listens there.
     async fn greet(&self, at: &Address) -> Heard {
         let limit = self.time_to_answer();
         let end = Instant::now() + limit;
@@ -320,11 +339,11 @@ impl Core {
             check_names(names.as_ref(), node.address())
                 .map_err(|refusal| refusal.error(refusal.to_string()))?;
         }
-        // It has answered, however the link ends.
+        // The node has already answered, so an error while closing does not matter.
         drop(writer.shutdown().await);
         Ok(answer)
     }
 }
 
-/// The time after which a node looks whether it is its turn to dial back.
+/// The interval at which a waiting dial-back polls for a free slot.
 const TURN: Duration = Duration::from_millis(5);

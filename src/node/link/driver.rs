@@ -1,5 +1,5 @@
-//! The driver of one association: feeds the state machine, carries its actions out and owns the
-//! links.
+//! Association driver: the task that feeds an association's state machine, executes its actions and
+//! owns its links.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -26,21 +26,23 @@ use crate::node::peer::input::{AcceptedLink, DialError, Input, NewLink, Shown};
 use crate::transport::{Link, LinkError, LinkErrorKind};
 use crate::wire::FrameDecoder;
 
-/// The driver of one association, which runs until the association has stopped.
+/// The driver of an association. The driver runs until the association has stopped.
 pub(crate) struct Driver {
     core: Arc<Core>,
     peer: Arc<Peer>,
     machine: Association,
     inputs: mpsc::Receiver<Input>,
     links: LiteMap<LinkId, LinkHandle>,
-    /// The link on which this node said goodbye.
+    /// The link on which this node sent its `Goodbye`.
     goodbye: Option<LinkId>,
-    /// The future that tells whether that link wrote everything; there once it is closed.
+    /// The future that reports whether the `goodbye` link wrote all of its frames. Set when that
+    /// link is closed.
     farewell: Option<Written>,
-    /// When a client that is gone is forgotten: its address never comes back.
+    /// The time at which a disconnected client is removed from the peer table. A client's address
+    /// is never reused.
     let_go_at: Option<Instant>,
-    /// Whether the association has stopped, and the driver is to end; dials in flight then come to
-    /// nothing.
+    /// Whether the association has stopped and the driver should exit. The results of dials in
+    /// flight are then discarded.
     has_stopped: bool,
     /// The error of a lost link while its loss is handled. [`Action::Deactivate`] carries only the
     /// message.
@@ -68,14 +70,15 @@ impl Driver {
         }
     }
 
-    /// Runs the association until it has stopped: takes inputs, carries actions out and keeps the
-    /// timer.
+    /// Runs the association until it has stopped: handles inputs and timers, and executes the
+    /// resulting actions.
     pub(crate) async fn run(mut self) {
-        // The peer is not cloned here: by its references it counts as used, also before this runs.
+        // Do not clone the peer here. The reference count determines whether the peer is in use,
+        // and must be the same before and after this task starts.
         while !self.has_stopped {
             let timer = self.timer();
-            // Biased: the end of the node comes first. Reports of the links come before demand and
-            // timer, as they may make those pointless.
+            // Biased: cancellation comes first. Inputs from the links come before demand and the
+            // timer, because an input may make both obsolete.
             tokio::select! { biased;
                 () = self.core.tasks.cancel.cancelled() => break,
                 input = self.inputs.recv() => match input {
@@ -83,8 +86,8 @@ impl Driver {
                     None => break,
                 },
                 () = self.peer.outbox.demand() => {
-                    // What caused the demand may be discarded by now; then there is no need to
-                    // dial.
+                    // The messages that caused the demand may have been discarded by now, in which
+                    // case no dial is needed.
                     if !self.peer.outbox.is_empty() {
                         self.machine.handle_demand(now());
                     }
@@ -103,7 +106,8 @@ impl Driver {
         self.end();
     }
 
-    /// Forgets a client some time after its link has ended, unless somebody still uses it.
+    /// Removes a client from the peer table `CLIENT_KEPT` after its link has ended, unless the peer
+    /// is still in use.
     fn let_go(&mut self) {
         if !self.peer.address.is_nowhere() || self.machine.state() != AssociationState::Idle {
             self.let_go_at = None;
@@ -116,27 +120,32 @@ impl Driver {
         }
     }
 
-    /// Returns when the state machine has to be called next. Timers of a link that is up need not
-    /// be exact, so they are rounded up to fire together with others.
+    /// Returns the time at which the state machine must be called next.
+    ///
+    /// While the association is up, timers need not be exact, so they are rounded up to fire
+    /// together with other timers.
     fn timer(&self) -> Option<Instant> {
         let due = self.machine.poll_timeout().into_iter().chain(self.let_go_at).min()?;
         let is_up = self.machine.state() == AssociationState::Up;
         Some(if is_up { self.core.timer_slack.round_up(due) } else { due })
     }
 
-    /// Settles which frames have arrived, after this node has said goodbye. The peer reads up to
-    /// the goodbye, so if that was written, everything before it has arrived, unless the peer,
-    /// which stops, has said what it takes; otherwise the rest counts as possibly lost. Waits for
-    /// the writer, which ends within seconds.
+    /// Determines which frames have arrived after this node has sent its `Goodbye`. Waits for the
+    /// writer, which ends within seconds.
+    ///
+    /// The peer reads up to the `Goodbye`. If the `Goodbye` was written, all earlier frames have
+    /// therefore arrived, unless the peer is also stopping and has reported its final receive
+    /// count. If the `Goodbye` was not written, the unacknowledged frames count as possibly lost.
     async fn settle_farewell(&mut self) {
         let Some(written) = self.farewell.take() else { return };
         let is_written = self.core.tasks.cancel.run_until_cancelled(written).await;
         self.settle(matches!(is_written, Some(Ok(()))));
     }
 
-    /// Settles which frames have arrived on links that have ended, where the peer `has_read_all`
-    /// unless it has said what it takes: it may have done so although it read on, if both nodes
-    /// stop at the same time.
+    /// Determines which frames have arrived on links that have ended.
+    ///
+    /// A final receive count from the peer takes precedence over `has_read_all`. If both nodes stop
+    /// at the same time, the peer may keep reading after sending its final count.
     fn settle(&self, has_read_all: bool) {
         if self.peer.view().has_told_all {
             let untaken = self.peer.outbox.settle_untaken();
@@ -190,7 +199,7 @@ impl Driver {
         self.carry_out();
     }
 
-    /// Takes the word of a dialler that this node has not proved who it is.
+    /// Handles a dialler's report that this node has failed to authenticate itself.
     fn refused_by_dialler(&mut self, link: LinkId, refusal: &Refusal) {
         let error = refusal.error(refusal.to_string()).context("it refuses this node");
         let caller = self.links.get(&link).and_then(|link| link.caller.as_deref());
@@ -227,7 +236,7 @@ impl Driver {
     fn stop(&mut self) {
         let queued = self.peer.outbox.counts().queued_frames();
         if queued > 0 {
-            // The stop may overtake the demand of tells that were queued a moment ago.
+            // The stop request can overtake the demand signal of tells that were just queued.
             self.machine.handle_demand(now());
         }
         self.machine.handle_stop(now(), queued);
@@ -237,7 +246,8 @@ impl Driver {
         let AcceptedLink { hello, beside, new } = accepted;
         let linked = self.machine.linked();
         if linked.is_some() && linked != beside && linked != Some(hello.from.uid()) {
-            // Another one has come meanwhile. At the next dial it is found out who answers there.
+            // Another incarnation has connected since the identity check. Drop this link; the
+            // dialler's next attempt triggers a new check.
             return;
         }
         let link = self.machine.new_link();
@@ -247,8 +257,11 @@ impl Driver {
         self.machine.handle_hello(now(), link, &hello);
     }
 
-    /// Replaces the Welcome of a peer by a refusal if its certificate does not name its address, it
-    /// has not proved to know the shared secret, or another live node has the same uid.
+    /// Replaces a peer's `Welcome` with a refusal if the peer fails authentication or has a
+    /// duplicate UID.
+    ///
+    /// Authentication fails if the peer's certificate does not name its address, or if the peer has
+    /// not proved that it knows the shared secret.
     fn refuse_impostor(&self, link: LinkId, pdu: ControlPdu) -> ControlPdu {
         let ControlPdu::Welcome(welcome) = &pdu else { return pdu };
         let checked = self.links.get(&link).map(|link| link.check(&self.core, &welcome.from));
@@ -259,7 +272,8 @@ impl Driver {
         }
         let Some(holder) = self.core.uid_holder(&welcome.from) else { return pdu };
         self.core.log_uid_taken(&holder, &welcome.from);
-        // This one has answered at its address. If the other one does not, the next dial succeeds.
+        // This peer has answered at its address. If the holder of the UID does not answer, the UID
+        // is released and the next dial succeeds.
         let core = Arc::clone(&self.core);
         self.core.tasks.spawn(async move {
             core.release_uid(&holder).await;
@@ -313,7 +327,8 @@ impl Driver {
         self.peer.view().linked = self.machine.linked();
         let state = self.machine.state();
         self.reporter().state(state, self.machine.last_error());
-        // One whose link has broken is away while it is dialled anew.
+        // Other states leave the flag unchanged, so a peer whose link has broken stays away while
+        // it is redialled.
         match state {
             AssociationState::Up | AssociationState::Idle => {
                 self.peer.is_away.store(false, Ordering::Relaxed);
@@ -374,7 +389,7 @@ impl Driver {
         }
     }
 
-    /// Forgets what either side has received from the other: one of them is another incarnation.
+    /// Resets the receive state of both sides, because one side has a new incarnation.
     fn begin_anew(&self, reason: Reason) {
         self.peer.negotiation.forget();
         self.peer.receive_anew();
@@ -404,8 +419,8 @@ impl Driver {
             self.peer.outbox.shrink();
         }
         if matches!(pdu, ControlPdu::Goodbye) {
-            // Nothing may follow the goodbye: the peer reads no further, and what followed would
-            // wrongly count as received.
+            // No frame may follow the `Goodbye`. The peer stops reading there, so later frames
+            // would wrongly count as received.
             self.peer.outbox.deactivate();
             self.goodbye = Some(link);
             let words = self.peer.last_words(!self.core.directory.is_closed_to(&self.peer));
@@ -434,8 +449,8 @@ impl Driver {
         });
     }
 
-    /// Makes the link the active one: opens the gate for its frames, sends Activate with the number
-    /// of frames received so far, and lets its writer take from the outbox.
+    /// Makes `link` the active link: opens the gate for its frames, sends `Activate` with the
+    /// number of frames received so far, and connects its writer to the outbox.
     fn activate(&self, link: LinkId, peer: UniqueAddress, terms: Terms, generation: u64) {
         let is_first = if generation == 1 { IsFirst::Yes } else { IsFirst::No };
         let handle = self.links.get(&link);
@@ -454,7 +469,8 @@ impl Driver {
         self.reporter().up(peer);
     }
 
-    /// Sends what this node takes, before any tell.
+    /// Announces this node's capabilities before any tell: compression, the bulk stream and the
+    /// accepted codecs.
     fn introduce(&self, link: LinkId, terms: Terms) {
         #[cfg(feature = "lz4")]
         if self.core.packs {
@@ -495,7 +511,7 @@ impl Driver {
         self.reporter().down(error.with_message(why));
     }
 
-    /// Removes the peer's uid from those of live nodes, as it is no longer up.
+    /// Removes the peer's UID from the set of live UIDs, because the association is no longer up.
     fn forget_uid(&self) {
         if let Some(peer) = &self.peer.view().peer {
             self.core.peers.release_uid(peer);
@@ -504,8 +520,8 @@ impl Driver {
 
     fn give_up(&self, reason: Reason, why: String) {
         self.core.losses.discard(&self.peer, reason, &why);
-        // What was written to a peer that stops is settled once the writer has ended
-        // (`settle_farewell`).
+        // Frames written to a stopping peer are settled in `settle_farewell`, once the writer has
+        // ended.
         if reason != Reason::PeerStopped {
             let lost = self.peer.outbox.settle_unknown();
             self.lost(Reason::LinkLost, lost);
@@ -521,7 +537,7 @@ impl Driver {
         Reporter { core: &self.core, peer: &self.peer }
     }
 
-    /// Closes the links and the outbox, and ends the asks that are left.
+    /// Closes the links and the outbox, and fails the remaining asks.
     fn end(&mut self) {
         self.peer.gate().active = None;
         self.forget_uid();
@@ -538,13 +554,14 @@ impl Driver {
     }
 }
 
-/// Returns where a link leads, if the address of its peer has a name for that.
+/// Returns the socket address of a dialled link, if the peer's address has a host name rather than
+/// an IP address.
 fn place(of: &Address, dialled: &Link) -> Option<String> {
     let place = dialled.remote().parse::<SocketAddr>().ok();
     place.filter(|_| of.host().parse::<IpAddr>().is_err()).map(|place| place.to_string())
 }
 
-/// The time for which a client without a link is kept.
+/// How long a client without a link stays in the peer table.
 const CLIENT_KEPT: Duration = Duration::from_secs(5);
-/// The size in bytes of one part of the list of codecs, which has to fit into a PDU.
+/// The size, in bytes, of one part of the codec list. A part must fit into a PDU.
 const CODECS_PART: usize = 7 * 1024;

@@ -1,4 +1,4 @@
-//! Reading the frames of a handshake, and why that fails.
+//! Handshake frame reading, and the errors that can occur before a valid `Hello` arrives.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::node::peer::input::LinkReader;
 use crate::transport::{LinkError, LinkErrorKind, classify};
 use crate::wire::{FrameDecoder, FrameError, HelloPrefix, other_protocol};
 
-/// Reads the Hello, and nothing else.
+/// Reads the first frame of a link, which must be a `Hello` with a supported protocol version.
 pub(super) async fn hello(
     reader: &mut LinkReader,
     decoder: &mut FrameDecoder,
@@ -26,12 +26,13 @@ pub(super) async fn hello(
         _ => Err(FrameFault::OutOfTurn.into()),
     });
     let hello = hello.await;
-    // Whoever only looks whether the port is open, as load balancers do, ends the link so.
+    // Port probes, such as the health checks of load balancers, close the connection without
+    // sending anything.
     let was_silent = decoder.buffered() == 0;
     hello.map_err(|error| if was_silent && error.is_end() { HelloError::Silent } else { error })
 }
 
-/// Reads the next frame, and returns what `take` makes of it.
+/// Reads the next frame, and returns the result of passing the frame to `take`.
 pub(super) async fn read_frame<T>(
     reader: &mut LinkReader,
     decoder: &mut FrameDecoder,
@@ -71,8 +72,10 @@ pub(super) enum HelloError {
 }
 
 impl HelloError {
-    /// Says what the peer speaks, if that is another protocol. Without the bytes that were read,
-    /// which would make a new cause of all that a scanner tries.
+    /// Describes the peer's protocol, if the peer speaks a foreign protocol.
+    ///
+    /// The description omits the bytes that were read, because each probe of a port scanner would
+    /// otherwise be reported as a separate problem.
     pub(super) fn other_protocol(&self) -> Option<&'static str> {
         match self {
             Self::Fault(FrameFault::Frame(FrameError::TooLarge { length, .. })) => {
@@ -83,8 +86,8 @@ impl HelloError {
         }
     }
 
-    /// Returns whether the peer is one that cannot be let in as it is, rather than a link that
-    /// broke.
+    /// Returns whether the error indicates an incompatible or unauthenticated peer, rather than a
+    /// broken link.
     pub(super) fn is_about_the_peer(&self) -> bool {
         match self {
             Self::Version(..) | Self::Fault(_) => true,
@@ -100,7 +103,7 @@ impl HelloError {
         matches!(self, Self::Fault(fault) if is_tls(*fault))
     }
 
-    /// Returns whether the other side has ended the link.
+    /// Returns whether the peer has closed or reset the connection.
     pub(super) fn is_end(&self) -> bool {
         let is_reset = |error: &std::io::Error| error.kind() == ErrorKind::ConnectionReset;
         matches!(self, Self::Ended) || matches!(self, Self::Io(error) if is_reset(error))
@@ -120,5 +123,5 @@ impl From<HelloError> for LinkError {
     }
 }
 
-/// What is said of a dialler whose frames are not those of a handshake.
+/// The error message for a dialler whose frames are not part of a handshake.
 const UNKNOWN_PROTOCOL: &str = "the peer speaks another protocol than that of nodes";

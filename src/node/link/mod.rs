@@ -1,10 +1,13 @@
-//! Links: one task for each, with a reader that dispatches and a writer (`writer.rs`).
+//! Links: transport connections to peers. Each link has one task that runs a reader and a writer
+//! (`writer.rs`).
 //!
-//! The reader never waits for a mailbox, and the writer is polled after it. So what has arrived is
-//! answered without waking anybody: another woken task would take the place of an actor that the
-//! reader has woken, and the actor would move to another thread. When either half ends, it reports
-//! that to the driver of the association (`driver.rs`), which owns the link. `age.rs` says when a
-//! link ends by itself.
+//! The reader dispatches frames and never waits for a mailbox. The writer is polled after the
+//! reader, so responses to incoming frames are written without waking another task. Such a wakeup
+//! would displace an actor that the reader has just woken, and the actor would move to another
+//! thread.
+//!
+//! When either half ends, it notifies the association's driver (`driver.rs`), which owns the link.
+//! `age.rs` decides when a link expires.
 
 pub(crate) mod accept;
 mod age;
@@ -50,50 +53,51 @@ use crate::transport::{LinkError, PeerNames, classify};
 pub(crate) struct LinkHandle {
     /// The state that the handle shares with the task.
     shared: Arc<LinkControl>,
-    /// The signal that ends both halves; the writer writes the queued control frames first.
+    /// The signal that stops both halves. The writer first writes the queued control frames.
     closing: CancellationToken,
     written: Written,
-    /// Who the peer has proved to be; none if the network cannot tell.
+    /// The peer's authenticated names. `None` if the transport does not authenticate peers.
     pub(crate) peer_names: Option<PeerNames>,
     pub(crate) is_dialled: bool,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
-    /// Where the name of the peer has led this node, if it has dialled one.
+    /// The socket address to which the peer's host name resolved, if this node dialled a host name.
     pub(crate) place: Option<String>,
     /// The host from which the peer has dialled.
     pub(crate) caller: Option<String>,
     has_bulk_stream: bool,
 }
 
-/// A future that completes when the writer has written every frame that it took, and fails if it
-/// ends before.
+/// A future that completes when the writer has written every frame that it took. The future fails
+/// if the writer ends earlier.
 pub(crate) type Written = oneshot::Receiver<()>;
 
-/// The link's own control frames, and the signal to its writer.
+/// The state shared by a link's handle and halves, including the link's own control frames and the
+/// writer's wakeup signal.
 #[derive(Debug, Default)]
 struct LinkControl {
-    /// Encoded control frames for this link and no other: handshake, pings, goodbye.
+    /// The encoded control frames that are specific to this link: handshake, pings and goodbye.
     control: Mutex<Vec<u8>>,
     /// The signal that wakes the writer.
     cork: Arc<Cork>,
     /// Whether the driver waits for `Input::Flushed`.
     is_flushing: AtomicBool,
-    /// Whether both nodes want their frames to travel compressed.
+    /// Whether both nodes have enabled compression.
     #[cfg(feature = "lz4")]
     packs: AtomicBool,
-    /// Whether the peer reads the second stream of the link.
+    /// Whether the peer reads the link's bulk stream.
     peer_reads_bulk: AtomicBool,
-    /// Whether the node at the other end has a shared secret: it has asked for a proof, or given
-    /// one.
+    /// Whether the peer has a shared secret, as shown by requesting or providing a proof.
     has_secret: AtomicBool,
-    /// The node at the other end, once it has proved to know the shared secret.
+    /// The peer's incarnation, once the peer has proved that it knows the shared secret.
     proved: OnceLock<UniqueAddress>,
-    /// Since when it is known that the peer would not be let in again.
+    /// The time at which the peer's certificate was found to be no longer valid.
     unwelcome: OnceLock<Instant>,
-    /// Since when it is known that the peer takes this node for a client, and would not on a new
-    /// link.
+    /// The time at which this node found that the peer treats it as a client, but would not do so
+    /// on a new link.
     misjudged: OnceLock<Instant>,
-    /// Why this node ends the link. The peer then closes it, which is not the reason.
+    /// The reason why this node is closing the link. The reason is reported instead of the peer's
+    /// subsequent close.
     own_reason: OnceLock<LinkError>,
 }
 
@@ -170,19 +174,21 @@ impl LinkHandle {
         }
     }
 
-    /// Appends a control frame, which `encode` writes, and has it sent on this link.
+    /// Queues the control frame that `encode` writes, and wakes the writer of this link.
     pub(crate) fn push(&self, encode: impl FnOnce(&mut Vec<u8>)) {
         encode(&mut self.shared.control.lock());
         self.shared.cork.wake();
     }
 
-    /// Refuses the node that has accepted the link unless it may have the address that it claims.
+    /// Verifies that the accepting node is entitled to the address that it claims, by certificate
+    /// and by shared secret.
     pub(crate) fn check(&self, core: &Core, claimed: &UniqueAddress) -> Result<(), Refusal> {
         check_names(self.peer_names.as_ref(), claimed.address())?;
         self.shared.check_proof(core, claimed)
     }
 
-    /// Returns whether the peer has shown a certificate, or proved to know the shared secret.
+    /// Returns whether the peer has presented a certificate or has proved that it knows the shared
+    /// secret.
     pub(crate) fn is_authenticated(&self) -> bool {
         let is_certified = self.peer_names.as_ref().is_some_and(PeerNames::are_proved);
         is_certified || self.shared.proved.get().is_some()
@@ -193,14 +199,14 @@ impl LinkHandle {
         Arc::clone(&self.shared.cork)
     }
 
-    /// Asks for `Input::Flushed` once everything is written.
+    /// Requests an `Input::Flushed` once all queued frames are written.
     pub(crate) fn flush(&self) {
         self.shared.is_flushing.store(true, Ordering::Release);
         self.shared.cork.wake();
     }
 
-    /// Closes the link after its queued control frames; the returned future tells whether they were
-    /// written.
+    /// Closes the link after writing its queued control frames. The returned future reports whether
+    /// the frames were written.
     pub(crate) fn close(self) -> Written {
         self.closing.cancel();
         self.written
@@ -222,7 +228,8 @@ async fn report(context: &LinkContext, input: Input) {
     }
 }
 
-/// The longest frame, in bytes, before a link is activated: 16 KiB with its length prefix.
+/// The maximum frame length, in bytes, before a link is activated. With the length prefix, the
+/// total is 16 KiB.
 pub(crate) const HANDSHAKE_LIMIT: usize = 16 * 1024 - 4;
-/// The longest time that a closing link waits for the peer.
+/// The maximum time that a closing link waits for the peer.
 pub(super) const LINGER: Duration = Duration::from_secs(1);

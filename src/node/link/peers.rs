@@ -1,4 +1,5 @@
-//! A peer is made when its address is first used, with the driver of its association.
+//! Lazy peer creation: a peer and its association driver are created when the peer's address is
+//! first used.
 
 use std::sync::Arc;
 
@@ -15,12 +16,13 @@ use crate::node::peer::input::INPUTS;
 use crate::path::ActorPath;
 
 impl Core {
-    /// Returns the peer at an address; makes it, and starts its driver, at first use.
+    /// Returns the peer at an address. On first use, creates the peer and starts its driver.
     pub(crate) fn peer(self: &Arc<Self>, address: &Address) -> Result<Arc<Peer>, ResolveError> {
         self.peer_as(address, address.is_nowhere())
     }
 
-    /// Does the same for one that dials, and may have shown the certificate of a client.
+    /// Returns or creates a peer like `peer`, but lets the caller classify the peer. An inbound
+    /// peer that has presented a client certificate counts as a client.
     pub(super) fn peer_as(
         self: &Arc<Self>,
         address: &Address,
@@ -34,7 +36,8 @@ impl Core {
         let bits = self.entropy.draw();
         let made = Arc::new(Peer::new(address.clone(), &self.settings, Some(inputs), bits));
         made.outbox.share_overflow(&self.peers.reply_overflow);
-        // `made` stands in for the driver, or another thread would take the peer for unused.
+        // `made` holds the driver's reference in advance. Otherwise, another thread could regard
+        // the peer as unused.
         let (peer, is_new) = self.peers.add(Arc::clone(&made));
         if is_new {
             let machine = Association::new(
@@ -47,14 +50,14 @@ impl Core {
             let span = tracing::info_span!("association", peer = %address);
             self.tasks.spawn_driver(driver.run().instrument(span));
             if self.tasks.closing.is_cancelled() {
-                // A shutdown that began in this moment may have missed the new driver.
+                // A concurrent shutdown may have missed the new driver.
                 peer.stop();
             }
         }
         Ok(peer)
     }
 
-    /// Returns the full path, with its address, and the peer of a path.
+    /// Returns a path qualified with its node's address, and the peer at that address.
     pub(crate) fn locate(
         self: &Arc<Self>,
         path: ActorPath,
@@ -79,7 +82,8 @@ impl Core {
         if !self.transports.contains_key(address.scheme()) {
             return Err(ResolveError::UnknownScheme { scheme: address.scheme().to_owned() });
         }
-        // Clients that take all places must not keep the members of a cluster apart.
+        // Nodes may exceed the limit, so that clients which fill the peer table cannot prevent
+        // members from connecting to each other.
         if !self.peers.make_room(limit) && (is_client || self.peers.has_nodes(limit / 2)) {
             return Err(ResolveError::TooManyPeers { limit });
         }
@@ -111,7 +115,8 @@ mod tests {
         full.spawn("/user/echo", echo).unwrap();
 
         let (mut callers, mut let_in) = (Vec::new(), String::new());
-        // A client without an address, one with an address and its certificate, and a node.
+        // `c` is a client without an address, `l` is a listening peer with a client certificate,
+        // and `n` is a node.
         for (port, kind) in (1..).zip("ccllclnlnnc".chars()) {
             is_of_client.store(kind == 'l', Ordering::Relaxed);
             let caller = Node::builder("Test").transport(net.clone());

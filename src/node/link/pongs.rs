@@ -1,16 +1,17 @@
-//! The answers to a peer's Pings, on the link that they came on.
+//! Ping handling: answers a peer's pings on the link on which they arrived.
 //!
-//! Thousands of idle links carry little else, so a Ping does not wake the driver.
+//! A node may have thousands of idle links that carry little besides pings, so a ping does not wake
+//! the driver.
 
 use super::LinkContext;
 use crate::association::control::ControlPdu;
 use crate::frame;
 use crate::node::observers::log_own_fault;
 
-/// The Pongs for the Pings of one read.
+/// The pongs for the pings of one read.
 pub(super) struct Pongs<'a> {
     context: &'a LinkContext,
-    /// Whether there are Pongs that the writer has yet to be told of.
+    /// Whether pongs have been queued since the writer was last signalled.
     are_waiting: bool,
 }
 
@@ -19,9 +20,11 @@ impl<'a> Pongs<'a> {
         Self { context, are_waiting: false }
     }
 
-    /// Adds the Pong to a Ping, unless the peer sends Pings faster than it reads: what it has yet
-    /// to read shows well enough that this node lives. Only on the active link does the Pong say
-    /// how many frames were received: another link may belong to somebody else.
+    /// Queues the pong for a ping.
+    ///
+    /// Skips the pong if the peer sends pings faster than it reads, because the unread frames
+    /// already prove that this node is alive. Only a pong on the active link carries the receive
+    /// count, because another link may belong to a different incarnation.
     pub(super) fn add(&mut self, nonce: u64, is_active: bool) {
         let LinkContext { peer, shared, .. } = self.context;
         let received = if is_active { peer.receipt() } else { 0 };
@@ -35,7 +38,7 @@ impl<'a> Pongs<'a> {
         }
     }
 
-    /// Has the writer send the Pongs.
+    /// Signals the writer to send the queued pongs.
     pub(super) fn write(&mut self) {
         if std::mem::take(&mut self.are_waiting) {
             self.context.shared.cork.follow_reader();
@@ -43,5 +46,6 @@ impl<'a> Pongs<'a> {
     }
 }
 
-/// Bytes of queued control frames from which on a Ping gets no Pong: some thousand Pongs.
+/// The size of the control queue, in bytes, at which pings are no longer answered. The limit
+/// corresponds to several thousand pongs.
 const MAX_CONTROL_BYTES: usize = 64 * 1024;

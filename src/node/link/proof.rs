@@ -1,5 +1,7 @@
-//! The exchange of proofs between two nodes with a [shared secret](crate::SharedSecret), behind the
-//! Hello: the acceptor's part, and the dialler's.
+//! Challenge-response authentication with a [shared secret](crate::SharedSecret).
+//!
+//! The exchange follows the `Hello`. This module implements both the acceptor's side and the
+//! dialler's side.
 
 use std::sync::atomic::Ordering;
 
@@ -15,7 +17,8 @@ use crate::node::peer::input::{LinkReader, LinkWriter, Shown};
 use crate::secret::{Greeting, Number, ProofPdu, Side, VERSION_WITH_PROOFS};
 use crate::wire::{FrameDecoder, HelloPrefix};
 
-/// Asks the dialler for a proof that it knows the secret, and gives it one.
+/// Runs the acceptor's side of the exchange: challenges the dialler, verifies the dialler's proof,
+/// and sends this node's own proof.
 pub(super) async fn exchange(
     core: &Core,
     (versions, hello): (HelloPrefix, &Hello),
@@ -54,12 +57,13 @@ pub(super) async fn write(pdu: &ProofPdu, writer: &mut LinkWriter) -> Result<(),
     Ok(writer.flush().await?)
 }
 
-/// The dialler's part, on the link that it has dialled.
+/// The dialler's side of the exchange.
 #[derive(Default)]
 pub(super) struct Answering(Option<Greeting>);
 
 impl Answering {
-    /// Answers what the acceptor says; the link notes who has proved to know the secret.
+    /// Handles a PDU from the acceptor: answers a challenge, or verifies a proof and records the
+    /// authenticated peer on the link.
     pub(super) fn take(&mut self, context: &LinkContext, pdu: ProofPdu) -> Result<(), FrameFault> {
         let LinkContext { core, peer, shared, .. } = context;
         let secret = core.secret.as_ref().filter(|_| context.is_dialled);
@@ -84,14 +88,15 @@ impl Answering {
     }
 }
 
-/// Answers the challenge of a node that was dialled at an address.
+/// Computes the answer to the challenge of the node that accepted a dial to `dialled`.
 pub(super) fn answer(
     core: &Core,
     dialled: &Address,
     acceptor: UniqueAddress,
     theirs: Number,
 ) -> Result<(Greeting, ProofPdu), FrameFault> {
-    // The code is of use to the node that was dialled alone.
+    // Answer only if the acceptor names the dialled address, so that the proof is useless to any
+    // other node.
     let (Some(secret), true, Ok(own)) = (&core.secret, acceptor.address() == dialled, number())
     else {
         return Err(FrameFault::OutOfTurn);
@@ -104,7 +109,7 @@ pub(super) fn answer(
 }
 
 impl LinkControl {
-    /// Notes what the node that has dialled has shown.
+    /// Records the result of the exchange with an inbound dialler.
     pub(super) fn note_shown(&self, shown: Shown) {
         self.has_secret.store(shown != Shown::Nothing, Ordering::Release);
         if let Shown::Same(peer) = shown {
@@ -112,12 +117,13 @@ impl LinkControl {
         }
     }
 
-    /// Returns whether both nodes have a secret, and not the same.
+    /// Returns whether both nodes have a secret, but the secrets differ.
     pub(super) fn has_other_secret(&self) -> bool {
         self.has_secret.load(Ordering::Acquire) && self.proved.get().is_none()
     }
 
-    /// Refuses the node that has accepted the link unless it has proved to know the secret.
+    /// Refuses the accepting node if a secret is required and the node has not proved that it knows
+    /// the secret.
     pub(super) fn check_proof(&self, core: &Core, from: &UniqueAddress) -> Result<(), Refusal> {
         let is_demanded = core.secret.as_ref().is_some_and(|secret| !secret.is_optional);
         if is_demanded && self.proved.get() != Some(from) {

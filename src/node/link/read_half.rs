@@ -1,6 +1,7 @@
-//! The reading half of a link: its buffer, and the checks that the peer does not send too slowly.
+//! Link read buffering, and timeouts for peers that send too slowly.
 //!
-//! The task in `link/mod.rs` reads through it and dispatches; nothing is dispatched here.
+//! The link's reader (`reader.rs`) reads through `ReadHalf` and dispatches the frames. This module
+//! dispatches nothing itself.
 
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
@@ -26,34 +27,35 @@ use crate::wire::FrameError;
 pub(super) struct ReadHalf {
     reader: LinkReader,
     pub(super) decoder: FrameDecoder,
-    /// The frames of a pack, which come before what is in the decoder.
+    /// The decompressed frames of a `PACKED` frame, which precede the frames in `decoder`.
     #[cfg(feature = "lz4")]
     unpacked: Option<FrameDecoder>,
-    /// The second stream, if the link has one.
+    /// The bulk stream, if the link has one.
     bulk: Option<BulkReader>,
-    /// The seat of an inbound handshake, which is free from the activation on.
+    /// The slot of an inbound handshake. The slot is released when the link is activated.
     handshake: Option<Seat>,
     pub(super) is_active: bool,
-    /// Whether the peer has closed the link in order.
+    /// Whether the peer has closed the link gracefully.
     pub(super) has_ended: bool,
-    /// Whether the link was reset before the peer had said anything.
+    /// Whether the link was reset before the peer had sent any bytes.
     pub(super) was_mute: bool,
-    /// The bytes in the decoder after the last call of `is_late`, plus those read since.
+    /// The number of bytes in the decoder after the last call to `is_late`, plus the bytes read
+    /// since.
     unread: usize,
-    /// When the first frame in the decoder was first seen incomplete.
+    /// The time at which the first frame in the decoder was first seen to be incomplete.
     since: Option<Instant>,
-    /// All bytes ever read.
+    /// The total number of bytes read on this link.
     bytes: u64,
-    /// The message in chunks that is incomplete.
+    /// The chunked message that is being reassembled, if any.
     partial: Option<PartialFrame>,
 }
 
-/// A message in chunks that is incomplete.
+/// The timing state of an incomplete chunked message.
 #[derive(Debug, Clone, Copy)]
 struct PartialFrame {
     message: u32,
     since: Instant,
-    /// All bytes that the link had read by then.
+    /// The total number of bytes that the link had read at `since`.
     bytes: u64,
 }
 
@@ -80,7 +82,7 @@ impl ReadHalf {
         }
     }
 
-    /// Returns where the next frames are.
+    /// Returns the decoder with the next frames to dispatch.
     pub(super) fn frames(&mut self) -> &mut FrameDecoder {
         #[cfg(feature = "lz4")]
         if let Some(unpacked) = &mut self.unpacked {
@@ -92,7 +94,8 @@ impl ReadHalf {
         }
     }
 
-    /// Returns whether there are more frames once those of [`frames`](Self::frames) are dispatched.
+    /// Returns whether another decoder may have frames once the decoder from
+    /// [`frames`](Self::frames) is exhausted.
     pub(super) fn has_more(&self) -> bool {
         #[cfg(feature = "lz4")]
         if self.unpacked.is_some() {
@@ -101,7 +104,8 @@ impl ReadHalf {
         self.bulk.as_ref().is_some_and(|bulk| bulk.is_ahead() && !bulk.is_waiting())
     }
 
-    /// Goes on behind the frames that were dispatched last, which must be whole.
+    /// Advances past the decoder that was dispatched last. Returns an error if that decoder ended
+    /// in the middle of a frame.
     pub(super) fn go_on(&mut self) -> Result<(), FrameFault> {
         #[cfg(feature = "lz4")]
         if let Some(unpacked) = self.unpacked.take() {
@@ -115,7 +119,8 @@ impl ReadHalf {
         self.bulk.as_mut().map_or(Ok(()), BulkReader::go_on)
     }
 
-    /// Waits for so many bytes of the second stream, whose place is not in a pack.
+    /// Starts waiting for `bytes` bytes on the bulk stream. A `BULK` frame inside a `PACKED` frame
+    /// is a protocol violation.
     pub(super) fn await_bulk(&mut self, bytes: u32) -> Result<(), FrameFault> {
         #[cfg(feature = "lz4")]
         if self.unpacked.is_some() {
@@ -124,7 +129,8 @@ impl ReadHalf {
         self.bulk.as_mut().ok_or(FrameFault::OutOfTurn)?.begin(bytes)
     }
 
-    /// Goes on with the frames of a pack; there is no pack in a pack.
+    /// Switches to the decompressed frames of a `PACKED` frame. Nested `PACKED` frames are a
+    /// protocol violation.
     #[cfg(feature = "lz4")]
     pub(super) fn begin_pack(&mut self, frames: Vec<u8>) -> Result<(), FrameFault> {
         let is_inside = self.unpacked.is_some();
@@ -132,8 +138,10 @@ impl ReadHalf {
         if is_inside { Err(FrameFault::OutOfTurn) } else { Ok(()) }
     }
 
-    /// Checks whether the link has been activated, and if so allows frames of full size. An
-    /// activation comes before any frame that relies on it.
+    /// Checks whether the link has been activated, and if so, allows full-size frames and releases
+    /// the handshake slot.
+    ///
+    /// Activation always precedes any frame that depends on it.
     pub(super) fn note_activation(&mut self, core: &Core, peer: &Peer, link: LinkId) {
         if !self.is_active && peer.gate().active == Some(link) {
             self.is_active = true;
@@ -142,9 +150,10 @@ impl ReadHalf {
         }
     }
 
-    /// Returns whether an incomplete frame arrives too slowly. The association notices a silent
-    /// peer; this notices one that sends a byte now and then. Reads the clock only if there is such
-    /// a frame.
+    /// Returns whether an incomplete frame is arriving too slowly.
+    ///
+    /// The association detects a silent peer, whereas this check detects a peer that sends an
+    /// occasional byte. The clock is read only if there is an incomplete frame.
     pub(super) fn is_late(&mut self, now: fn() -> Instant, patience: Duration) -> bool {
         if self.bulk.as_mut().is_some_and(|bulk| bulk.is_late(now, patience)) {
             return true;
@@ -164,9 +173,10 @@ impl ReadHalf {
         now.saturating_duration_since(since) > allowed
     }
 
-    /// Returns whether the link brings too few bytes while a message in chunks, which occupies
-    /// memory here, is incomplete. The same times apply as for a frame, and all bytes on the link
-    /// count.
+    /// Returns whether the link is delivering too few bytes while an incomplete chunked message
+    /// occupies memory on this node.
+    ///
+    /// The limits are the same as for a single frame, and all bytes on the link count as progress.
     pub(super) fn is_stalling(
         &mut self,
         now: fn() -> Instant,
@@ -187,14 +197,14 @@ impl ReadHalf {
         now.saturating_duration_since(partial.since) > allowed
     }
 
-    /// Shrinks the buffer after a long frame, once everything in it is dispatched.
+    /// Shrinks the buffer after a large frame, once all buffered frames are dispatched.
     pub(super) fn shrink(&mut self) {
         if self.decoder.buffered() == 0 && self.decoder.capacity() > KEPT_BUFFER {
             self.decoder.shrink();
         }
     }
 
-    /// Reads once; returns the number of bytes, or why the link has ended.
+    /// Reads once, and returns the number of bytes read or the reason why the link has ended.
     pub(super) async fn read(&mut self, peer: &Peer) -> Result<usize, LinkError> {
         let (reader, decoder) = (&mut self.reader, &mut self.decoder);
         let read = match &mut self.bulk {
@@ -219,8 +229,10 @@ impl ReadHalf {
         }
     }
 
-    /// Reads to the end of the stream and discards it. If a socket is closed with unread data, the
-    /// peer gets a reset and may lose what it has yet to read.
+    /// Reads and discards the rest of the stream.
+    ///
+    /// Closing a socket with unread data sends a reset, which can make the peer lose data that the
+    /// peer has not read yet.
     pub(super) async fn linger(&mut self) {
         let (reader, decoder) = (&mut self.reader, &mut self.decoder);
         let to_the_end = async { while matches!(reader.read(decoder.space()).await, Ok(1..)) {} };
@@ -230,10 +242,11 @@ impl ReadHalf {
     }
 }
 
-/// Bytes of buffer that a link keeps: the most that one read or the frame of one chunk needs.
+/// The maximum buffer capacity that a link retains, in bytes. The capacity is enough for one read
+/// or one chunk frame.
 const KEPT_BUFFER: usize = 128 * 1024;
-/// The slowest rate of an incomplete frame, in bytes per millisecond, once the liveness timeout is
-/// over.
+/// The minimum transfer rate of an incomplete frame after the liveness timeout has passed, in bytes
+/// per millisecond.
 const MIN_RATE: u64 = 64;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The reader of a link: dispatches what has arrived, and reads on.
+//! Link reader: the loop that reads frames from a link and dispatches them.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,7 @@ use crate::node::schedule::cancellation::cancelled;
 use crate::node::schedule::coop_budget::noting_wait;
 use crate::transport::{LinkError, LinkErrorKind};
 
-/// The reading half of a link at work.
+/// The state of a link's read loop.
 struct Reader<'a> {
     context: &'a LinkContext,
     read_half: &'a mut ReadHalf,
@@ -32,11 +32,11 @@ struct Reader<'a> {
     bytes_since_yield: usize,
 }
 
-/// What the reader does next.
+/// The next step of the read loop.
 enum Next {
-    /// Dispatches the frames that it has.
+    /// Dispatch the buffered frames.
     Dispatch,
-    /// Reads more of them.
+    /// Read more data from the link.
     Read,
 }
 
@@ -50,8 +50,8 @@ pub(super) async fn read(context: LinkContext, mut read_half: ReadHalf) {
     };
     match error {
         Some(error) => {
-            // A proxy whose node is gone does so, which refuses nobody; with certificates, nobody
-            // knows.
+            // A proxy whose node is down resets the connection without sending data, which is not a
+            // refusal. With certificates, the two cases cannot be distinguished.
             let is_nobody = read_half.was_mute && context.peer_names.is_none();
             let is_fault = !read_half.has_ended && !is_nobody;
             let error = if read_half.has_ended { age.why_closed(&context, error) } else { error };
@@ -76,7 +76,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Runs until the link ends, and returns why.
+    /// Runs until the link ends, and returns the reason.
     async fn run(mut self) -> LinkError {
         loop {
             let Self { context, read_half, .. } = &mut self;
@@ -96,7 +96,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Dispatches what was read.
+    /// Dispatches the buffered frames.
     fn dispatch(&mut self) -> Result<Pause, FrameFault> {
         let LinkContext { peer, shared, .. } = self.context;
         let pause = self.dispatcher.dispatch(self.read_half.frames());
@@ -109,14 +109,15 @@ impl<'a> Reader<'a> {
         pause
     }
 
-    /// Does what dispatching has paused for.
+    /// Handles the reason why dispatching has paused, and returns the next step.
     async fn take(&mut self, pause: Pause) -> Result<Next, LinkError> {
         let Self { context, read_half, .. } = self;
         let context = *context;
         let done = match pause {
             Pause::ReadOn if read_half.has_more() => {
                 let begun = read_half.go_on();
-                // One read may bring many packs, and each a hundred times its own length.
+                // Yield, because one read can contain many `PACKED` frames, and each can expand to
+                // a hundred times its size.
                 yield_now().await;
                 begun
             }
@@ -153,7 +154,7 @@ impl<'a> Reader<'a> {
         done.map(|()| Next::Dispatch).map_err(|fault| violation(context, fault))
     }
 
-    /// Answers what the link itself can, and hands the rest to the association.
+    /// Handles pings and pongs on the link itself, and passes other PDUs to the association.
     async fn control(&mut self, pdu: ControlPdu) {
         match pdu {
             ControlPdu::Ping { nonce, .. } => self.pongs.add(nonce, self.read_half.is_active),
@@ -169,7 +170,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads once, and lets others run when their turn has come.
+    /// Reads once, and yields to other tasks after `READ_TURN` bytes without waiting.
     async fn read(&mut self) -> Result<(), LinkError> {
         let Self { context, read_half, dispatcher, silence, .. } = self;
         let patience = context.core.settings.association.liveness_timeout;
@@ -185,14 +186,14 @@ impl<'a> Reader<'a> {
         let (has_waited, bytes) = noting_wait(read_on(context, read_half, silence)).await;
         let bytes = bytes?;
         if read_half.is_active {
-            // Only the active link counts as a sign of life: another one may work while it is
-            // broken.
+            // Only the active link counts as a sign of life, because another link may work while
+            // the active link is broken.
             context.peer.hear(now());
         }
-        // A fast peer must not keep this task's thread busy without end. The writer waits for it to
-        // send receipts and pings, and the actors may wait for the thread; they are also faster
-        // while the dispatched messages are still in the CPU cache. tokio's own budget does not
-        // help: it counts reads, not bytes.
+        // A fast peer must not monopolize this task's thread. The writer needs the task in order to
+        // send acknowledgements and pings, and actors may be waiting for the thread. Actors also
+        // run faster while the dispatched messages are still in the CPU cache. tokio's cooperative
+        // budget does not help, because the budget counts reads rather than bytes.
         if has_waited {
             self.bytes_since_yield = 0;
         } else if self.bytes_since_yield >= READ_TURN {
@@ -204,8 +205,10 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Logs how the peer has broken the rules of the wire, and returns it. The driver reports what has
-/// broken them before the link was of any use.
+/// Logs a protocol violation by the peer, and converts the fault to a `LinkError`.
+///
+/// A violation on a link that is not active is logged only at debug level, because the driver
+/// reports it as a failed handshake.
 fn violation(context: &LinkContext, fault: FrameFault) -> LinkError {
     let peer = &context.peer.address;
     if context.peer.gate().active != Some(context.link) {
@@ -216,7 +219,8 @@ fn violation(context: &LinkContext, fault: FrameFault) -> LinkError {
     LinkError::from(fault).context("protocol violation")
 }
 
-/// Reads once more. If that takes long, the writer is woken to tell the peer what has arrived.
+/// Reads once. If the link stays silent, wakes the writer to acknowledge the frames that have
+/// arrived.
 async fn read_on(
     context: &LinkContext,
     read_half: &mut ReadHalf,
@@ -231,19 +235,23 @@ async fn read_on(
     }
 }
 
-/// Hands a PDU to the association and waits until its actions are carried out: the next frames on
-/// the link may depend on them.
+/// Passes a PDU to the association, and waits until the resulting actions have been executed. The
+/// next frames on the link may depend on the actions.
 async fn hand_over(context: &LinkContext, pdu: ControlPdu) {
     let (done, carried_out) = oneshot::channel();
     report(context, Input::Control { link: context.link, pdu, done }).await;
-    // An error means that the driver has ended, and so will this task.
+    // An error means that the driver has ended, in which case this task is about to end too.
     drop(carried_out.await);
 }
 
-/// Bytes that a link reads without waiting before it yields to other tasks, among them the actors,
-/// which have to keep up with it. This is about 300 small tells; one more read may add 600. Reading
-/// more than 64 KiB between two yields is slower with 100 senders.
+/// The number of bytes that a link reads without waiting before yielding to other tasks, including
+/// the actors that must keep up with the link.
+///
+/// The value corresponds to about 300 small tells, and one more read may add another 600. With 100
+/// senders, reading more than 64 KiB between yields lowers the throughput.
 const READ_TURN: usize = 32 * 1024;
-/// Bytes that a read counts for at least: after 64 reads in a row the writer has its turn, to which
-/// tokio grants a task half of its budget by then.
+/// The minimum number of bytes that a read counts as.
+///
+/// The writer therefore gets a turn after at most 64 consecutive reads, when the task still has
+/// half of its cooperative budget in tokio.
 const LEAST_OF_A_READ: usize = READ_TURN / 64;

@@ -1,4 +1,5 @@
-//! Refusing a dialler: what it is told, and under which name it is reported here.
+//! Handshake refusal: notifies the dialler, and attributes the failure to a peer or a host in local
+//! reports.
 
 use std::net::IpAddr;
 
@@ -18,7 +19,7 @@ use crate::node::peer::Peer;
 use crate::node::peer::input::LinkWriter;
 use crate::transport::{LinkError, LinkErrorKind};
 
-/// Refuses a handshake: tells the dialler why, and reports it as an event here.
+/// Refuses a handshake: sends the reason to the dialler, and reports the failure as a local event.
 pub(super) async fn refuse(
     core: &Core,
     writer: &mut LinkWriter,
@@ -27,18 +28,19 @@ pub(super) async fn refuse(
 ) {
     let is_asking = match &refusal {
         Refusal::System { .. } => hello.from.address().system() == ASKING,
-        // A client that has found this node by another name.
+        // A client has reached this node under another name.
         Refusal::WrongTarget { .. } => hello.from.address().is_nowhere(),
         _ => false,
     };
     if is_asking {
-        // It has what it wanted.
+        // The refusal carries the information that the dialler wanted, so there is no failure to
+        // report.
         return tell_refusal(core, writer, refusal).await;
     }
     let host = host_of(remote);
     let mut failure = failure_of(core, hello, host, refusal.error(refusal.to_string()));
     if refusal.is_about_proof() && is_posing(core, &hello.from, host).await {
-        // The peer is not authenticated, so the failure says nothing about the node that it names.
+        // The peer is not authenticated, so do not attribute the failure to the claimed address.
         failure.caller = Caller::Anonymous(host.to_owned());
         if failure.error.detail().is_none() {
             let claim = format!("it calls itself {}", hello.from.address());
@@ -51,7 +53,8 @@ pub(super) async fn refuse(
     tell_refusal(core, writer, refusal).await;
 }
 
-/// Refuses a dialler that is not who it says. One with the address of another is named by its host.
+/// Refuses a dialler that has failed an identity check. A dialler that uses another node's address
+/// is identified by its host in the report.
 pub(super) async fn refuse_doubted(
     core: &Core,
     writer: &mut LinkWriter,
@@ -88,7 +91,8 @@ pub(super) fn report(core: &Core, refusal: &Refusal, failure: HandshakeFailure) 
     }
 }
 
-/// Returns the failure for a peer that has connected from `host` and has sent its address.
+/// Returns the handshake failure for a peer that has connected from `host` and has sent its
+/// address.
 pub(super) fn failure_of(
     core: &Core,
     hello: &Hello,
@@ -131,7 +135,8 @@ pub(super) fn note_other_secret(core: &Core, hello: &Hello, remote: &str) {
     }
 }
 
-/// Reports a peer that is not at its advertised address, unless the peer is this node itself.
+/// Reports a peer whose advertised address leads to another node or to no node, unless the peer is
+/// this node itself.
 pub(super) fn note_copied_address(core: &Core, hello: &Hello, remote: &str, doubt: &Doubt) {
     if hello.from != core.local() {
         let claimed = hello.from.address();
@@ -146,8 +151,9 @@ pub(super) fn note_copied_address(core: &Core, hello: &Hello, remote: &str, doub
     }
 }
 
-/// Leaves the port out, or the number of a process at a Unix socket, so that a dialler who tries
-/// again and again is logged once a minute.
+/// Returns the host of a remote address, without the port or the process id of a Unix socket peer.
+///
+/// A dialler that keeps retrying is therefore logged only once a minute.
 pub(super) fn host_of(remote: &str) -> &str {
     if remote.starts_with("process ") {
         return "a process";
@@ -155,14 +161,17 @@ pub(super) fn host_of(remote: &str) -> &str {
     remote.rsplit_once(':').map_or(remote, |(host, _)| host)
 }
 
-/// Returns whether a node that has dialled from a host is known not to be where it says. Its name
-/// is looked up only if this node has to do with that address anyway: anybody can make one up.
+/// Returns whether a node that has dialled from `host` is known not to be at the address that it
+/// claims.
+///
+/// The claimed host name is resolved only if the address is already in the peer table, because a
+/// dialler can claim any name.
 async fn is_posing(core: &Core, node: &UniqueAddress, host: &str) -> bool {
     let at = node.address();
     if core.live_incarnation(at).is_some_and(|live| live != *node) {
         return true;
     }
-    // That name leads nowhere, as this node has found out by itself.
+    // Whether this node's own dial has already failed to resolve the name.
     let is_gone = |peer: &Peer| peer.view().last_error_kind() == Some(LinkErrorKind::Dns);
     let places = match core.transports.get(at.scheme()) {
         Some(transport) if core.peers.get(at).is_some() => places(&**transport, at).await,
@@ -173,7 +182,7 @@ async fn is_posing(core: &Core, node: &UniqueAddress, host: &str) -> bool {
         || places.iter().all(|it| is_elsewhere(it, host)) && (!places.is_empty() || is_nowhere())
 }
 
-/// Returns whether an address is known to be on another machine than this host.
+/// Returns whether `address` is known to be on a different machine than `host`.
 fn is_elsewhere(address: &Address, host: &str) -> bool {
     let ip =
         |host: &str| Some(host.trim_matches(['[', ']']).parse::<IpAddr>().ok()?.to_canonical());

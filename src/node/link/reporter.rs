@@ -1,4 +1,4 @@
-//! What others learn of an association: events, counters, and the view that snapshots show.
+//! Association status reporting: events, counters, and the view that snapshots show.
 
 use std::time::Duration;
 
@@ -15,20 +15,24 @@ use crate::node::peer::Peer;
 use crate::node::peer::input::DialError;
 use crate::transport::{LinkError, LinkErrorKind, Privacy};
 
-/// A link that ends within this time was of no use, also on a busy machine.
+/// A link that ends within this time counts as short-lived. Such a link was of no use, even on a
+/// busy machine.
 const BRIEF: Duration = Duration::from_secs(1);
-/// Such links in a row that are logged.
+/// The maximum number of consecutive short-lived links that are logged.
 const MOST_BRIEF_LINKS: u8 = 3;
 
-/// Tells how the association with one peer fares.
+/// Reports the status of the association with one peer.
 pub(super) struct Reporter<'a> {
     pub(super) core: &'a Core,
     pub(super) peer: &'a Peer,
 }
 
 impl Reporter<'_> {
-    /// Shows the state of the association, which `last_error` explains. Whoever waits for a dial
-    /// learns that there was no handshake, also if the peer has never said a word.
+    /// Publishes the state of the association. `last_error` is the cause if the handshake has
+    /// failed.
+    ///
+    /// Callers that wait for a dial are notified of a failed handshake, even if the peer has sent
+    /// nothing.
     pub(super) fn state(&self, state: AssociationState, last_error: &LinkError) {
         let before = std::mem::replace(&mut self.peer.view().state, state);
         let has_no_link =
@@ -38,7 +42,8 @@ impl Reporter<'_> {
         }
     }
 
-    /// Shows who is at the other end, before its link delivers anything: actors may ask who sends.
+    /// Publishes the peer's identity. Must be called before the link delivers any message, because
+    /// actors may query the identity of a sender.
     pub(super) fn activated(&self, node: &UniqueAddress, link: Option<&LinkHandle>) {
         let mut view = self.peer.view();
         view.peer_names = link.and_then(|link| link.peer_names.clone());
@@ -89,8 +94,10 @@ impl Reporter<'_> {
         }
     }
 
-    /// Members dial a seed that they have removed again and again, to see whether another
-    /// incarnation is there. That is one cause, and not a line each time.
+    /// Publishes an association event, and logs the event only at debug level if `is_repeated`.
+    ///
+    /// Members keep dialling a removed seed to check for a new incarnation. The resulting links
+    /// have a single cause, and should not produce a log line each.
     fn up_or_down(&self, event: NodeEvent, is_repeated: bool) {
         if is_repeated {
             tracing::debug!("{event}, once more");
@@ -101,7 +108,7 @@ impl Reporter<'_> {
     }
 
     pub(super) fn gave_up(&self, reason: Reason, why: String) {
-        // That a peer stops, or is quarantined, has an event of its own.
+        // A stopping or quarantined peer is already reported by a separate event.
         if !matches!(reason, Reason::PeerStopped | Reason::Quarantined) {
             self.event(|peer| NodeEvent::GaveUp { peer, why });
         }
@@ -110,7 +117,8 @@ impl Reporter<'_> {
     pub(super) fn quarantined(&self, uid: Uid) {
         let peer = UniqueAddress::new(self.peer.address.clone(), uid);
         let event = NodeEvent::Quarantined { peer };
-        // Every removed member is quarantined, and its removal is logged already.
+        // Log at debug level, because every removed member is quarantined and the removal is
+        // already logged.
         if self.peer.view().has_had_member {
             tracing::debug!("{event}");
             self.core.observers.publish_event(event);
@@ -133,10 +141,11 @@ impl Reporter<'_> {
         let error = LinkError::from(error);
         tracing::debug!(peer = %self.peer.address, why = error.message(), "dial failed");
         if is_forbidden {
-            // Only the operator can allow plain text.
+            // Only the operator can allow plaintext, so retrying will not help.
             self.peer.view().misfit = Some(error.to_string());
         }
-        // A peer that has dialled this node is reported only when it asks to join.
+        // If the peer has dialled this node, the problem is reported only when the peer asks to
+        // join.
         if is_forbidden && self.peer.view().linked_at.is_none() {
             self.handshake_failed(&error);
         } else {
@@ -145,7 +154,7 @@ impl Reporter<'_> {
         error
     }
 
-    /// Reports that a peer which has dialled from `host` refuses this node.
+    /// Reports that a dialler from `host` has refused this node.
     pub(super) fn refused_by_dialler(&self, host: &str, error: &LinkError) {
         self.failed(error);
         let mut failure = HandshakeFailure::of_peer(&self.peer.address, None, error.clone());
@@ -182,7 +191,7 @@ impl Reporter<'_> {
     /// Reports that this node has refused an incarnation of the peer.
     pub(super) fn refused_here(&self, uid: Uid, why: &Refusal) {
         if *why == Refusal::Quarantined {
-            // However the last dial has failed, the network is whole again.
+            // The peer has reached this node, so the error of the last dial is outdated.
             self.peer.view().last_error = Some(quarantined_peer());
         }
         self.refusal(Some(uid), why, why.to_string());
@@ -223,7 +232,8 @@ impl Reporter<'_> {
         }
     }
 
-    /// Returns who has answered in place of the peer, if its refusal tells.
+    /// Returns the address of the node that answered in place of the peer, if the refusal
+    /// identifies that node.
     fn introduced(&self, why: &Refusal) -> Option<Address> {
         match why {
             Refusal::WrongTarget { address } => Some(address.clone()),

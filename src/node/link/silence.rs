@@ -1,5 +1,5 @@
-//! The silence after a burst: the reader of a link waits, and the peer does not know yet what has
-//! arrived.
+//! Delayed acknowledgement timer: acknowledges received frames when a link falls silent after a
+//! burst.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -9,8 +9,8 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::node::peer::Peer;
 
-/// Tells when a link has been silent while a receipt is owed. One timer is set again and again, and
-/// not for each wait.
+/// Detects that a link is silent while an acknowledgement is pending. A single timer is reused, and
+/// is not reset for each read.
 #[derive(Debug)]
 pub(super) struct Silence {
     timer: Pin<Box<Sleep>>,
@@ -22,8 +22,8 @@ impl Silence {
         Self { timer: Box::pin(sleep(Duration::ZERO)), is_set: false }
     }
 
-    /// Waits until the peer should be told what has arrived; for ever if it knows most. Cancel
-    /// safe.
+    /// Waits until an acknowledgement is due. Never completes if too few frames are unacknowledged.
+    /// Cancel safe.
     pub(super) async fn owes_receipt(&mut self, peer: &Peer) {
         while peer.owes_last_receipt() {
             if !std::mem::replace(&mut self.is_set, true) {
@@ -39,5 +39,6 @@ impl Silence {
     }
 }
 
-/// The time from the first wait to the look: twice that after which a receipt is late.
+/// The time from the reader's first wait until the check for a pending acknowledgement. The value
+/// is twice the time after which an acknowledgement is overdue.
 const LONG_ENOUGH: Duration = Duration::from_millis(20);

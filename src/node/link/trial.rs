@@ -1,5 +1,7 @@
-//! A handshake on trial: whether a node would talk to this one. No association comes of it here, so
-//! nothing waits for that node, and nobody dials it again.
+//! Handshake probe: tests whether a node would accept a connection from this node.
+//!
+//! The probe creates no local association, so no messages are queued for the node and the node is
+//! not redialled.
 
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
@@ -19,7 +21,7 @@ use crate::secret::ProofPdu;
 use crate::transport::{Link, LinkError};
 use crate::wire::FrameDecoder;
 
-/// What the other side says in a handshake.
+/// A handshake message from the accepting node.
 enum Said {
     Proof(ProofPdu),
     Welcome,
@@ -27,7 +29,8 @@ enum Said {
 }
 
 impl Core {
-    /// Says why there is nobody at an address who would listen to this node, if that is so.
+    /// Performs a trial handshake with an address. Returns an error if no node at the address would
+    /// accept this node.
     pub(crate) async fn try_handshake(&self, at: &Address) -> Result<(), LinkError> {
         if self.live_incarnation(at).is_some() {
             return Ok(());
@@ -48,7 +51,8 @@ impl Core {
         let (mut reader, mut writer) = link.split();
         self.say_hello(at, &mut writer).await?;
         let mut decoder = FrameDecoder::new(HANDSHAKE_LIMIT);
-        // What is wrong unless more is said. The proof itself is checked by the link that counts.
+        // The refusal that applies unless the acceptor sends more. The probe only checks that a
+        // proof arrives; the real link verifies the proof.
         let mut lack = self.secret.as_ref().filter(|it| !it.is_optional).map(|_| Refusal::NoSecret);
         let refusal = loop {
             let said = read_frame(&mut reader, &mut decoder, |frame| match frame {
@@ -79,8 +83,10 @@ impl Core {
     }
 }
 
-/// Returns whether a refusal holds however a node is asked: one that has another address than that
-/// by which it was dialled says so, and is asked there.
+/// Returns whether a refusal applies regardless of the address at which the node is dialled.
+///
+/// A node that is dialled under another name only refuses in order to report its advertised
+/// address, and is then contacted at that address.
 fn lasts(why: &Refusal) -> bool {
     why.is_about_proof()
         || matches!(why, Refusal::System { .. } | Refusal::Version { .. } | Refusal::OwnAddress)

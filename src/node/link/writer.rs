@@ -1,7 +1,7 @@
-//! The writer of a link: it writes batch by batch, the link's own control frames first in each.
+//! Link writer: writes frames in batches. Each batch starts with the link's own control frames.
 //!
-//! The writer sleeps when nothing is queued; `schedule/cork.rs` says how long it waits for more
-//! when it is woken.
+//! The writer sleeps while nothing is queued. `schedule/cork.rs` determines how long the writer
+//! waits for more frames after a wakeup.
 
 use std::future::Future;
 use std::io;
@@ -18,28 +18,29 @@ use crate::node::peer::input::{Input, LinkWriter};
 use crate::node::schedule::coop_budget::noting_wait;
 use crate::node::schedule::cork::Courtesy;
 
-/// The writing half of a link at work.
+/// The state of a link's write loop.
 struct Writer<'a> {
     context: &'a LinkContext,
     streams: Streams,
     age: Age,
     courtesy: Courtesy,
     batch: Batch,
-    /// How many texts have numbers on this link.
+    /// The number of dictionary entries that have been defined on this link.
     defined: usize,
-    /// The part of the batch that is being written, compressed.
+    /// The buffer for the compressed form of the part of the batch that is being written.
     packed: Vec<u8>,
     bytes_since_yield: usize,
 }
 
-/// The streams to the peer; the second one if the link has it.
+/// The streams to the peer: the first stream, and the bulk stream if the link has one.
 type Streams = (LinkWriter, Option<LinkWriter>);
 
-/// Why a writer stops.
+/// The reason why a writer stops.
 enum End {
-    /// The link closes: the last control frames are to be written.
+    /// The link is closing, and the final control frames remain to be written.
     Closed,
-    /// The link closes, and half a frame may be written, so not even a goodbye can follow.
+    /// The link is closing after an interrupted write. A frame may be incomplete, so not even a
+    /// `Goodbye` can follow.
     CutOff,
     Failed(io::Error),
 }
@@ -51,19 +52,19 @@ pub(super) async fn write(
     has_written: oneshot::Sender<()>,
 ) {
     let mut writer = Writer::new(&context, streams);
-    // One future for all waits, which costs less than a new one for each. After it has ended, it is
-    // ready at every poll.
+    // Reuse one future for all waits, which is cheaper than creating a future per wait. After
+    // completing, the future is ready on every poll.
     let closed = pin!(context.closing.cancelled());
     match writer.run(closed).await {
         End::Closed => writer.finish(has_written).await,
         End::CutOff => {}
         End::Failed(error) => {
-            // Dropped before the report: that waits for the driver, which may wait for this
-            // channel.
+            // Drop the sender first to avoid a deadlock: `report` waits for the driver, and the
+            // driver may be waiting for this channel.
             drop(has_written);
             let error = super::failure("writing", &error);
-            // A peer that refuses says so, but one that refuses a certificate may only be heard
-            // here.
+            // A refusing peer normally sends a refusal, but a rejected certificate may surface only
+            // as a write error.
             let is_fault = context.peer_names.is_some();
             report(&context, Input::Lost { link: context.link, error, is_fault }).await;
         }
@@ -87,8 +88,8 @@ impl<'a> Writer<'a> {
     async fn run(&mut self, mut closed: Pin<&mut impl Future<Output = ()>>) -> End {
         loop {
             if self.age.ends(self.context) {
-                // The peer closes the link when it has read everything; until then this side reads
-                // on.
+                // The peer closes the link after reading everything. Until then, this side keeps
+                // reading.
                 return End::Closed;
             }
             self.gather();
@@ -107,11 +108,11 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Moves what is queued into the empty batch: the link's own control frames first.
+    /// Moves queued frames into the empty batch, starting with the link's own control frames.
     ///
-    /// The lock on the control frames is held throughout. The driver queues the Activate before it
-    /// lets the link take tells from the outbox. Without the lock, this could miss the Activate and
-    /// then take tells, which would be sent before it.
+    /// The lock on the control frames is held throughout. The driver queues `Activate` before
+    /// allowing the link to take tells from the outbox. Without the lock, this method could miss
+    /// the `Activate` and then take tells, which would be sent ahead of the `Activate`.
     fn gather(&mut self) {
         let Self { context: LinkContext { peer, shared, link, .. }, batch, defined, .. } = self;
         let mut own = shared.control.lock();
@@ -125,16 +126,17 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Waits until there may be something to write, then yields to tasks that are about to send
-    /// more. Returns false when the link closes.
+    /// Waits until there may be frames to write, then yields to tasks that are about to send more.
+    /// Returns `false` if the link is closing.
     async fn wait_for_work(&mut self, closed: impl Future<Output = ()>) -> bool {
         let LinkContext { peer, shared, link, .. } = self.context;
-        // Tells that wait for credit count too: the outbox is not empty before they are sent.
+        // The outbox is not empty while tells are waiting for credit, so the flush also waits for
+        // those tells.
         if shared.is_flushing.load(Ordering::Acquire) && peer.outbox.is_empty() {
             shared.is_flushing.store(false, Ordering::Release);
             report(self.context, Input::Flushed { link: *link }).await;
         }
-        // Biased: what is queued is written before the link closes.
+        // Biased: queued frames are written before the link closes.
         tokio::select! { biased;
             () = shared.cork.woken() => {}
             () = closed => return false,
@@ -154,7 +156,8 @@ impl<'a> Writer<'a> {
         match bulk {
             Some(bulk) if context.shared.peer_reads_bulk.load(Ordering::Acquire) => {
                 let [control, ordinary, large] = batch.pieces();
-                // Not packed: what is packed overtakes nothing.
+                // Do not compress control frames, because a `PACKED` frame cannot overtake bulk
+                // frames.
                 write_frames(context, writer, control).await?;
                 write_frames(context, writer, pack(context, ordinary, packed)).await?;
                 if !large.is_empty() {
@@ -172,9 +175,11 @@ impl<'a> Writer<'a> {
         writer.flush().await
     }
 
-    /// Empties the batch, which is written, and lets others run when their turn has come: a link
-    /// that is always writable must not keep this task's thread busy without end, as the peer's
-    /// answers are read only when a thread is free.
+    /// Clears the written batch, and yields to other tasks after `WRITE_TURN` bytes without
+    /// waiting.
+    ///
+    /// A link that is always writable must not monopolize this task's thread, because the peer's
+    /// responses are read only when a thread is free.
     async fn end_batch(&mut self, has_waited: bool) {
         self.bytes_since_yield =
             if has_waited { 0 } else { self.bytes_since_yield + self.batch.bytes() };
@@ -185,8 +190,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Writes the queued control frames, reports that through `has_written`, and shuts the stream
-    /// down.
+    /// Writes the queued control frames, signals completion through `has_written`, and shuts down
+    /// the stream.
     async fn finish(&mut self, has_written: oneshot::Sender<()>) {
         let Self { context, streams: (writer, bulk), batch, .. } = self;
         batch.clear();
@@ -195,7 +200,8 @@ impl<'a> Writer<'a> {
             writer.write_all(&batch.control).await?;
             writer.flush().await?;
             if let Some(bulk) = bulk {
-                // Returns once the peer has everything, where the network can tell.
+                // If the transport supports it, `shutdown` returns only once the peer has received
+                // everything.
                 bulk.shutdown().await?;
             }
             if has_written.send(()).is_err() {
@@ -225,7 +231,7 @@ fn count(context: &LinkContext, bytes: &[u8]) {
     context.peer.bytes_out.fetch_add(bytes.len() as u64, Ordering::Relaxed);
 }
 
-/// Returns frames as they travel: packed, if both nodes want that.
+/// Returns the frames in their wire form, compressed if both nodes have enabled compression.
 #[cfg(feature = "lz4")]
 fn pack<'a>(context: &LinkContext, frames: &'a [u8], packed: &'a mut Vec<u8>) -> &'a [u8] {
     if !context.shared.packs.load(Ordering::Acquire) {
@@ -241,8 +247,8 @@ fn pack<'a>(_: &LinkContext, frames: &'a [u8], _: &'a mut Vec<u8>) -> &'a [u8] {
     frames
 }
 
-/// Runs a write to its end. Once the link closes, the write has [`LINGER`] left; `None` if that was
-/// too short.
+/// Runs a write to completion. Once the link starts closing, the write has [`LINGER`] left to
+/// finish; returns `None` if the write times out.
 async fn unless_closing<T>(
     closed: impl Future<Output = ()>,
     write: impl Future<Output = T>,
@@ -255,5 +261,5 @@ async fn unless_closing<T>(
     tokio::time::timeout(LINGER, write).await.ok()
 }
 
-/// Bytes that a link writes without waiting before it yields to other tasks.
+/// The number of bytes that a link writes without waiting before yielding to other tasks.
 const WRITE_TURN: usize = 192 * 1024;
