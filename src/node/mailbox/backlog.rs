@@ -1,11 +1,14 @@
-//! The queue in front of a registration's full mailboxes, which holds messages until there is room.
+//! Receiver-side backpressure: the backlog holds messages for a registration's full mailboxes until
+//! there is capacity.
 //!
-//! A registration with back-pressure (`WhenFull::HoldBack`) has one backlog. The dispatcher puts in
-//! what a mailbox refuses as full and everything behind it, so the order stays. The keeper, a task
-//! that starts when this first happens, offers the messages again. A large message that another
-//! thread decodes (`deferred.rs`) waits here too, until it is decoded. The peer's receive window
-//! (`peer/recv_window.rs`) bounds what it may have in here; it gets new credit as the mailbox takes
-//! messages.
+//! Each registration with `WhenFull::HoldBack` has one backlog. When a mailbox is full, the
+//! dispatcher puts the refused message and all later messages into the backlog, which preserves
+//! their order. A task called the keeper starts on first use and offers the messages to the mailbox
+//! again. A large message also waits in the backlog while another thread decodes it
+//! (`deferred.rs`).
+//!
+//! The receive window (`peer/recv_window.rs`) limits how much each peer may have in the backlog.
+//! The peer gets new credit as the mailbox accepts messages.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -30,25 +33,26 @@ use crate::node::peer::recv_window::Ticket;
 use crate::node::peer::window_share::TargetWindow;
 use crate::node::schedule::panics::panics;
 
-/// A message in a backlog: its mailbox had no room for it, or it is still being decoded.
+/// A message that waits in a backlog, because its mailbox was full or because the message is still
+/// being decoded.
 pub(crate) trait Parked: Send {
     /// Returns the size of the encoded message in bytes.
     fn bytes(&self) -> u64;
     /// Offers the message to its mailbox.
     fn offer(self: Box<Self>) -> Result<(), Leftover>;
-    /// Gives the message up for `reason`.
+    /// Rejects the message with `reason`.
     fn reject(self: Box<Self>, reason: Reason) -> Rejected;
-    /// Returns a future that ends when it is worth offering the message again; `None` if the
-    /// mailbox cannot tell.
+    /// Returns a future that completes when the message should be offered again, or `None` if the
+    /// mailbox cannot signal free capacity.
     fn room(&self) -> Option<Room>;
     /// Returns the codec entry of the message.
     fn codec(&self) -> &'static CodecEntry;
 }
 
-/// The messages in front of the full mailboxes of one registration.
+/// The messages that wait for the full mailboxes of one registration.
 pub(crate) struct Backlog {
     queue: Mutex<BacklogQueue>,
-    /// Whether a message waits, so that later ones have to queue behind it.
+    /// Whether any message is waiting, in which case later messages must also be queued.
     is_waiting: AtomicBool,
     work: Notify,
     ended: CancellationToken,
@@ -61,19 +65,19 @@ struct BacklogQueue {
     has_keeper: bool,
 }
 
-/// One message in a backlog, with the peer that sent it and the credit that it uses.
+/// A message in a backlog, with the sending peer and the credit that the message uses.
 pub(crate) struct ParkedMessage {
     pub(crate) parked: Box<dyn Parked>,
     pub(crate) peer: Arc<Peer>,
     pub(crate) ticket: Ticket,
 }
 
-/// Whether the keeper task of a backlog runs.
+/// Whether the keeper task of a backlog is running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keeper {
-    /// A running task.
+    /// The task is running.
     Present,
-    /// A missing task: the caller has to spawn [`keep`].
+    /// The task is not running yet, and the caller must spawn [`keep`].
     Wanted,
 }
 
@@ -85,7 +89,7 @@ enum Round {
 }
 
 impl Backlog {
-    /// Makes an empty backlog; `window` is the budget that all its senders share.
+    /// Creates an empty backlog. `window` is the budget that all senders share.
     pub(crate) fn new(window: Amount) -> Self {
         Self {
             queue: Mutex::default(),
@@ -101,15 +105,15 @@ impl Backlog {
         &self.budget
     }
 
-    /// Returns whether a new message has to queue behind others.
+    /// Returns whether a new message must be queued behind earlier messages.
     ///
-    /// One task delivers all messages of a sender, so it always sees the ones that it has put in
-    /// here.
+    /// A single task delivers all messages from a sender, so that task always sees the messages
+    /// that it has queued itself.
     pub(crate) fn is_waiting(&self) -> bool {
         self.is_waiting.load(Ordering::Acquire)
     }
 
-    /// Adds a message, or gives it back if the registration has ended.
+    /// Appends a message, or returns the message as an error if the registration has ended.
     pub(crate) fn push(&self, waiting: ParkedMessage) -> Result<Keeper, ParkedMessage> {
         let mut queue = self.queue.lock();
         if self.ended.is_cancelled() {
@@ -123,7 +127,7 @@ impl Backlog {
         Ok(if had_keeper { Keeper::Present } else { Keeper::Wanted })
     }
 
-    /// Closes the backlog and returns the messages in it.
+    /// Closes the backlog and returns the remaining messages.
     pub(crate) fn end(&self) -> VecDeque<ParkedMessage> {
         let mut queue = self.queue.lock();
         self.ended.cancel();
@@ -137,8 +141,8 @@ impl Backlog {
         batch.extend(queue.waiting.drain(..count));
     }
 
-    /// Puts what was not delivered back to the front; returns whether the backlog is empty. If the
-    /// registration has ended, the messages stay in `rest`.
+    /// Returns undelivered messages to the front of the backlog, and returns whether the backlog is
+    /// empty. If the registration has ended, the messages stay in `rest`.
     fn put_back(&self, rest: &mut VecDeque<ParkedMessage>) -> bool {
         let mut queue = self.queue.lock();
         if !self.ended.is_cancelled() {
@@ -152,7 +156,8 @@ impl Backlog {
     }
 }
 
-/// Delivers the backlog of `registered` whenever its mailbox has room, until the registration ends.
+/// Runs the keeper task: delivers the backlog of `registered` whenever the mailbox has capacity,
+/// until the registration ends.
 pub(crate) async fn keep(observers: Arc<Observers>, registered: Arc<Registered>) {
     let Some(backlog) = registered.backlog() else { return };
     loop {
@@ -172,7 +177,7 @@ pub(crate) async fn keep(observers: Arc<Observers>, registered: Arc<Registered>)
     }
 }
 
-/// Waits until it is worth offering again. The future is the user's code and may panic.
+/// Waits until a message should be offered again. The `room` future is user code, and may panic.
 async fn wait_for(room: Option<Room>) {
     let is_unknown = match room {
         Some(room) => panics(pin!(room)).await,
@@ -183,7 +188,8 @@ async fn wait_for(room: Option<Room>) {
     }
 }
 
-/// Offers one batch from the front, until the mailbox is full.
+/// Offers one batch of messages from the front of the backlog, stopping early if the mailbox is
+/// full.
 fn offer_batch(observers: &Observers, registered: &Registered, backlog: &Backlog) -> Round {
     let (mut batch, mut delivered, mut room) = (VecDeque::new(), 0, None);
     backlog.take(&mut batch);
@@ -215,8 +221,8 @@ fn offer_batch(observers: &Observers, registered: &Registered, backlog: &Backlog
     }
 }
 
-/// Turns the messages that an ended registration left into dead letters, and lets their senders
-/// know.
+/// Turns the remaining messages of an ended registration into dead letters, and notifies their
+/// senders.
 pub(crate) fn abandon(
     observers: &Observers,
     registered: &Registered,
@@ -230,7 +236,7 @@ pub(crate) fn abandon(
     }
 }
 
-/// Makes a dead letter of a message, and lets its sender know.
+/// Turns a message into a dead letter, and notifies the sender.
 fn report(observers: &Observers, peer: &Peer, mut tell: RejectedTell) {
     if !tell.report(observers, &peer.address) {
         peer.note_refusal(tell.reason(), &tell.target, &tell.wire_name);
@@ -238,7 +244,7 @@ fn report(observers: &Observers, peer: &Peer, mut tell: RejectedTell) {
     }
 }
 
-/// Returns the credit of a message to its sender, which may then send another.
+/// Returns the credit of a message to the sender, so that the sender may send another message.
 fn return_credit(observers: &Observers, peer: &Peer, ticket: &Ticket) {
     observers.counters.held.fetch_sub(ticket.cost(), Ordering::Relaxed);
     let mut receiving = peer.receiving();
@@ -250,7 +256,7 @@ fn return_credit(observers: &Observers, peer: &Peer, ticket: &Ticket) {
     }
 }
 
-/// The number of messages that are offered before other tasks may run.
+/// The maximum number of messages offered before other tasks get a chance to run.
 const ROUND: usize = 64;
-/// The time between two offers to a mailbox that cannot tell when it has room.
+/// The retry interval for a mailbox that cannot signal free capacity.
 const RETRY_AFTER: Duration = Duration::from_millis(2);

@@ -1,5 +1,7 @@
-//! The built-in bounded mailbox: a queue under a lock, which the receiver swaps for its own empty
-//! one.
+//! Bounded mailbox: the built-in double-buffered message queue.
+//!
+//! Senders append to a shared queue under a lock. The receiver takes all queued messages at once by
+//! swapping the shared queue with its own empty queue.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,16 +15,17 @@ use crate::node::mailbox::queue::MessageQueue;
 use crate::node::mailbox::rejected::TellSource;
 use crate::node::mailbox::{Delivery, Envelope, Mailbox, Refused, Room};
 
-/// Makes a bounded mailbox for `capacity` messages and returns its sender and its receiver.
+/// Creates a bounded mailbox for `capacity` messages, and returns the sender and the receiver.
 ///
-/// The receiver takes everything that is queued in one go, and meanwhile the queue fills again: up
-/// to twice `capacity` messages may be held.
+/// The receiver takes all queued messages at once, and the queue can fill again while they are
+/// being handled. The mailbox may therefore contain up to twice `capacity` messages.
 #[must_use]
 pub fn bounded<M>(capacity: usize) -> (MailboxSender<M>, Inbox<M>) {
     bounded_by(capacity, usize::MAX)
 }
 
-/// Makes a mailbox that is bounded in encoded bytes too.
+/// Creates a mailbox that is bounded both by the number of messages and by their encoded size in
+/// bytes.
 pub(crate) fn bounded_by<M>(capacity: usize, max_bytes: usize) -> (MailboxSender<M>, Inbox<M>) {
     let messages = MessageQueue::new();
     let receiver = Receiver::Busy(None);
@@ -33,21 +36,21 @@ pub(crate) fn bounded_by<M>(capacity: usize, max_bytes: usize) -> (MailboxSender
     (MailboxSender(Arc::clone(&shared)), Inbox { shared, local: MessageQueue::new() })
 }
 
-/// The sender of a bounded mailbox.
+/// The sending half of a bounded mailbox.
 pub struct MailboxSender<M>(Arc<MailboxShared<M>>);
 
-/// The receiver of a bounded mailbox; dropping it closes the mailbox.
+/// The receiving half of a bounded mailbox. Dropping the receiver closes the mailbox.
 pub struct Inbox<M> {
     shared: Arc<MailboxShared<M>>,
-    /// The messages of the last swap that are not received yet.
+    /// The messages from the last swap that have not been received yet.
     local: MessageQueue<M>,
 }
 
 struct MailboxShared<M> {
     queue: Mutex<MailboxQueue<M>>,
-    /// The signal to the receiver that the queue is no longer empty, or the last sender is gone.
+    /// Notifies the receiver when the queue becomes non-empty or the last sender is dropped.
     ready: Notify,
-    /// The signal to tasks that wait for room.
+    /// Notifies the tasks that are waiting for capacity.
     room: Notify,
     capacity: usize,
     max_bytes: usize,
@@ -58,22 +61,26 @@ struct MailboxQueue<M> {
     is_closed: bool,
     senders: usize,
     receiver: Receiver,
-    /// How often the receiver has taken messages.
+    /// The number of times that the receiver has swapped the queue.
     turns: u64,
 }
 
-/// What the receiver of a mailbox did when it last looked at the queue.
+/// The state of the receiver as of its last check of the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Receiver {
-    /// It took messages, which it may still handle in this task.
+    /// The receiver took messages, and may still be handling them in the given task.
     Busy(Option<task::Id>),
-    /// It had handled all it had, and found no more.
+    /// The receiver had handled all of its messages, and found the queue empty.
     Waiting,
 }
 
 impl<M> Inbox<M> {
-    /// Waits for the next message; `None` when the mailbox is empty and every sender is gone.
-    /// Cancel safe.
+    /// Receives the next message. Returns `None` once the mailbox is empty and all senders have
+    /// been dropped.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<Delivery<M>> {
         loop {
             let mut message = None;
@@ -86,14 +93,16 @@ impl<M> Inbox<M> {
         }
     }
 
-    /// Takes the next message that the last refill brought, as [`MessageQueue::pop`] does.
+    /// Removes the next message from the last refill, in the same way as [`MessageQueue::pop`].
     #[inline]
     pub(crate) fn pop(&mut self, message: &mut Option<M>) -> Option<Envelope> {
         self.local.pop(message)
     }
 
-    /// Waits for messages and swaps them out; false when the mailbox is empty and every sender is
-    /// gone. Cancel safe. Call it when nothing is left to `pop`.
+    /// Waits for messages and moves them to the local queue. Returns `false` once the mailbox is
+    /// empty and all senders have been dropped. Cancel safe.
+    ///
+    /// Call this method only when `pop` has no messages left.
     pub(crate) async fn refill(&mut self) -> bool {
         loop {
             let ready = self.shared.ready.notified();
@@ -108,17 +117,18 @@ impl<M> Inbox<M> {
         }
     }
 
-    /// Returns the route of the message that was popped last, if it was still encoded.
+    /// Returns the route of the last popped message, if the message was still encoded.
     pub(crate) fn source_of_last(&self) -> Option<&Arc<TellSource>> {
         self.local.source_of_last()
     }
 
-    /// Returns the same as [`source_of_last`](Self::source_of_last), and forgets it.
+    /// Returns the same route as [`source_of_last`](Self::source_of_last), and clears the stored
+    /// value.
     pub(crate) fn take_source_of_last(&mut self) -> Option<Arc<TellSource>> {
         self.local.take_source_of_last()
     }
 
-    /// Closes the mailbox and returns the messages that are left in it.
+    /// Closes the mailbox and returns the remaining messages.
     pub(crate) fn close(&mut self) -> MessageQueue<M> {
         let mut queue = self.shared.queue.lock();
         queue.is_closed = true;
@@ -133,7 +143,8 @@ impl<M> Inbox<M> {
 
 impl<M> Drop for Inbox<M> {
     fn drop(&mut self) {
-        // The messages are dropped outside the lock: their drop may run code that comes back here.
+        // Drop the messages outside the lock, because their destructors may call back into the
+        // mailbox.
         drop(self.close());
     }
 }
@@ -190,7 +201,8 @@ impl<M: Send + 'static> Mailbox<M> for MailboxSender<M> {
 }
 
 impl<M> MailboxSender<M> {
-    /// Takes from the front of `messages` as many as there is room for; encoded ones stay encoded.
+    /// Moves as many messages as fit from the front of `messages` into the mailbox. Encoded
+    /// messages stay encoded.
     pub(crate) fn try_deliver_all(&self, messages: &mut MessageQueue<M>) -> Result<(), Reason> {
         let mut queue = self.0.queue.lock();
         if queue.is_closed {
@@ -211,7 +223,8 @@ impl<M> MailboxSender<M> {
         if messages.is_empty() { Ok(()) } else { Err(Reason::MailboxFull) }
     }
 
-    /// Returns whether every message is handled, apart from one that the task `asking` handles.
+    /// Returns whether all messages have been handled, ignoring a message that the task `asking` is
+    /// currently handling.
     pub(crate) fn is_idle(&self, asking: Option<task::Id>) -> bool {
         let queue = self.0.queue.lock();
         let is_waiting = match queue.receiver {
@@ -221,13 +234,15 @@ impl<M> MailboxSender<M> {
         queue.messages.is_empty() && is_waiting
     }
 
-    /// Returns how often the receiver has looked for messages.
+    /// Returns the number of times that the receiver has checked the queue for messages.
     pub(crate) fn turns(&self) -> u64 {
         self.0.queue.lock().turns
     }
 
-    /// Returns how often the receiver has taken messages, if some wait for it: as long as that
-    /// stays the same, it is busy with what it took.
+    /// Returns the same count as `turns`, but only if messages are waiting.
+    ///
+    /// As long as the count does not change, the receiver is still busy with the messages that it
+    /// took earlier.
     #[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "operators alone ask"))]
     pub(crate) fn turns_if_awaited(&self) -> Option<u64> {
         let queue = self.0.queue.lock();
@@ -259,7 +274,8 @@ impl<M> Drop for MailboxSender<M> {
 }
 
 impl<M> MailboxShared<M> {
-    /// Swaps the queue for `local`, which is empty; returns whether nothing more can come.
+    /// Swaps the shared queue with `local`, which must be empty. Returns `true` if no more messages
+    /// can arrive.
     fn swap_out(&self, local: &mut MessageQueue<M>) -> bool {
         let mut queue = self.queue.lock();
         std::mem::swap(&mut queue.messages, local);

@@ -1,4 +1,4 @@
-//! The decoding of messages, which catches panics in users' codecs and conversions.
+//! Message decoding, with panic isolation for user-defined codecs and conversions.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -8,12 +8,12 @@ use crate::node::mailbox::rejected::Rejected;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::mailbox::{Delivery, Envelope};
 
-/// Makes what an actor handles of a message `M` that it accepts.
+/// A conversion from an accepted message type `M` to the type `T` that the actor handles.
 pub(crate) trait Convert<M, T>: Fn(M) -> T + Clone + Send + Sync + 'static {}
 
 impl<M, T, F: Fn(M) -> T + Clone + Send + Sync + 'static> Convert<M, T> for F {}
 
-/// Decodes a message and hands it with its envelope to `take`.
+/// Decodes a message, and passes the message and its envelope to `take`.
 #[inline]
 pub(super) fn open<M, T>(
     codec: &'static CodecEntry,
@@ -30,10 +30,10 @@ pub(super) fn open<M, T>(
     opened.map_err(|why| Rejected::new(*why, envelope))
 }
 
-/// Decodes a message, converts it and hands it to `take`.
+/// Decodes a message, converts it, and passes the result to `take`.
 ///
-/// It does all three itself because a function that returned the message in between would move it
-/// in memory once more, which costs more than the step itself.
+/// The three steps share a function because returning the message between steps would move the
+/// message in memory once more, which costs more than the step itself.
 #[inline]
 pub(super) fn decode<M, T, R>(
     codec: &'static CodecEntry,
@@ -45,7 +45,7 @@ pub(super) fn decode<M, T, R>(
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let message = from_bytes(payload)?;
         is_decoded = true;
-        // The conversion is the user's code.
+        // The conversion is user code, and may also panic.
         Ok::<_, Box<CodecFault>>(take(convert(message)))
     }));
     match outcome {

@@ -1,10 +1,12 @@
-//! Deferred decoding: large messages are decoded on other threads than the one that reads the link.
+//! Deferred decoding: large messages are decoded outside the thread that reads the link.
 //!
-//! Decoding 16 MiB takes milliseconds, in which nothing else of the peer would be read. So a
-//! message that came in chunks goes into the backlog of its registration undecoded, which keeps the
-//! order, and a thread of the runtime's blocking pool decodes it. The backlog treats it like a
-//! message whose mailbox has no room yet: later messages wait behind it, it uses its sender's
-//! credit until the mailbox has taken it, and it is rejected when the registration ends.
+//! Decoding 16 MiB takes milliseconds, during which no other frame from the peer would be read. A
+//! chunked message is therefore put into the backlog of its registration undecoded, which preserves
+//! the order, and a thread of the runtime's blocking pool decodes the message.
+//!
+//! The backlog treats the message like a message for a full mailbox. Later messages wait behind it,
+//! the sender's credit stays in use until the mailbox accepts the message, and the message is
+//! rejected if the registration ends.
 //!
 //! ```text
 //! reading task                    blocking pool         keeper of the backlog
@@ -27,18 +29,21 @@ use crate::node::mailbox::route::{Leftover, TypedParked};
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::mailbox::{Delivery, Envelope, Mailbox, Room};
 
-/// An encoded message, kept in the frame that brought it, whose last bytes it is.
+/// An encoded message, stored in the frame in which it arrived. The message occupies the end of the
+/// frame.
 #[derive(Debug)]
 pub(crate) struct EncodedFrame {
     frame: Vec<u8>,
     begin: usize,
 }
 
-/// The work of decoding one message, to be run on a thread that may block.
+/// A job that decodes one message. The job must run on a thread that may block.
 pub(crate) type Decoding = Box<dyn FnOnce() + Send>;
 
-/// The queue of a node's decoding threads, first come, first served. Their number is bounded, since
-/// with a thread for each message a peer could start as many as it likes.
+/// The FIFO job queue of a node's decoding threads.
+///
+/// The number of threads is bounded. With one thread per message, a peer could start any number of
+/// threads.
 pub(crate) struct Decoders {
     queue: Mutex<DecodeQueue>,
     max_threads: usize,
@@ -65,7 +70,7 @@ struct DecodeOutcome<T> {
 }
 
 impl EncodedFrame {
-    /// Keeps a frame whose last `bytes` are the message.
+    /// Wraps a frame whose last `bytes` bytes are the message.
     pub(crate) fn new(frame: Vec<u8>, bytes: usize) -> Self {
         Self { begin: frame.len().saturating_sub(bytes), frame }
     }
@@ -77,14 +82,14 @@ impl EncodedFrame {
 }
 
 impl Decoders {
-    /// Allows as many threads as there are cores, and at least two: one message may keep a thread
-    /// busy for long.
+    /// Creates a queue with at most one thread per core. At least two threads are allowed, because
+    /// a single message can occupy a thread for a long time.
     pub(crate) fn new() -> Self {
         let cores = std::thread::available_parallelism().map_or(2, usize::from);
         Self { queue: Mutex::default(), max_threads: cores.max(2) }
     }
 
-    /// Adds work; returns whether the caller has to start another thread, which calls
+    /// Queues a job. Returns `true` if the caller must start another thread that calls
     /// [`work`](Self::work).
     pub(crate) fn add(&self, decoding: Decoding) -> bool {
         let mut queue = self.queue.lock();
@@ -94,7 +99,7 @@ impl Decoders {
         is_wanted
     }
 
-    /// Decodes until the queue is empty.
+    /// Runs decoding jobs until the queue is empty.
     pub(crate) fn work(&self) {
         while let Some(decoding) = self.next() {
             decoding();
@@ -109,7 +114,7 @@ impl Decoders {
     }
 }
 
-/// Splits a message into a placeholder for the backlog and the work of decoding it.
+/// Splits a message into a placeholder for the backlog and a decoding job.
 pub(crate) fn defer<T: Send + 'static>(
     codec: &'static CodecEntry,
     mailbox: Weak<dyn Mailbox<T>>,
