@@ -1,22 +1,33 @@
-//! CBOR as a wire format for tellwire messages.
+//! CBOR codec for tellwire messages.
 //!
-//! The binary format of RFC 8949: self-describing, read by most languages, and the one to choose
-//! where a standards body has to stand behind the bytes. Fields travel with their names, so a type
-//! may gain optional fields under the same manifest.
+//! CBOR (RFC 8949) is a self-describing binary format with libraries in most languages. Choose CBOR
+//! when the wire format must be a formal standard. Fields are encoded with their names, so a type
+//! can gain optional fields without changing its manifest.
 //!
-//! What other languages see: structs as maps by field name; enums as the variant's name, or a map
-//! from it to its content; `()` as an empty list; `Vec<u8>` as a list of numbers, unless the type
-//! asks serde for bytes; integers beyond 64 bits as bignums. What they may send: numbers of any
-//! width that fits; lists, maps and text of definite or indefinite length; `undefined` for `null`;
-//! of tags, bignums only. `Some(None)` is written as `null` and comes back as `None`.
+//! # Interoperability
 //!
-//! A float may come as an integer, and is the nearest one if none is equal. An integer may come as
-//! a float if that is whole and below 2⁵³, as JavaScript sends its large ones.
+//! The encoder represents Rust values as follows:
+//!
+//! - A struct is a map keyed by field name.
+//! - An enum is the name of the variant, or a map from the name to the variant's content.
+//! - `()` is an empty list.
+//! - `Vec<u8>` is a list of numbers, unless the type asks serde to serialize bytes.
+//! - An integer beyond 64 bits is a bignum.
+//! - `Some(None)` is encoded as `null`, and therefore decodes as `None`.
+//!
+//! The decoder accepts numbers of any width if the value fits the type; lists, maps and text of
+//! definite or indefinite length; and `undefined` in place of `null`. The only supported tags are
+//! bignums.
+//!
+//! An integer is accepted for a float, and is rounded to the nearest float if necessary. A float is
+//! accepted for an integer if the value is a whole number below 2⁵³, because JavaScript sends large
+//! integers as floats.
 //!
 //! # Size and speed
 //!
-//! An order with 2 lines, then with 315, beside the default format, by `cargo bench --bench
-//! codecs`. `docs/reference/performance.md` in the tellwire repository compares all codecs.
+//! The table compares CBOR with the default format for a small order (2 line items) and a large
+//! order (315 line items), as measured by `cargo bench --bench codecs`.
+//! `docs/reference/performance.md` in the tellwire repository compares all codecs.
 //!
 //! | format | small | encode | decode | large | encode | decode |
 //! |---|---:|---:|---:|---:|---:|---:|
@@ -54,7 +65,7 @@ use tellwire::codec::{Codec, CodecFault, Part, guard};
 
 use crate::reader::Reader;
 
-/// The CBOR format, with named fields.
+/// The CBOR codec. Struct fields are encoded with their names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cbor;
 

@@ -1,7 +1,9 @@
-//! Reads CBOR in every spelling that other encoders choose for a value.
+//! Lenient CBOR deserializer, which accepts the different representations that other encoders
+//! choose for the same value.
 //!
-//! `minicbor_serde` reads single values. This decides which of their spellings fit a type, and
-//! walks through lists, maps and enums, so that the same holds for what is inside them.
+//! `minicbor_serde` decodes scalar values. This module decides which representations are valid for
+//! a type. The module also traverses lists, maps and enums itself, so that the same rules apply to
+//! nested values.
 
 use minicbor_serde::error::DecodeError;
 use serde::de::{
@@ -11,7 +13,7 @@ use serde::de::{
 
 type Result<T> = std::result::Result<T, DecodeError>;
 
-/// The rest of an input.
+/// A deserializer over the remaining input.
 pub(crate) struct Reader<'de>(minicbor_serde::Deserializer<'de>);
 
 impl<'de> Reader<'de> {
@@ -19,18 +21,18 @@ impl<'de> Reader<'de> {
         Self(minicbor_serde::Deserializer::new(bytes))
     }
 
-    /// Returns the number of bytes that were read.
+    /// Returns the number of bytes consumed so far.
     pub(crate) fn position(&self) -> usize {
         self.0.decoder().position()
     }
 
-    /// Returns the first byte of the next value, which tells its kind.
+    /// Peeks at the initial byte of the next value, which identifies the value's type.
     #[inline]
     fn next(&self) -> Option<u8> {
         self.0.decoder().input().get(self.position()).copied()
     }
 
-    /// Reads any number; an integer or a bignum becomes the nearest float.
+    /// Reads any number as a float. An integer or a bignum is rounded to the nearest float.
     #[inline]
     fn number(&mut self) -> Result<f64> {
         Ok(match self.next() {
@@ -41,8 +43,10 @@ impl<'de> Reader<'de> {
         })
     }
 
-    /// Reads a float where an integer is wanted: JavaScript has only floats, and some of its
-    /// encoders write whole numbers as integers up to 32 bits only.
+    /// Reads a float where the type expects an integer.
+    ///
+    /// JavaScript has only floats, and some JavaScript encoders write a whole number as an integer
+    /// only if the number fits in 32 bits.
     #[cold]
     fn whole_number<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value> {
         let number = self.0.decoder_mut().f64()?;
@@ -54,7 +58,8 @@ impl<'de> Reader<'de> {
     }
 }
 
-/// Leaves methods to `minicbor_serde`, except for values that begin with certain bytes.
+/// Delegates the methods to `minicbor_serde`, except that a value whose initial byte matches
+/// `$bytes` is handled by `$other`.
 macro_rules! read_single_values {
     ($($method:ident)*, except $bytes:pat => $other:ident) => {$(
         #[inline]
@@ -76,7 +81,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         except FLOAT_16..=FLOAT_64 => whole_number
     }
 
-    // `deserialize_any` puts the pieces of an open text together.
+    // `deserialize_any` concatenates the chunks of an indefinite-length string.
     read_single_values! {
         deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf
         deserialize_identifier deserialize_bool deserialize_char deserialize_unit
@@ -96,7 +101,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     #[inline]
     fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         let number = self.number()?;
-        // serde would make it infinite.
+        // serde would convert an out-of-range value to infinity.
         if number.is_finite() && number.abs() > f32::MAX.into() {
             return Err(Error::invalid_value(Unexpected::Float(number), &visitor));
         }
@@ -193,15 +198,16 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 }
 
-/// The items of a list or map.
+/// Sequential access to the items of a list or map.
 struct Items<'a, 'de> {
     reader: &'a mut Reader<'de>,
-    /// The number of items to come; none is known for an open list or map, which a break ends.
+    /// The number of remaining items, or `None` for an indefinite-length list or map, which ends
+    /// with a break marker.
     left: Option<u64>,
 }
 
 impl Items<'_, '_> {
-    /// Counts the item that is read next, if there is one.
+    /// Returns whether the collection has ended. If not, counts the next item as consumed.
     #[inline]
     fn is_over(&mut self) -> bool {
         if self.left.is_none() && self.reader.next() == Some(BREAK) {
@@ -214,7 +220,7 @@ impl Items<'_, '_> {
         is_over
     }
 
-    /// Checks that the type has taken every item.
+    /// Checks that the visitor has consumed every item.
     #[inline]
     fn end(&mut self) -> Result<()> {
         if self.is_over() { Ok(()) } else { Err(Error::custom("more items than the type has")) }
@@ -254,7 +260,7 @@ impl<'de> MapAccess<'de> for Items<'_, 'de> {
     }
 }
 
-/// A variant: its name alone, or a map from it to its content.
+/// An enum variant, encoded either as the name alone or as a map from the name to the content.
 struct Variant<'a, 'de> {
     items: Items<'a, 'de>,
     has_content: bool,
@@ -311,10 +317,12 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
     }
 }
 
-/// Up to here every whole number has a float of its own, in both directions.
+/// The largest safe integer, 2⁵³ - 1. Every integer up to this magnitude, positive or negative, has
+/// its own `f64` representation.
 const MOST_EXACT: f64 = 9_007_199_254_740_991.0;
 
-// First bytes of values (RFC 8949, appendix B). An open value has no length; a break ends it.
+// Initial bytes of CBOR values (RFC 8949, appendix B). `OPEN_*` marks an indefinite-length value,
+// which ends with `BREAK`.
 const INTEGER: u8 = 0x00;
 const NEGATIVE_64: u8 = 0x3b;
 const OPEN_BYTES: u8 = 0x5f;

@@ -1,4 +1,4 @@
-//! Shows that messages travel as CBOR unchanged, and that hostile bytes are refused.
+//! CBOR codec tests: round trips, interoperability, and rejection of malicious input.
 
 use std::collections::BTreeMap;
 
@@ -91,7 +91,7 @@ fn floats_are_read_from_every_kind_of_number() {
 
 #[test]
 fn integers_are_read_from_whole_floats_only() {
-    // What JavaScript writes for 1 700 000 000 000.
+    // JavaScript's encoding of 1,700,000,000,000.
     let time = b"\xfb\x42\x78\xbc\xfe\x56\x80\0\0";
     assert_eq!(<Cbor as Codec<u64>>::decode(time), Ok(1_700_000_000_000));
     assert_eq!(<Cbor as Codec<i8>>::decode(b"\xf9\xc0\0"), Ok(-2));

@@ -1,4 +1,5 @@
-//! The expansion of the derive: one type's attribute becomes one line of `remote_messages!`.
+//! Macro expansion: translates a type's `#[remote(…)]` attribute into a single line of
+//! `remote_messages!`.
 
 use proc_macro2::{Literal, TokenStream};
 use quote::{ToTokens, quote};
@@ -11,7 +12,7 @@ use syn::{DeriveInput, Error, Ident, LitInt, LitStr, Result, Token, Type, parent
 use crate::manifest::flaw;
 use crate::shape;
 
-/// Expands the derive, or returns what is wrong and where.
+/// Expands the derive, or returns an error with the span of the invalid input.
 pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
     if let Some(parameter) = input.generics.params.first() {
         return Err(Error::new(parameter.span(), GENERIC));
@@ -25,7 +26,8 @@ pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
     };
     let (into, message) = (into.into_iter(), &input.ident);
     let older = older.iter().map(|(manifest, old)| quote!(until understood #manifest => #old));
-    // The constant gives the table, which a single type has no use for, a scope of its own.
+    // `remote_messages!` always defines a table, which a single type does not need. The anonymous
+    // constant keeps the table out of the caller's scope.
     Ok(quote! {
         const _: () = {
             ::tellwire::remote_messages! {
@@ -36,7 +38,7 @@ pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
     })
 }
 
-/// What `#[remote(…)]` says.
+/// The parsed keys of `#[remote(…)]`.
 #[derive(Default)]
 struct Keys {
     manifest: Option<LitStr>,
@@ -46,7 +48,7 @@ struct Keys {
     older: Vec<(LitStr, Type)>,
 }
 
-/// Which schema hash is compared.
+/// The value of the `schema` key: the hash that nodes compare, if any.
 enum Schema {
     None,
     Given(TokenStream),

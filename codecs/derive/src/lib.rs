@@ -1,7 +1,7 @@
-//! The derive macro `RemoteMessage` for tellwire messages.
+//! The `RemoteMessage` derive macro for tellwire messages.
 //!
-//! Use it through tellwire's feature `derive`, as `tellwire::RemoteMessage`. It registers one type
-//! where it is defined, exactly as a line of `tellwire::remote_messages!` does:
+//! Enable tellwire's `derive` feature and use the macro as `tellwire::RemoteMessage`. The macro
+//! registers a type at its definition, exactly like a line of `tellwire::remote_messages!`:
 //!
 //! ```ignore
 //! #[derive(serde::Serialize, serde::Deserialize, tellwire::RemoteMessage)]
@@ -11,21 +11,22 @@
 //! }
 //! ```
 //!
-//! Both keys are required. The type is registered at link time. For a table to register explicitly,
-//! or the concrete types of a generic one, use `remote_messages!`.
+//! Both keys in the example are required. The type is registered at link time. Use
+//! `remote_messages!` instead if you need a table for explicit registration, or to register
+//! concrete instances of a generic type.
 //!
-//! | key | means |
+//! | Key | Meaning |
 //! |---|---|
-//! | `manifest = "shop.v1.AddItem"` | names the type on the wire; required |
-//! | `codec = Json` or `codecs(Json, Bincode)` | names the formats: the first sends, all are accepted; required |
-//! | `into = AddItem` | makes this an old version: it is decoded, and converted with `From` |
-//! | `until_understood("shop.v1.AddItem" => AddItemV1)` | sends the older version to peers that are not known to accept this one |
-//! | `schema = 0x1f3a` or `schema = none` | takes the place of the hash of the type's shape |
+//! | `manifest = "shop.v1.AddItem"` | The name of the type on the wire. Required. |
+//! | `codec = Json` or `codecs(Json, Bincode)` | The formats. All are accepted, and the first is preferred for sending. Required. |
+//! | `into = AddItem` | Marks the type as an old version, which is decoded and then converted with `From`. |
+//! | `until_understood("shop.v1.AddItem" => AddItemV1)` | Sends the given older version to peers that are not known to accept this version. |
+//! | `schema = 0x1f3a` or `schema = none` | Overrides or disables the computed schema hash. |
 //!
-//! The hash covers the names of fields and variants, their order, their types as written, and the
-//! attributes of serde and prost; not what the types of the fields consist of. Two nodes with
-//! different hashes refuse the manifest to each other. For a format in which a type may gain
-//! fields, such as JSON, say `schema = none`.
+//! The schema hash covers the names and order of fields and variants, the field types as written in
+//! the source, and the serde and prost attributes. The hash does not cover the definitions of the
+//! field types. Two nodes with different hashes for a manifest reject each other's messages of that
+//! type. If the format allows a type to gain fields, as JSON does, set `schema = none`.
 #![forbid(unsafe_code)]
 
 use proc_macro::TokenStream;
@@ -35,11 +36,11 @@ mod expand;
 mod manifest;
 mod shape;
 
-/// Implements `RemoteMessage` for a message type, and registers it.
+/// Implements `RemoteMessage` for a message type, and registers the type.
 ///
-/// `#[remote(manifest = "shop.v1.AddItem", codec = Json)]` is required. The manifest is 1 to 200
-/// bytes of `[A-Za-z0-9._-]` with a version segment; the codec is a type. The crate's page lists
-/// all keys.
+/// The attribute `#[remote(manifest = "shop.v1.AddItem", codec =
+/// Json)]` is required. The manifest is 1 to 200 bytes of `[A-Za-z0-9._-]` and must contain a
+/// version segment. The codec is a type. The crate documentation lists all keys.
 #[proc_macro_derive(RemoteMessage, attributes(remote))]
 pub fn derive_remote_message(input: TokenStream) -> TokenStream {
     let input = parse_macro_input!(input as DeriveInput);

@@ -1,9 +1,10 @@
-//! An early check of the manifest, so that the error points at the literal.
+//! Manifest validation during macro expansion, so that a compile error points at the string
+//! literal.
 //!
-//! The grammar is tellwire's, which checks it again in the expansion; what this module lets through
-//! by mistake still does not compile.
+//! tellwire defines the grammar and checks the manifest again in the generated code. An invalid
+//! manifest that passes this check therefore still fails to compile.
 
-/// Returns what is wrong with a manifest, in the words that tellwire uses.
+/// Returns an error message if the manifest is invalid. The messages match tellwire's own.
 pub(crate) fn flaw(manifest: &str) -> Option<&'static str> {
     if manifest.is_empty() {
         return Some("a manifest must not be empty; write one like `shop.v1.AddItem`");
@@ -29,7 +30,7 @@ fn is_version(segment: &str) -> bool {
     !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Longest manifest in bytes.
+/// The maximum length of a manifest in bytes.
 const MAX_MANIFEST: usize = 200;
 
 #[cfg(test)]

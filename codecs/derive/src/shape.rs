@@ -1,9 +1,10 @@
-//! The hash of a type's shape: what its fields and variants are called, their order, and their
-//! types as written.
+//! Schema hash of a type. The hash covers the names and order of fields and variants, and the field
+//! types as written in the source.
 //!
-//! The name of the type, its visibility and its docs are no part of it; the attributes of serde and
-//! prost are, since they change what is written. The text that is hashed is made token by token:
-//! how a compiler would space them plays no role, so the hash is the same on every toolchain.
+//! The type's name, visibility and documentation are excluded. The serde and prost attributes are
+//! included, because they affect the encoding. The hash input is built token by token,
+//! independently of how a compiler would space the tokens, so the hash is the same on every
+//! toolchain.
 
 use std::fmt::Write as _;
 
@@ -11,7 +12,7 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use quote::ToTokens;
 use syn::{Attribute, Data, DeriveInput, Fields};
 
-/// Hashes the shape of a type with 64-bit FNV-1a.
+/// Computes the schema hash of a type with 64-bit FNV-1a.
 pub(crate) fn hash(input: &DeriveInput) -> u64 {
     spell(input)
         .bytes()
@@ -84,7 +85,7 @@ fn tokens(stream: TokenStream, text: &mut String) {
                 tokens(group.stream(), text);
                 text.push_str(close);
             }
-            // Writing to a string does not fail.
+            // Writing to a `String` cannot fail.
             other => drop(write!(text, "{other} ")),
         }
     }

@@ -1,14 +1,17 @@
-//! JSON as a wire format for tellwire messages.
+//! JSON codec for tellwire messages.
 //!
-//! Readable in a capture and by every other language; twice as large as the default format and
-//! about three times as slow. Decoding ignores unknown fields, so a type may gain optional fields
-//! under the same manifest. JSON has no NaN and no infinities: such numbers are written as `null`,
-//! which no number reads back. Every other number comes back exactly.
+//! JSON is readable in a packet capture and supported by every language, but is twice as large as
+//! the default format and about three times as slow. The decoder ignores unknown fields, so a type
+//! can gain optional fields without changing its manifest.
+//!
+//! JSON cannot represent NaN or infinity. Such values are encoded as `null`, which fails to decode
+//! as a number. All other numbers round-trip exactly.
 //!
 //! # Size and speed
 //!
-//! An order with 2 lines, then with 315, beside the default format, by `cargo bench --bench
-//! codecs`. `docs/reference/performance.md` in the tellwire repository compares all codecs.
+//! The table compares JSON with the default format for a small order (2 line items) and a large
+//! order (315 line items), as measured by `cargo bench --bench codecs`.
+//! `docs/reference/performance.md` in the tellwire repository compares all codecs.
 //!
 //! | format | small | encode | decode | large | encode | decode |
 //! |---|---:|---:|---:|---:|---:|---:|
@@ -43,7 +46,7 @@ use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny};
 use tellwire::codec::guard::{Budget, Guard};
 use tellwire::codec::{Codec, CodecFault, Part};
 
-/// The JSON format, without white space.
+/// The JSON codec. The output is compact, without whitespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Json;
 
@@ -66,7 +69,7 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for Json {
                 return Err(fault.at_byte(read));
             }
         };
-        // White space belongs to the grammar of JSON; anything else after the value does not.
+        // JSON allows trailing whitespace, but no other bytes after the value.
         deserializer
             .end()
             .map_err(|error| CodecFault::Trailing { extra: bytes_from(bytes, &error) })?;
@@ -74,8 +77,8 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for Json {
     }
 }
 
-/// Returns what is wrong with the JSON as such; the rest is about a type, and may quote the
-/// message.
+/// Returns the parser's message for a syntax error or truncated input. Other errors concern the
+/// type and may quote the payload, so their messages are not used.
 fn own_words(error: &serde_json::Error) -> Option<String> {
     (error.is_syntax() || error.is_eof()).then(|| error.to_string())
 }
@@ -86,7 +89,7 @@ fn budget(input_len: usize) -> Budget {
     budget
 }
 
-/// Counts the bytes from the position of an error to the end.
+/// Returns the number of bytes from the error's position to the end of the input.
 fn bytes_from(bytes: &[u8], error: &serde_json::Error) -> usize {
     let lines_before = error.line().saturating_sub(1);
     let line: usize =
@@ -94,5 +97,6 @@ fn bytes_from(bytes: &[u8], error: &serde_json::Error) -> usize {
     bytes.len().saturating_sub(line + error.column().saturating_sub(1))
 }
 
-/// Levels of nested values; below the parser's own 128, so that the fault names the limit.
+/// The maximum nesting depth. The value is below the parser's own limit of 128, so that the guard
+/// fails first and the error reports the limit.
 const MAX_DEPTH: usize = 120;

@@ -1,4 +1,4 @@
-//! Shows that messages travel as JSON unchanged, and that hostile text is refused.
+//! JSON codec tests: round trips, and rejection of malicious input.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +76,7 @@ struct Tree(Vec<Tree>);
 #[test]
 fn nesting_within_the_budget_is_accepted() {
     let arrays = |depth| [vec![b'['; depth], vec![b']'; depth]].concat();
-    // A newtype and its sequence are two levels.
+    // Each `Tree` takes two levels: the newtype and the sequence.
     assert!(<Json as Codec<Tree>>::decode(&arrays(60)).is_ok());
     assert_eq!(refusal::<Tree>(&arrays(61)), CodecFault::TooDeep { limit: 120 });
 }

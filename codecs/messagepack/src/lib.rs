@@ -1,18 +1,25 @@
-//! MessagePack as a wire format for tellwire messages.
+//! MessagePack codec for tellwire messages.
 //!
-//! Compact, self-describing and read by nearly every language. Fields travel with their names, so
-//! other languages see a map, and a type may gain optional fields under the same manifest. Choose
-//! it to talk to programs that are not written in Rust and for which JSON is too large or too slow.
+//! MessagePack is a compact, self-describing format with libraries in nearly every language. Choose
+//! MessagePack to communicate with programs in other languages when JSON is too large or too slow.
+//! Fields are encoded with their names, so a type can gain optional fields without changing its
+//! manifest.
 //!
-//! What other languages see: structs as maps by field name; enums as the variant's name, or a map
-//! from it to its content; `Vec<u8>` as a list of numbers, unless the type asks serde for bytes;
-//! 128-bit integers as 16 big-endian bytes. `Some(None)` and `Some(())` are written as `nil` and
-//! come back as `None`. Extension types are not used.
+//! # Interoperability
+//!
+//! The encoder represents Rust values as follows, and uses no extension types:
+//!
+//! - A struct is a map keyed by field name.
+//! - An enum is the name of the variant, or a map from the name to the variant's content.
+//! - `Vec<u8>` is a list of numbers, unless the type asks serde to serialize bytes.
+//! - A 128-bit integer is 16 bytes in big-endian order.
+//! - `Some(None)` and `Some(())` are encoded as `nil`, and therefore decode as `None`.
 //!
 //! # Size and speed
 //!
-//! An order with 2 lines, then with 315, beside the default format, by `cargo bench --bench
-//! codecs`. `docs/reference/performance.md` in the tellwire repository compares all codecs.
+//! The table compares MessagePack with the default format for a small order (2 line items) and a
+//! large order (315 line items), as measured by `cargo bench --bench codecs`.
+//! `docs/reference/performance.md` in the tellwire repository compares all codecs.
 //!
 //! | format | small | encode | decode | large | encode | decode |
 //! |---|---:|---:|---:|---:|---:|---:|
@@ -47,7 +54,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use tellwire::codec::{Codec, CodecFault, Part, guard};
 
-/// The MessagePack format, with named fields.
+/// The MessagePack codec. Struct fields are encoded with their names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MessagePack;
 
@@ -64,8 +71,9 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for MessagePack {
         let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
         let message = guard::deserialize(&mut deserializer, bytes.len());
         let message = message.map_err(|fault| fault.at_byte(bytes.len() - left::<M>(bytes).0))?;
-        // The deserializer does not tell whether it is at the end of the input. Asked for one more
-        // value, it finds no marker there; anywhere else it succeeds or fails in another way.
+        // The deserializer does not expose its position, so detect trailing bytes by reading
+        // another value. The read fails with `InvalidMarkerRead` only at the end of the input;
+        // anywhere else, the read succeeds or fails with a different error.
         match bool::deserialize(&mut deserializer) {
             Err(Error::InvalidMarkerRead(_)) => Ok(message),
             _ => match left::<IgnoredAny>(bytes) {
@@ -76,8 +84,8 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for MessagePack {
     }
 }
 
-/// Counts the bytes behind the first value, or behind the place where it went wrong, by reading it
-/// again.
+/// Decodes the input again to find the number of unread bytes after the first value, or after the
+/// position of the error. Returns the count and the decoding result.
 fn left<M: DeserializeOwned>(bytes: &[u8]) -> (usize, Result<M, CodecFault>) {
     let mut deserializer = rmp_serde::Deserializer::new(bytes);
     let message = guard::deserialize(&mut deserializer, bytes.len());

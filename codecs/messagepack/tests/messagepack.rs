@@ -1,4 +1,4 @@
-//! Shows that messages travel as MessagePack unchanged, and that hostile bytes are refused.
+//! MessagePack codec tests: round trips, and rejection of malicious input.
 
 use serde::{Deserialize, Serialize};
 use tellwire::codec::{Codec, CodecFault};
@@ -45,7 +45,7 @@ fn messagepack_bytes_are_frozen() {
 
 #[test]
 fn every_byte_behind_a_message_is_counted() {
-    // Each is a marker that ends, asks for more, or is reserved.
+    // Each tail starts with a marker that is a complete value, requires more bytes, or is reserved.
     for tail in [&b"\xc0"[..], b"\xc3", b"\x91", b"\xcd", b"\xc1", b"\xdd\xff\xff\xff\xff", b"\xa1"]
     {
         let bytes = [&b"\x92\x01\x02"[..], tail].concat();

@@ -1,18 +1,19 @@
-//! Postcard as a wire format for tellwire messages.
+//! Postcard codec for tellwire messages.
 //!
-//! Much like the default format, but maintained, and a little faster: variable-length integers,
-//! fields in order, no names. Choose it where the format has to have a written specification and a
-//! maintainer, or where the other end is an embedded device; other languages have few readers of
-//! it.
+//! Like the default format, postcard uses variable-length integers and encodes fields in order,
+//! without names. Unlike bincode, postcard is maintained, and it is slightly faster. Choose
+//! postcard when the format needs a written specification and a maintainer, or when the peer is an
+//! embedded device. Few libraries exist for other languages.
 //!
-//! Not self-describing: field order and types are the schema, so a changed type needs a new
-//! manifest, and the serde attributes `flatten`, `tag`, `untagged` and `skip_serializing_if` do not
-//! work.
+//! The format is not self-describing. The order and types of the fields define the schema, so a
+//! changed type needs a new manifest. The serde attributes `flatten`, `tag`, `untagged` and
+//! `skip_serializing_if` are not supported.
 //!
 //! # Size and speed
 //!
-//! An order with 2 lines, then with 315, beside the default format, by `cargo bench --bench
-//! codecs`. `docs/reference/performance.md` in the tellwire repository compares all codecs.
+//! The table compares postcard with the default format for a small order (2 line items) and a large
+//! order (315 line items), as measured by `cargo bench --bench codecs`.
+//! `docs/reference/performance.md` in the tellwire repository compares all codecs.
 //!
 //! | format | small | encode | decode | large | encode | decode |
 //! |---|---:|---:|---:|---:|---:|---:|
@@ -48,7 +49,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tellwire::codec::{Codec, CodecFault, Part, guard};
 
-/// The postcard 1 format.
+/// The codec for version 1 of the postcard format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Postcard;
 
@@ -60,8 +61,8 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for Postcard {
         postcard::serialize_with_flavor(message, Tail(out)).map_err(CodecFault::encode)
     }
 
-    // Without inlining, a short message is moved twice more on its way to the caller, which took a
-    // fifth of the time.
+    // Without inlining, the decoded message is moved two more times on the way to the caller. For a
+    // short message, the moves cost a fifth of the decoding time.
     #[inline]
     fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
         let mut deserializer = postcard::Deserializer::from_bytes(bytes);

@@ -1,4 +1,4 @@
-//! Shows that messages travel as postcard unchanged, and that hostile bytes are refused.
+//! Postcard codec tests: round trips, and rejection of malicious input.
 
 use serde::{Deserialize, Serialize};
 use tellwire::codec::Codec;

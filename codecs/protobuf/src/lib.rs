@@ -1,29 +1,31 @@
-//! Protocol Buffers as a wire format for tellwire messages.
+//! Protocol Buffers codec for tellwire messages.
 //!
-//! Choose it where a `.proto` file is the contract with other languages. Messages are prost's,
-//! 0.14, generated from such a file by your build or derived in Rust; neither this crate nor
-//! tellwire needs `protoc`. Fields may be added and removed by the rules of Protocol Buffers under
-//! the same manifest.
+//! Choose Protocol Buffers when a `.proto` file is the contract with other languages. Messages are
+//! prost 0.14 types, either generated from a `.proto` file by your build or derived in Rust.
+//! Neither this crate nor tellwire needs `protoc`. Fields can be added and removed according to the
+//! Protocol Buffers rules without changing the manifest.
 //!
-//! # What holds against hostile bytes
+//! # Protection against malicious input
 //!
-//! * Nesting ends at 100 levels, as [`CodecFault::TooDeep`], known or unknown fields alike. prost's
-//!   feature `no-recursion-limit`, which any crate of a build can switch on, lifts that: do not.
-//! * Text and bytes are compared with the input before they are copied; nothing is reserved by a
-//!   claimed length.
-//! * Every element takes at least one byte of input, an element that is a message at least two.
-//!   What it takes in memory is the size of its Rust type, so a list of empty messages costs that
-//!   size for every two bytes: keep messages in `repeated` fields small, or box what is large in
-//!   them.
+//! * Nesting deeper than 100 levels fails with [`CodecFault::TooDeep`], in both known and unknown
+//!   fields. Do not enable prost's `no-recursion-limit` feature, which removes the limit. Any crate
+//!   in a build can enable the feature.
+//! * The length of a string or byte field is checked against the input before the data is copied.
+//!   No memory is reserved on the basis of a claimed length.
+//! * Every element consumes at least one byte of input, and a nested message consumes at least two.
+//!   In memory, an element has the size of its Rust type, so a list of empty messages allocates
+//!   that size for every two bytes of input. Keep the messages in `repeated` fields small, or box
+//!   their large fields.
 //!
-//! The format itself does not mark the end of a message: a message cut between two fields is a
-//! shorter message, and bytes behind one are read as more fields, of which unknown ones are
-//! ignored. The length of a tellwire frame guards against both.
+//! The format does not mark the end of a message. A message truncated between two fields decodes as
+//! a shorter message. Trailing bytes are parsed as further fields, and unknown fields are ignored.
+//! The length prefix of a tellwire frame protects against both cases.
 //!
 //! # Size and speed
 //!
-//! An order with 2 lines, then with 315, beside the default format, by `cargo bench --bench
-//! codecs`. `docs/reference/performance.md` in the tellwire repository compares all codecs.
+//! The table compares Protocol Buffers with the default format for a small order (2 line items) and
+//! a large order (315 line items), as measured by `cargo bench --bench codecs`.
+//! `docs/reference/performance.md` in the tellwire repository compares all codecs.
 //!
 //! | format | small | encode | decode | large | encode | decode |
 //! |---|---:|---:|---:|---:|---:|---:|
@@ -56,12 +58,12 @@
 use prost::{DecodeError, Message};
 use tellwire::codec::{Codec, CodecFault};
 
-/// The Protocol Buffers format, for prost messages.
+/// The Protocol Buffers codec, for prost messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Protobuf;
 
 impl Protobuf {
-    /// Levels of nested messages and groups that are accepted; prost fixes the number.
+    /// The maximum nesting depth of messages and groups. The limit is fixed by prost.
     pub const MAX_DEPTH: usize = 100;
 }
 
@@ -78,8 +80,8 @@ impl<M: Message + Default> Codec<M> for Protobuf {
     }
 }
 
-/// Turns prost's error into a fault. Only its text tells whether the nesting was too deep, since
-/// prost keeps the kind to itself.
+/// Converts a prost error into a `CodecFault`. prost keeps the error kind private, so excessive
+/// nesting can be detected only from the error text.
 fn fault(error: &DecodeError) -> CodecFault {
     if error.to_string().ends_with("recursion limit reached") {
         return CodecFault::TooDeep { limit: Protobuf::MAX_DEPTH };
@@ -87,9 +89,11 @@ fn fault(error: &DecodeError) -> CodecFault {
     CodecFault::Decode(place(&format!("{error:?}")))
 }
 
-/// Says in which field it went wrong, and how. The words for people may quote the message; in those
-/// for programmers, `DecodeError { description: InvalidString, stack: [("Order", "id")] }`, names
-/// of prost and of the program stand apart.
+/// Extracts the error kind and the field path from the `Debug` output of a prost error.
+///
+/// The `Display` output may quote the payload. In the `Debug` output, such as `DecodeError {
+/// description: InvalidString, stack: [("Order", "id")] }`, prost's error kind and the program's
+/// field names can be separated from any payload data.
 fn place(error: &str) -> String {
     let (what, fields) = error.rsplit_once(", stack: [").unwrap_or_default();
     let kind = what.rsplit_once("description: ").map_or("", |(_, kind)| kind);

@@ -1,4 +1,4 @@
-//! Shows that messages travel as Protocol Buffers unchanged, and what of hostile bytes is refused.
+//! Protocol Buffers codec tests: round trips, and which malicious inputs are rejected.
 
 use std::collections::HashMap;
 
@@ -88,7 +88,7 @@ fn extreme() -> Order {
     }
 }
 
-/// Wraps the bytes of a message as its own field 1, so many times.
+/// Returns an encoded message that contains itself as field 1, nested `levels` deep.
 fn nested(levels: usize) -> Vec<u8> {
     let mut headers: Vec<Vec<u8>> = Vec::new();
     let mut length = 0;
@@ -140,7 +140,7 @@ fn deep_nesting_is_refused_before_the_stack_ends() {
     let too_deep = CodecFault::TooDeep { limit: Protobuf::MAX_DEPTH };
     let deep = move || {
         assert_eq!(refusal::<Nest>(&nested(15_000)), too_deep);
-        // Groups of a field that the type does not know.
+        // Nested groups in a field that is unknown to the type.
         assert_eq!(refusal::<Nest>(&[0x13; 60_000]), too_deep);
     };
     std::thread::Builder::new().stack_size(2 << 20).spawn(deep).unwrap().join().unwrap();
@@ -196,7 +196,7 @@ fn bytes_behind_a_message_are_more_fields() {
     let mut bytes = Vec::new();
     codec::encode(&order().lines[1].clone(), &mut bytes).unwrap();
     let [_] = LINES else { panic!("one entry was declared") };
-    // Field 1 replaces the variant, field 15 is unknown, field 0 does not exist.
+    // Field 1 replaces the variant, field 15 is unknown, and field number 0 is invalid.
     let gift = <Protobuf as Codec<Line>>::decode(&[&bytes[..], b"\x08\x01"].concat());
     assert_eq!(gift, Ok(Line { kind: Some(Kind::Gift(true)) }));
     let unknown = <Protobuf as Codec<Line>>::decode(&[&bytes[..], b"\x78\x01"].concat());
