@@ -1,8 +1,9 @@
-//! The names of nodes: [`Endpoint`], [`Address`], [`Uid`] and [`UniqueAddress`].
+//! Node addresses: [`Endpoint`], [`Address`], [`Uid`] and [`UniqueAddress`].
 //!
-//! They sit on the lowest floor and know nothing of sockets, clocks or messages. A value that
-//! exists is valid and canonical: two texts that mean the same node (upper-case host, long IPv6
-//! form) become equal values, and printing a value gives the one text that parses back to it.
+//! These types are plain values in the lowest layer, independent of sockets, clocks and messages.
+//! Every value is valid and canonical. Different spellings of the same node, such as an upper-case
+//! host or a long IPv6 form, parse to equal values. A value always prints in its canonical form,
+//! which parses back to the same value.
 //!
 //! ```text
 //! endpoint  = scheme "://" host ":" port0
@@ -20,10 +21,11 @@
 //! uid       = [0-9a-f]{16}
 //! ```
 //!
-//! Everything is ASCII. There is no percent decoding, no white space, no password and no path.
-//! A name whose last label is a number (`7`, `0x7f`) is refused unless the whole is an `ipv4`:
-//! system resolvers read such names as addresses, so one node would have many names. For the same
-//! reason nothing here resolves names; that belongs to the transports.
+//! Addresses are ASCII. The grammar has no percent-encoding, whitespace, password or path.
+//!
+//! A host name whose last label is a number (`7`, `0x7f`) is rejected unless the whole name is an
+//! `ipv4`. System resolvers interpret such names as IP addresses, so a single node would have many
+//! names. For the same reason, this module does not resolve host names; the transports do.
 
 mod error;
 mod grammar;
@@ -47,9 +49,10 @@ use self::grammar::{
 #[doc(hidden)]
 pub use self::tidy::{tidy, with_scheme};
 
-/// Where a node listens or what it advertises: `tcp://0.0.0.0:0`.
+/// A location at which a node listens, or which a node advertises, such as `tcp://0.0.0.0:0`.
 ///
-/// Port 0 means "any free port" and is allowed here only. Cloning is cheap.
+/// Port 0 means "any free port", and is valid in an endpoint but not in an address. Cloning is
+/// cheap.
 ///
 /// ```
 /// use tellwire::address::Endpoint;
@@ -63,16 +66,17 @@ pub use self::tidy::{tidy, with_scheme};
 pub struct Endpoint(Arc<Spelling>);
 
 impl Endpoint {
-    /// Builds an endpoint from its parts; an IPv6 host may come with or without brackets.
+    /// Creates an endpoint from its parts. Brackets around an IPv6 host are optional.
     ///
     /// # Errors
-    /// [`AddressError`] names a part that breaks the grammar.
+    /// Returns [`AddressError`] if the scheme or the host is invalid.
     pub fn new(scheme: &str, host: &str, port: u16) -> Result<Self, AddressError> {
         check_scheme(scheme)?;
         Ok(Self(Spelling::join(scheme, None, &canonical_host(host)?, port)))
     }
 
-    /// Returns the same endpoint with another port, such as the one a listener was given.
+    /// Returns a copy of this endpoint with a different port, such as the port assigned to a
+    /// listener.
     #[must_use]
     pub fn with_port(&self, port: u16) -> Self {
         Self(Spelling::join(self.scheme(), None, self.0.bracketed_host(), port))
@@ -81,8 +85,8 @@ impl Endpoint {
     /// Returns the address of `system` at this endpoint.
     ///
     /// # Errors
-    /// [`AddressError::PortZero`] while the port is still to be chosen, or
-    /// [`AddressError::SystemInvalid`].
+    /// Returns [`AddressError::PortZero`] if the port is 0, or [`AddressError::SystemInvalid`] if
+    /// the system name is invalid.
     pub fn with_system(&self, system: &str) -> Result<Address, AddressError> {
         check_system(system)?;
         if self.port() == 0 {
@@ -105,35 +109,35 @@ impl FromStr for Endpoint {
     }
 }
 
-/// The address of a node: `tcp://Chat@10.0.0.1:2551`.
+/// The address of a node, such as `tcp://Chat@10.0.0.1:2551`.
 ///
-/// The port is never 0, because others must be able to dial it. Cloning is cheap.
-/// Addresses are ordered by host, port (as a number), system and scheme.
+/// The port is never 0, because other nodes must be able to dial the address. Addresses are ordered
+/// by host, numeric port, system and scheme. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address(Arc<Spelling>);
 
 impl Address {
-    /// Builds an address from its parts; an IPv6 host may come with or without brackets.
+    /// Creates an address from its parts. Brackets around an IPv6 host are optional.
     ///
     /// # Errors
-    /// [`AddressError`] names a part that breaks the grammar.
+    /// Returns [`AddressError`] if a part is invalid or the port is 0.
     pub fn new(scheme: &str, system: &str, host: &str, port: u16) -> Result<Self, AddressError> {
         Endpoint::new(scheme, host, port)?.with_system(system)
     }
 
-    /// Returns the name of the actor system that runs there.
+    /// Returns the name of the node's actor system.
     pub fn system(&self) -> &str {
         self.0.system()
     }
 
-    /// Returns whether this is the address of a client, where nobody can be dialled: no name ends
-    /// so.
+    /// Returns whether this is the address of a client, which cannot be dialled. A client's host
+    /// name ends in `.invalid`, a suffix that no real host has.
     #[doc(hidden)]
     pub fn is_nowhere(&self) -> bool {
         self.host().ends_with(NOWHERE)
     }
 
-    /// Returns what to dial: the address without its system.
+    /// Returns the endpoint to dial, which is the address without the system name.
     pub fn endpoint(&self) -> Endpoint {
         let host = self.0.bracketed_host();
         Endpoint(Spelling::join(self.scheme(), None, host, self.port()))
@@ -149,28 +153,29 @@ impl FromStr for Address {
             .split_once('@')
             .ok_or_else(|| AddressError::SystemMissing(Excerpt::of(text)))?;
         if system.contains(':') {
-            // A password, which the excerpt leaves out. It may go on behind this `@`.
+            // The colon indicates a password, which `Excerpt` omits. Pass the whole authority,
+            // because the password may continue after the first `@`.
             return Err(AddressError::SystemInvalid(Excerpt::of(authority)));
         }
         parse_endpoint(scheme, place)?.with_system(system)
     }
 }
 
-/// A number that tells one run of a node from the next at the same address.
+/// A unique identifier that distinguishes the incarnations of a node at the same address.
 ///
-/// Drawn at random when the node starts. Printed as exactly 16 lower-case hex digits, so that
-/// there is one text per value.
+/// A node chooses its UID at random when it starts. A UID prints as exactly 16 lower-case
+/// hexadecimal digits, so each value has a single textual form.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Uid(u64);
 
 impl Uid {
-    /// Wraps a number that the caller has drawn.
+    /// Creates a UID from a number chosen by the caller.
     pub const fn new(value: u64) -> Self {
         Self(value)
     }
 
-    /// Returns the number.
+    /// Returns the UID as a number.
     pub const fn get(self) -> u64 {
         self.0
     }
@@ -190,29 +195,30 @@ impl FromStr for Uid {
     }
 }
 
-/// One incarnation of a node: `tcp://Chat@10.0.0.1:2551#00000000deadbeef`.
+/// The identity of a single incarnation of a node, such as
+/// `tcp://Chat@10.0.0.1:2551#00000000deadbeef`.
 ///
-/// Unique addresses are ordered by address, then uid.
+/// Unique addresses are ordered by address, then by UID.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UniqueAddress {
-    /// Where the node is.
+    /// The node's address.
     address: Address,
-    /// Which run of it.
+    /// The incarnation's UID.
     uid: Uid,
 }
 
 impl UniqueAddress {
-    /// Joins an address and the uid of the node that runs there.
+    /// Creates a unique address from a node's address and UID.
     pub const fn new(address: Address, uid: Uid) -> Self {
         Self { address, uid }
     }
 
-    /// Returns where the node is.
+    /// Returns the node's address.
     pub const fn address(&self) -> &Address {
         &self.address
     }
 
-    /// Returns which run of the node this is.
+    /// Returns the UID of this incarnation.
     pub const fn uid(&self) -> Uid {
         self.uid
     }
@@ -229,27 +235,28 @@ impl FromStr for UniqueAddress {
     }
 }
 
-/// A canonical text, and where its parts are; only the text of an address has a system.
+/// The canonical text of an endpoint or address, with the offsets of its parts. Only an address has
+/// a system name.
 ///
-/// Maps and sorted lists compare addresses all the time, so the positions are kept and not searched
-/// for, and the host's first bytes are compared at once.
+/// Maps and sorted lists compare addresses frequently. To make comparisons fast, the offsets are
+/// cached, and the first bytes of the host are compared as a single integer.
 struct Spelling {
-    /// `scheme "://" [system "@"] host ":" port`, every part checked and canonical.
+    /// `scheme "://" [system "@"] host ":" port`, with every part validated and canonical.
     text: Box<str>,
-    /// Where the scheme ends.
+    /// The end offset of the scheme.
     scheme_end: usize,
-    /// Where the host begins, bracket included.
+    /// The start offset of the host, including any opening bracket.
     host_start: usize,
-    /// Where it ends, bracket included.
+    /// The end offset of the host, including any closing bracket.
     host_end: usize,
-    /// The first bytes of the host, without brackets, as a number of the same order.
+    /// The first 16 bytes of the host, without brackets, as an integer that sorts like the text.
     host_prefix: u128,
     /// The port as a number.
     port: u16,
 }
 
 impl Spelling {
-    /// Joins parts that have been checked; `host` is canonical and has its brackets.
+    /// Joins validated parts. `host` must be canonical, including the brackets of an IPv6 address.
     fn join(scheme: &str, system: Option<&str>, host: &str, port: u16) -> Arc<Self> {
         let before_host = match system {
             Some(system) => format!("{scheme}://{system}@"),
@@ -288,7 +295,7 @@ fn without_brackets(host: &str) -> &str {
     host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host)
 }
 
-// Equal texts have equal parts.
+// All other fields are derived from the text.
 impl PartialEq for Spelling {
     fn eq(&self, other: &Self) -> bool {
         self.text == other.text
@@ -304,7 +311,7 @@ impl Hash for Spelling {
 }
 
 impl Ord for Spelling {
-    // The four parts determine the text, so this agrees with equality.
+    // Host, port, system and scheme determine the text, so this ordering is consistent with `Eq`.
     fn cmp(&self, other: &Self) -> Ordering {
         let by_prefix = self.host_prefix.cmp(&other.host_prefix);
         let is_short = |one: &Self| one.host_end - one.host_start <= size_of::<u128>();
@@ -327,7 +334,8 @@ impl PartialOrd for Spelling {
     }
 }
 
-/// Returns the first bytes of a text as a number; none of a host is zero.
+/// Returns the first 16 bytes of a host as a big-endian integer. Padding with zeros preserves the
+/// order, because a host contains no zero byte.
 fn prefix(host: &str) -> u128 {
     let mut bytes = [0; size_of::<u128>()];
     for (byte, from) in bytes.iter_mut().zip(host.bytes()) {
@@ -336,22 +344,21 @@ fn prefix(host: &str) -> u128 {
     u128::from_be_bytes(bytes)
 }
 
-/// Implements what endpoints and addresses share: access to their parts, and conversion from and to
-/// text.
+/// Implements the accessors and text conversions shared by `Endpoint` and `Address`.
 macro_rules! text_conversions {
     ($name:ident) => {
         impl $name {
-            /// Returns the name of the transport.
+            /// Returns the scheme, which names the transport.
             pub fn scheme(&self) -> &str {
                 self.0.scheme()
             }
 
-            /// Returns the host without brackets.
+            /// Returns the host, without the brackets of an IPv6 address.
             pub fn host(&self) -> &str {
                 self.0.host()
             }
 
-            /// Returns the port as a number.
+            /// Returns the port.
             pub fn port(&self) -> u16 {
                 self.0.port
             }
@@ -425,7 +432,7 @@ impl fmt::Display for UniqueAddress {
     }
 }
 
-/// Reads a value from its text without a copy of the text.
+/// Deserializes a value by parsing a string, without copying the string.
 #[doc(hidden)]
 pub fn deserialize_text<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
@@ -449,7 +456,8 @@ where
     deserializer.deserialize_str(Text(PhantomData))
 }
 
-/// The end of names that are kept from ever being given to a host (RFC 6761).
+/// The host name suffix of client addresses. RFC 6761 reserves the suffix, so no real host has such
+/// a name.
 #[doc(hidden)]
 pub const NOWHERE: &str = ".invalid";
 

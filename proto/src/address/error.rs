@@ -1,76 +1,77 @@
-//! Says what is wrong with the text of an endpoint, an address or a uid.
+//! Parse errors for endpoints, addresses and UIDs.
 
 use std::fmt;
 
-/// Explains why a text is no endpoint, address or uid.
+/// An error returned when a string is not a valid endpoint, address or UID.
 ///
-/// Nothing was built or sent. The fault is always in the text: in configuration when a person
-/// wrote it, with the peer when it came over a link. The same text is refused again, so a retry
-/// is useless until the named part is corrected.
+/// The error has no side effects, and is always caused by the input: either a configuration value
+/// or text received from a peer. Retrying does not help until the reported part is corrected.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddressError {
-    /// Refuses a text before looking into it; its writer must shorten it.
+    /// The input exceeds the length limit and was not parsed.
     #[error("{length} bytes are too long, at most {limit} are allowed")]
     TooLong {
-        /// Bytes in the refused text.
+        /// The length of the input in bytes.
         length: usize,
-        /// Bytes allowed.
+        /// The maximum length in bytes.
         limit: usize,
     },
-    /// Misses `scheme://`; the writer must add it.
+    /// The `scheme://` prefix is missing.
     #[error("{0} has no `scheme://`")]
     SchemeMissing(Excerpt),
-    /// Refuses the scheme; the writer must use lower-case letters, digits, `+` and `-`.
+    /// The scheme is invalid. A scheme consists of lower-case letters, digits, `+` and `-`.
     #[error("scheme {0} is not `[a-z][a-z0-9+-]{{0,15}}`")]
     SchemeInvalid(Excerpt),
-    /// Misses `system@`; the writer gave an endpoint where an address is needed.
+    /// The `system@` part is missing: the input is an endpoint, but an address is required.
     #[error("{0} has no `system@` before the host")]
     SystemMissing(Excerpt),
-    /// Refuses `@`; the writer gave an address where an endpoint is needed.
+    /// The input contains `@`: the input is an address, but an endpoint is required.
     #[error("{0} names a system where only `scheme://host:port` is allowed")]
     SystemUnexpected(Excerpt),
-    /// Refuses the system name; the writer must use letters, digits, `_` and `-`.
+    /// The system name is invalid. A system name consists of letters, digits, `_` and `-`.
     #[error("system {0} is not `[A-Za-z0-9][A-Za-z0-9_-]{{0,63}}`")]
     SystemInvalid(Excerpt),
-    /// Refuses the host; the writer must give an IPv4, a bracketed IPv6 or a host name.
+    /// The host is not an IPv4 address, an IPv6 address in brackets, or a host name.
     #[error("host {0} is no IPv4, `[IPv6]` or host name")]
     HostInvalid(Excerpt),
-    /// Misses `:port`; the writer must add it, there is no default.
+    /// The `:port` suffix is missing. There is no default port.
     #[error("{0} has no `:port`")]
     PortMissing(Excerpt),
-    /// Refuses the port; the writer must give plain decimal digits up to 65535.
+    /// The port is not a plain decimal number up to 65535.
     #[error("port {0} is not a plain decimal number up to 65535")]
     PortInvalid(Excerpt),
-    /// Refuses port 0 in an address; the writer must use the port the listener was given.
+    /// An address has port 0. Use the port that was assigned to the listener.
     #[error("{0} has port 0, which nobody can dial")]
     PortZero(Excerpt),
-    /// Misses `#uid`; the writer gave an address where one incarnation is needed.
+    /// The `#uid` suffix is missing: the input is an address, but a unique address is required.
     #[error("{0} has no `#uid`")]
     UidMissing(Excerpt),
-    /// Refuses the uid; the writer must give exactly 16 lower-case hex digits.
+    /// The UID is not exactly 16 lower-case hexadecimal digits.
     #[error("uid {0} is not 16 lower-case hex digits")]
     UidInvalid(Excerpt),
 }
 
 debug_in_words!(AddressError);
 
-/// Keeps the first bytes of a refused text, safe to print.
+/// The first bytes of an invalid input, safe to print.
 ///
-/// Text from a peer ends in logs through errors. So this is short (40 bytes), holds no heap
-/// memory, and prints quoted and escaped: no control or direction character gets through.
+/// Errors carry text from peers into logs. An excerpt is therefore limited to 40 bytes, does not
+/// allocate, and prints quoted and escaped, so control characters and bidirectional overrides never
+/// reach the output.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Excerpt {
-    /// The kept bytes, whole characters only.
+    /// The retained bytes, which end at a character boundary.
     bytes: [u8; EXCERPT],
-    /// How many of them count.
+    /// The number of valid bytes in `bytes`.
     kept: usize,
-    /// How long the whole text was.
+    /// The length of the original input in bytes.
     total: usize,
 }
 
 impl Excerpt {
-    /// Keeps as many whole characters of `text` as fit, and no password.
+    /// Creates an excerpt from as many whole characters of `text` as fit, stopping before any
+    /// password or URL query.
     #[doc(hidden)]
     pub fn of(text: &str) -> Self {
         let fits = Self::before_secrets(text).len().min(EXCERPT);
@@ -80,7 +81,8 @@ impl Excerpt {
         Self { bytes, kept, total: text.len() }
     }
 
-    /// Returns a text up to where a URL may have a secret: in its password, or in its query.
+    /// Returns the prefix of `text` before any URL password or query, because both may contain
+    /// secrets.
     #[doc(hidden)]
     #[must_use]
     pub fn before_secrets(text: &str) -> &str {
@@ -88,7 +90,7 @@ impl Excerpt {
         text.split_once('?').map_or(text, |(front, _)| &text[..=front.len()])
     }
 
-    /// Returns the kept characters, unescaped.
+    /// Returns the retained text, without escaping.
     pub fn as_str(&self) -> &str {
         let kept = self.bytes.get(..self.kept).unwrap_or_default();
         std::str::from_utf8(kept).unwrap_or_default()
@@ -108,7 +110,8 @@ impl fmt::Debug for Excerpt {
     }
 }
 
-/// Returns where the password begins if a text has `user:password@`, as URLs may.
+/// Returns the offset of the password if `text` contains URL credentials of the form
+/// `user:password@`.
 fn password_at(text: &str) -> Option<usize> {
     let (front, _) = text.rsplit_once('@')?;
     let user = front.split_once("://").map_or(front, |(_, user)| user);
@@ -116,5 +119,5 @@ fn password_at(text: &str) -> Option<usize> {
     Some(front.len() - password.len())
 }
 
-/// Bytes of a refused text that an error keeps.
+/// The maximum length of an excerpt in bytes.
 const EXCERPT: usize = 40;

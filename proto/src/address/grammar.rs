@@ -1,4 +1,4 @@
-//! Checks the parts of an address against the grammar and gives their one spelling.
+//! Validation and canonicalization of the parts of an address.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -16,7 +16,7 @@ pub(super) fn parse_endpoint(scheme: &str, place: &str) -> Result<Endpoint, Addr
     Ok(Endpoint(Spelling::join(scheme, None, &host, parse_port(port)?)))
 }
 
-/// Splits `host:port`, where only a host in brackets may hold colons.
+/// Splits `host:port`. The host may contain colons only inside brackets.
 pub(super) fn split_port(place: &str) -> Result<(&str, &str), AddressError> {
     let host_end = if place.starts_with('[') {
         let bracket = place.find(']');
@@ -31,7 +31,7 @@ pub(super) fn split_port(place: &str) -> Result<(&str, &str), AddressError> {
 
 pub(super) fn parse_port(text: &str) -> Result<u16, AddressError> {
     let port = text.parse::<u16>().ok();
-    // The standard parser also takes `+80` and `0080`; only one spelling is ours.
+    // The standard parser also accepts `+80` and `0080`, but only the canonical form is valid here.
     port.filter(|port| port.to_string() == text)
         .ok_or_else(|| AddressError::PortInvalid(Excerpt::of(text)))
 }
@@ -55,7 +55,7 @@ pub(super) fn check_system(system: &str) -> Result<(), AddressError> {
     if valid { Ok(()) } else { Err(AddressError::SystemInvalid(Excerpt::of(system))) }
 }
 
-/// Returns the one spelling of a host, with brackets when it is an IPv6.
+/// Returns the canonical form of a host, with brackets around an IPv6 address.
 pub(super) fn canonical_host(host: &str) -> Result<String, AddressError> {
     let bracketed = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     let canonical = if bracketed.is_some() || host.contains(':') {
@@ -80,7 +80,8 @@ pub(super) fn canonical_name(host: &str) -> Option<String> {
     valid.then_some(name)
 }
 
-/// Tells whether resolvers would read the name as an IPv4, as in `10.1` or `0x7f000001`.
+/// Returns whether resolvers would interpret the name as an IPv4 address, like `10.1` or
+/// `0x7f000001`.
 pub(super) fn ends_in_a_number(name: &str) -> bool {
     let last = name.rsplit('.').next().unwrap_or(name);
     match last.strip_prefix("0x") {
@@ -96,13 +97,13 @@ pub(super) fn is_label(label: &str) -> bool {
         && label.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'))
 }
 
-/// Bytes in the text of an endpoint or address; the longest valid one has 343.
+/// The input limit for an endpoint or address, in bytes. The longest valid address has 343 bytes.
 pub(super) const MAX_TEXT: usize = 384;
-/// Bytes in a scheme.
+/// The maximum length of a scheme in bytes.
 pub(super) const MAX_SCHEME: usize = 16;
-/// Bytes in a system name.
+/// The maximum length of a system name in bytes.
 pub(super) const MAX_SYSTEM: usize = 64;
-/// Bytes in a host name (RFC 1035, section 2.3.4, less the root label).
+/// The maximum length of a host name in bytes, excluding the root label (RFC 1035, section 2.3.4).
 pub(super) const MAX_NAME: usize = 253;
-/// Bytes in a label of a host name (RFC 1035, section 2.3.4).
+/// The maximum length of a label in a host name, in bytes (RFC 1035, section 2.3.4).
 pub(super) const MAX_LABEL: usize = 63;

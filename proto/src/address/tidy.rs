@@ -1,10 +1,10 @@
-//! Reads addresses as people type them: [`tidy`].
+//! Normalization of addresses entered by users; see [`tidy`].
 
-/// Gives an address or endpoint the one spelling that the grammar knows, where its meaning is
-/// clear: without white space and quotes around it, a slash at its end, capitals in the scheme, and
-/// the dot that ends a full host name.
+/// Normalizes a user-supplied address or endpoint, where the intended meaning is unambiguous.
 ///
-/// What is wrong beyond that stays, for the parser to name. Texts from peers are not tidied.
+/// Removes surrounding whitespace and quotes, trailing slashes, and the final dot of a fully
+/// qualified host name, and converts the scheme to lower case. Any other mistake is left for the
+/// parser to report. Addresses received from peers are not normalized.
 pub fn tidy(text: &str) -> String {
     let is_around = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '"' | '\'');
     let text = text.trim_matches(is_around).trim_end_matches('/');
@@ -15,7 +15,7 @@ pub fn tidy(text: &str) -> String {
     format!("{}://{host}{colon}{port}", scheme.to_ascii_lowercase())
 }
 
-/// Adds the scheme that is meant where people write host and port alone.
+/// Prepends `scheme` if `text` is a bare `host:port`, and otherwise returns `text` unchanged.
 pub fn with_scheme(text: &str, scheme: &str) -> String {
     let is_place = !text.contains("://") && !text.contains('@') && text.contains(':');
     if is_place { format!("{scheme}://{text}") } else { text.to_owned() }
