@@ -24,7 +24,7 @@ impl Backoff {
         delay
     }
 
-    /// Returns the delay that follows `earlier` failures in a row.
+    /// Returns the delay after `earlier` consecutive failures.
     #[must_use]
     pub fn delay_after(&self, earlier: u32) -> Duration {
         self.min.saturating_mul(2u32.saturating_pow(earlier)).min(self.max)
@@ -36,14 +36,14 @@ impl Backoff {
         self.failures > 0
     }
 
-    /// Like [`next_delay`](Self::next_delay), but shortens the delay at random by up to half, so
-    /// that nodes that failed together do not retry together.
+    /// Returns the delay of [`next_delay`](Self::next_delay), randomly shortened by up to half. The
+    /// jitter keeps nodes from retrying together after a common failure.
     pub fn next_jittered(&mut self, rng: &mut fastrand::Rng) -> Duration {
         let delay = self.next_delay();
         delay / 2 + delay.mul_f64(rng.f64() / 2.0)
     }
 
-    /// Starts over at the minimum delay.
+    /// Resets the delay to the minimum.
     pub fn reset(&mut self) {
         self.failures = 0;
     }

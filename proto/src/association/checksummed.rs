@@ -1,23 +1,24 @@
-//! A node's address and uid as the handshake carries them: with a check sum of both.
+//! Checksummed serialization of a node's address and UID in the handshake.
 //!
-//! One flipped bit in a uid would look like a later incarnation, and the real one would be
-//! quarantined for good. A transport may have no check sum of its own, and TCP's is weak. So a
-//! wrong sum makes the PDU malformed: the link ends, and the next one tries again. It is no
-//! protection against an attacker.
+//! A single flipped bit in a UID would look like a newer incarnation, and the real incarnation
+//! would be quarantined permanently. A transport may have no checksum, and TCP's checksum is weak.
+//! A checksum mismatch therefore makes the PDU malformed: the link closes, and the handshake is
+//! retried on the next link. The checksum does not protect against an attacker.
 //!
-//! The sum is FNV-1a with 32 bits over the address as text and the uid, big-endian.
+//! The checksum is 32-bit FNV-1a over the text of the address, followed by the UID in big-endian
+//! order.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::hash::fnv1a_32;
 
-/// Writes a node and the check sum, for `#[serde(with)]`.
+/// Serializes a unique address followed by its checksum, for use with `#[serde(with)]`.
 pub(super) fn serialize<S: Serializer>(node: &UniqueAddress, to: S) -> Result<S::Ok, S::Error> {
     (node.address(), node.uid(), sum(node)).serialize(to)
 }
 
-/// Reads a node whose check sum is right.
+/// Deserializes a unique address, and fails if the checksum does not match.
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<UniqueAddress, D::Error> {
     let (address, uid, told) = <(Address, Uid, u32)>::deserialize(from)?;
     let node = UniqueAddress::new(address, uid);

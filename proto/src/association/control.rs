@@ -1,7 +1,8 @@
-//! The PDUs of an association: the handshake, and the control PDUs after it.
+//! Handshake and control messages (protocol data units, or PDUs) of an association.
 //!
-//! Floor 2: serde types in bincode's standard configuration; no IO. The order of variants and
-//! fields is the wire format and is frozen by golden bytes; new variants go to the end.
+//! The PDUs are serde types, encoded in bincode's standard configuration. This module is in layer 2
+//! and performs no I/O. The order of variants and fields is part of the wire format and is pinned
+//! by golden-byte tests, so new variants must be appended.
 //!
 //! ```text
 //! dialler                           acceptor
@@ -14,10 +15,11 @@
 //!    |--- Goodbye ---------------------->|
 //!    |<-- Goodbye ----------------------|
 //! ```
-//! Hello and Welcome carry a check sum of who their sender is; see `checksummed`. When the acceptor
-//! has the smaller address, its Activate follows its Welcome in the same write. An acceptor that
-//! knew another incarnation sends a Ping after its Welcome; the Pong or the Activate proves that
-//! the dialler lives.
+//!
+//! `Hello` and `Welcome` carry a checksum of the sender's identity; see `checksummed`. If the
+//! acceptor has the lower address, the acceptor sends `Activate` in the same write as `Welcome`. If
+//! the acceptor knows a different incarnation of the dialler, the acceptor sends a `Ping` after
+//! `Welcome`. The dialler's `Pong` or `Activate` then proves that the dialler is alive.
 
 use std::fmt;
 
@@ -31,212 +33,219 @@ use crate::link_error::{LinkError, LinkErrorKind};
 /// The dialler's first frame on a link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The dialling node.
+    /// The identity of the dialling node.
     #[serde(with = "super::checksummed")]
     pub from: UniqueAddress,
-    /// The address that was dialled: the acceptor refuses a Hello that is meant for another node.
+    /// The dialled address. The acceptor refuses a `Hello` that is meant for another node.
     pub to: Address,
-    /// What the dialler accepts.
+    /// The dialler's limits for incoming messages.
     pub limits: Limits,
-    /// Fingerprint of the dialler's codec registry. If the two differ, each side lists its own
-    /// behind its Activate. 0 means: not told, and no list wanted.
+    /// The fingerprint of the dialler's codec registry. If the two fingerprints differ, each side
+    /// sends its list of accepted names after its `Activate`. The value 0 means that the dialler
+    /// provides no fingerprint and wants no list.
     pub registry: u64,
-    /// The last activation the dialler has seen from the acceptor's incarnation.
+    /// The latest activation that the dialler has seen with the acceptor's incarnation.
     pub seen: Option<SeenActivation>,
 }
 
-/// The acceptor's answer to a Hello.
+/// The acceptor's positive response to a `Hello`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
-    /// The version of the wire both speak.
+    /// The negotiated protocol version.
     pub version: u8,
-    /// The accepting node.
+    /// The identity of the accepting node.
     #[serde(with = "super::checksummed")]
     pub from: UniqueAddress,
-    /// What the acceptor accepts.
+    /// The acceptor's limits for incoming messages.
     pub limits: Limits,
-    /// Fingerprint of the acceptor's codec registry.
+    /// The fingerprint of the acceptor's codec registry.
     pub registry: u64,
 }
 
-/// What a node accepts from its peer.
+/// The limits that a node imposes on messages from its peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Largest encoded message in bytes.
+    /// The maximum size of an encoded message in bytes.
     pub max_message: u32,
 }
 
-/// An activation: which incarnation chose it, and its number.
+/// Identifies a link activation by the peer's incarnation and the generation number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeenActivation {
-    /// The acceptor's incarnation, as the dialler knows it.
+    /// The acceptor's UID, as known to the dialler.
     pub uid: Uid,
-    /// Number of the latest activation between the two incarnations.
+    /// The generation of the latest activation between the two incarnations.
     pub generation: u64,
 }
 
-/// A control PDU: everything but the Hello that is neither gossip nor a user's message.
+/// A control message: any frame other than `Hello`, gossip and user messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ControlPdu {
-    /// The answer to a Hello: the handshake is done.
+    /// Accepts a `Hello` and completes the handshake.
     Welcome(Welcome),
-    /// The answer to a Hello that is refused: the link closes.
+    /// Refuses a `Hello`. The link is then closed.
     Refuse(Refusal),
-    /// The choice of this link for the users' frames, or the echo of that choice.
+    /// Selects this link for user frames, or acknowledges the peer's selection.
     Activate {
-        /// Number of the activation between two incarnations, from 1.
+        /// The sequence number of the activation between the two incarnations, starting at 1.
         generation: u64,
-        /// Tells and replies that the sender has received from the peer's incarnation, over all
-        /// links.
+        /// The number of tells and replies that the sender has received from the peer's
+        /// incarnation, across all links.
         received: u64,
     },
-    /// A request for a sign of life.
+    /// A liveness probe.
     Ping {
-        /// A number that comes back in the Pong.
+        /// A number that the peer echoes in the `Pong`.
         nonce: u64,
-        /// As in Activate.
+        /// The sender's receive count, as in `Activate`.
         received: u64,
     },
-    /// The answer to a Ping.
+    /// The response to a `Ping`.
     Pong {
-        /// The nonce of the Ping.
+        /// The nonce of the `Ping`.
         nonce: u64,
-        /// As in Activate.
+        /// The sender's receive count, as in `Activate`.
         received: u64,
     },
-    /// How much was received, so that a later break of the link can be accounted for.
+    /// Acknowledges received messages, so that the peer can account for losses if the link breaks
+    /// later.
     Received {
-        /// As in Activate.
+        /// The sender's receive count, as in `Activate`.
         received: u64,
     },
-    /// The end of the association in order: nothing of the sender's follows.
+    /// Ends the association gracefully. The sender transmits no further frames.
     Goodbye,
-    /// The end of an ask without a reply.
+    /// Ends an ask without a reply.
     AskFailed {
-        /// The number of the ask.
+        /// The correlation id of the ask.
         correlation: u64,
-        /// Why there is no reply.
+        /// The reason for the failure.
         reason: Reason,
     },
-    /// A summary of tells that the receiver could not deliver, at most ten times a second and
-    /// reason.
+    /// A summary of tells that the receiver could not deliver. Each summary is sent at most ten
+    /// times per second.
     Refused {
-        /// Why they were refused.
+        /// The reason why the tells were refused.
         reason: Reason,
-        /// How many tells.
+        /// The number of refused tells.
         count: u64,
-        /// The local path that they were for; empty in a sum for many, where earlier versions name
-        /// the first.
+        /// The local path of the target. Empty if the summary covers several targets; older
+        /// releases send the first target instead.
         target: String,
-        /// Their `codec:manifest` name, or empty likewise.
+        /// The wire name (`codec:manifest`) of the tells. Empty in the same case as `target`.
         manifest: String,
     },
-    /// What the sender's registry accepts, in parts behind an Activate. It comes before any user's
-    /// frame, so that the peer knows which schemas differ. A link carries the list once.
+    /// A part of the list of names that the sender's registry accepts.
+    ///
+    /// The list is sent once per link, after `Activate` and before any user frame, so that the peer
+    /// knows which schemas differ.
     Codecs {
-        /// Names and schema hashes in order, one a line: `codec:manifest`, or `codec:manifest
-        /// 0123456789abcdef`.
+        /// Sorted wire names with optional schema hashes, each on its own line: `codec:manifest` or
+        /// `codec:manifest 0123456789abcdef`.
         lines: String,
-        /// What follows.
+        /// Whether more parts follow, and whether the list is exhaustive.
         rest: Rest,
     },
-    /// Leave to send more to some of this node's targets.
+    /// Grants flow control credit for some of the sender's targets.
     Credit {
-        /// At most 128. Each is a total, not an increment, so a repeated or late one does no harm.
+        /// At most 128 grants. Each grant is a cumulative total, not an increment, so duplicate or
+        /// late grants are harmless.
         grants: Vec<Grant>,
     },
-    /// What had arrived before an Activate that is not the first between two incarnations. The
-    /// sender gets back the credit of frames that a broken link lost.
+    /// Reports the per-target receive counts after a reconnection, that is, for every activation
+    /// between two incarnations except the first. The peer uses the counts to recover the credit of
+    /// frames lost on a broken link.
     Standing {
-        /// At most 128 accounts; an account that no Standing of the link names has received
-        /// nothing.
+        /// At most 128 accounts. An account that appears in none of the link's `Standing` PDUs has
+        /// received no messages.
         accounts: Vec<Standing>,
-        /// Whether this is the last Standing on this link.
+        /// Whether this is the last `Standing` PDU on this link.
         is_last: bool,
     },
 }
 
-/// What follows a part of the list of accepted names.
+/// The continuation marker of a part of the list of accepted names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rest {
-    /// Another part.
+    /// Another part follows.
     More,
-    /// Nothing: what was not listed is not accepted.
+    /// The list is complete. Unlisted names are not accepted.
     Nothing,
-    /// Nothing, and what was not listed may be accepted too: by a sink, or because the list has its
-    /// bounds.
+    /// The list ends here, but unlisted names may also be accepted, because the node has a sink or
+    /// the list was truncated at its size limit.
     Unlisted,
 }
 
-/// What a peer told of itself in the handshake.
+/// The parameters that a peer announced in the handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Terms {
-    /// What it accepts.
+    /// The peer's limits for incoming messages.
     pub limits: Limits,
-    /// The fingerprint of its codec registry.
+    /// The fingerprint of the peer's codec registry.
     pub registry: u64,
 }
 
 impl Hello {
-    /// Returns what the other side is to keep to.
+    /// Returns the dialler's parameters, which the acceptor must respect.
     pub fn terms(&self) -> Terms {
         Terms { limits: self.limits, registry: self.registry }
     }
 }
 
 impl Welcome {
-    /// Returns what the other side is to keep to.
+    /// Returns the acceptor's parameters, which the dialler must respect.
     pub fn terms(&self) -> Terms {
         Terms { limits: self.limits, registry: self.registry }
     }
 }
 
-/// A number of tells and their size: what was sent to one target, or may be.
+/// A flow control quantity: the number and size of the tells sent to a target, or allowed for a
+/// target.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amount {
-    /// Number of tells.
+    /// The number of tells.
     pub messages: u64,
-    /// Bytes of their payloads.
+    /// The total payload size in bytes.
     pub bytes: u64,
 }
 
-/// How much may be sent to a target in all, since the two incarnations met.
+/// The cumulative credit for a target since the two incarnations first connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// Number of the target's account: its dictionary id less 1. Targets that are spelled out share
-    /// accounts from 1024 on by their hash.
+    /// The target's account number, which is the dictionary id minus 1. Targets sent as literals
+    /// are hashed onto shared accounts, numbered from 1024.
     pub account: u16,
-    /// The bound of the sum of all tells to it.
+    /// The limit for the total of all tells sent to the account.
     pub granted: Amount,
 }
 
-/// What the receiver has counted for one account.
+/// The receiver's flow control state for a single account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
-    /// What arrived on all links before this one.
+    /// The total received on all earlier links.
     pub received: Amount,
-    /// As in Credit.
+    /// The current grant, as in `Credit`.
     pub grant: Grant,
 }
 
-/// Why a handshake was refused.
+/// The reason why a handshake was refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    /// The two nodes have no version of the wire in common.
+    /// The two nodes have no protocol version in common.
     #[error("no common version: this node speaks {min} to {max}")]
     Version {
-        /// Lowest version the refusing node speaks.
+        /// The lowest version that the refusing node supports.
         min: u8,
-        /// Highest version the refusing node speaks.
+        /// The highest version that the refusing node supports.
         max: u8,
     },
     /// The dialler belongs to another actor system.
     #[error("another system: this node belongs to `{system}`")]
     System {
-        /// The refusing node's system.
+        /// The refusing node's system name.
         system: String,
     },
-    /// The dialler wanted another node than the one that answered.
+    /// The dialled address is not the address of the node that answered.
     #[error("wrong target: this node is {address}")]
     WrongTarget {
         /// The refusing node's address.
@@ -245,7 +254,8 @@ pub enum Refusal {
     /// The dialler claims the refusing node's own address.
     #[error("the dialler claims this node's own address")]
     OwnAddress,
-    /// Another incarnation has the dialler's address: a later one, or one that still answers there.
+    /// Another incarnation holds the dialler's address. The other incarnation is newer, or still
+    /// answers at the address.
     #[error(
         "another node has this address, or had it last: the one that dials is older, or does not answer there"
     )]
@@ -256,23 +266,26 @@ pub enum Refusal {
     /// The refusing node is shutting down.
     #[error("the node is shutting down")]
     Stopping,
-    /// The refusing node knows as many peers as it may.
+    /// The refusing node has reached its limit of peers.
     #[error("the node knows as many peers as it may (`inbound.max_peers`, or `ulimit -n`)")]
     TooManyPeers,
-    /// A live node at another address has the same uid.
+    /// A live node at another address has the same UID.
     #[error("a live node at another address has the same uid")]
     UidTaken,
-    /// A node claims an address that its certificate does not name. Sent only where links have
-    /// certificates, which those of the first version never had.
+    /// A node claims an address that its certificate does not cover.
+    ///
+    /// This variant is sent only on links with certificates, which the first release did not
+    /// support.
     #[error("the certificate of the node that calls itself {claimed} names {names}")]
     Certificate {
         /// The address that the node claims.
         claimed: Address,
-        /// The names in its certificate.
+        /// The names in the node's certificate.
         names: String,
     },
-    /// One node demands a proof that the other knows the shared secret, and gets none. Sent only to
-    /// nodes that know of secrets, as below.
+    /// One node requires proof of the shared secret, and the other node provides none.
+    ///
+    /// Like `OtherSecret`, this variant is sent only to nodes that support shared secrets.
     #[error("one of the two nodes has a shared secret, and the other has none")]
     NoSecret,
     /// The nodes have different shared secrets.
@@ -280,15 +293,17 @@ pub enum Refusal {
     OtherSecret,
 }
 
-/// The name of no system: who says that it is of this one only wants to know which one a node is
-/// of.
+/// A placeholder system name for probing. A dialler that uses this name only wants to learn the
+/// acceptor's system name from the refusal.
 pub const ASKING: &str = "tellwire-asks";
 
 impl Refusal {
-    /// Says why `peer` refuses `own`, which has dialled it.
+    /// Describes the refusal from the perspective of the dialler `own`, which was refused by
+    /// `peer`.
     pub fn of_peer(&self, peer: &Address, own: &Address) -> String {
         match self {
-            // A node refuses so, too, whoever has an address that it could not dial.
+            // A node also sends `TooManyPeers` if it has no transport for dialling the caller's
+            // address.
             Self::TooManyPeers if peer.scheme() != own.scheme() => format!(
                 "the node either has no transport for `{}`, the scheme of the one that dials, or no \
                  room for another peer (`inbound.max_peers`, `ulimit -n`): its log says which",
@@ -297,7 +312,7 @@ impl Refusal {
             Self::OwnAddress => format!(
                 "the address of {peer} leads back to this node, or to another one that is {own}, too"
             ),
-            // "This node" would be the wrong one.
+            // The `Display` texts say "this node", which would be read as the dialler here.
             Self::Version { min, max } => format!("no common version: it speaks {min} to {max}"),
             Self::System { system } => format!("another system: it belongs to `{system}`"),
             Self::WrongTarget { address } => format!("wrong target: it is {address}"),
@@ -305,7 +320,7 @@ impl Refusal {
         }
     }
 
-    /// The same, with who has refused whom.
+    /// Describes the refusal like `of_peer`, and also states which side refused the other.
     #[doc(hidden)]
     pub fn as_answer(&self, peer: &Address, own: &Address) -> String {
         let why = self.of_peer(peer, own);
@@ -317,7 +332,7 @@ impl Refusal {
         }
     }
 
-    /// Returns the error of `own`, which has dialled `peer` and received this refusal.
+    /// Returns the link error for the dialler `own`, which received this refusal from `peer`.
     pub fn to_error(&self, peer: &Address, own: &Address) -> LinkError {
         self.error(self.of_peer(peer, own)).with_message(self.as_answer(peer, own))
     }
@@ -338,25 +353,27 @@ impl Refusal {
         if self.is_about_proof() { LinkErrorKind::Authentication } else { LinkErrorKind::Refused }
     }
 
-    /// Returns whether a node cannot prove who it is: nobody but its operator can mend that.
+    /// Returns whether the refusal is an authentication failure, which only an operator can
+    /// resolve.
     pub fn is_about_proof(&self) -> bool {
         matches!(self, Self::Certificate { .. } | Self::NoSecret | Self::OtherSecret)
     }
 }
 
-/// What this node tells of itself in each handshake.
+/// The identity and parameters that this node announces in each handshake.
 #[derive(Debug, Clone)]
 pub struct Identity {
-    /// Where it is, and its incarnation.
+    /// This node's address and UID.
     pub local: UniqueAddress,
-    /// What it accepts.
+    /// This node's limits for incoming messages.
     pub limits: Limits,
-    /// The fingerprint of its codec registry.
+    /// The fingerprint of this node's codec registry.
     pub registry: u64,
 }
 
 impl Identity {
-    /// Checks what a dialler claims, as far as it can be checked without knowing the peer.
+    /// Validates a `Hello` against this node's identity. Performs only the checks that need no
+    /// state about the peer.
     pub fn check(&self, hello: &Hello) -> Result<(), Refusal> {
         let own = self.local.address();
         if hello.from.address() == own {
@@ -371,12 +388,12 @@ impl Identity {
         Ok(())
     }
 
-    /// Returns the Hello for a link to `to`.
+    /// Returns the `Hello` for a new link to the address `to`.
     pub fn hello(&self, to: Address, seen: Option<SeenActivation>) -> Hello {
         Hello { from: self.local.clone(), to, limits: self.limits, registry: self.registry, seen }
     }
 
-    /// Returns the Welcome of this node.
+    /// Returns this node's `Welcome`.
     pub fn welcome(&self) -> Welcome {
         Welcome {
             version: VERSION,
@@ -387,14 +404,14 @@ impl Identity {
     }
 }
 
-/// Appends `pdu` to `out`.
+/// Encodes `pdu` and appends the bytes to `out`.
 pub fn encode_pdu<T: Serialize>(pdu: &T, out: &mut Vec<u8>) -> Result<(), ControlPduError> {
     let config = bincode::config::standard();
     bincode::serde::encode_into_std_write(pdu, out, config).map_err(|_| ControlPduError::Encode)?;
     Ok(())
 }
 
-/// Reads one PDU that takes up all of `bytes`.
+/// Decodes a single PDU, which must span all of `bytes`.
 pub fn decode_pdu<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ControlPduError> {
     if bytes.len() > MAX_PDU {
         return Err(ControlPduError::TooLarge { length: bytes.len() });
@@ -409,25 +426,25 @@ pub fn decode_pdu<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ControlPduErro
     }
 }
 
-/// What is wrong with the bytes of a PDU; the peer's fault unless it is `Encode`.
+/// An error encoding or decoding a PDU. Every variant except `Encode` is caused by the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ControlPduError {
-    /// The PDU could not be written; nothing was sent.
+    /// The PDU could not be encoded, and was not sent.
     #[error("a message of the node itself could not be encoded")]
     Encode,
-    /// The PDU is longer than any may be.
+    /// The PDU exceeds `MAX_PDU`.
     #[error("a message of the node itself has {length} bytes, and may have {MAX_PDU}")]
     TooLarge {
-        /// Its length in bytes.
+        /// The length of the PDU in bytes.
         length: usize,
     },
-    /// The bytes are no PDU of this version.
+    /// The bytes are not a valid PDU in this protocol version.
     #[error("the bytes are no message of a node")]
     Malformed,
-    /// Bytes follow the PDU.
+    /// The PDU is followed by trailing bytes.
     #[error("{extra} bytes follow the message")]
     Trailing {
-        /// Number of those bytes.
+        /// The number of trailing bytes.
         extra: usize,
     },
 }
@@ -439,13 +456,13 @@ impl fmt::Display for SeenActivation {
 }
 
 impl Amount {
-    /// Counts one tell with a payload of so many bytes.
+    /// Returns the amount of a single tell with a payload of `bytes` bytes.
     #[inline]
     pub fn one(bytes: u64) -> Self {
         Self { messages: 1, bytes }
     }
 
-    /// Adds both numbers.
+    /// Returns the component-wise sum, saturating on overflow.
     #[inline]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -454,7 +471,7 @@ impl Amount {
         }
     }
 
-    /// Subtracts both numbers, down to 0.
+    /// Returns the component-wise difference, saturating at 0.
     #[inline]
     pub fn minus(self, other: Self) -> Self {
         Self {
@@ -463,39 +480,39 @@ impl Amount {
         }
     }
 
-    /// Returns the greater of each number.
+    /// Returns the component-wise maximum.
     #[inline]
     pub fn max(self, other: Self) -> Self {
         let (messages, bytes) = (self.messages.max(other.messages), self.bytes.max(other.bytes));
         Self { messages, bytes }
     }
 
-    /// Returns the smaller of each number.
+    /// Returns the component-wise minimum.
     #[inline]
     pub fn min(self, other: Self) -> Self {
         let (messages, bytes) = (self.messages.min(other.messages), self.bytes.min(other.bytes));
         Self { messages, bytes }
     }
 
-    /// Divides both numbers; by 0 as by 1.
+    /// Divides both components by `parts`. A divisor of 0 is treated as 1.
     #[inline]
     pub fn over(self, parts: u64) -> Self {
         let parts = parts.max(1);
         Self { messages: self.messages / parts, bytes: self.bytes / parts }
     }
 
-    /// Tells whether both numbers are below those of `bound`.
+    /// Returns whether both components are strictly below their counterparts in `bound`.
     #[inline]
     pub fn is_below(self, bound: Self) -> bool {
         self.messages < bound.messages && self.bytes < bound.bytes
     }
 }
 
-/// The one version of the wire that this build speaks.
+/// The only wire protocol version that this build supports.
 pub const VERSION: u8 = 1;
-/// Accounts that one Credit or Standing may name: 128 of the longest take 5 KiB.
+/// The maximum number of accounts in a `Credit` or `Standing` PDU. 128 entries take at most 5 KiB.
 pub const MAX_ACCOUNTS_TOLD: usize = 128;
-/// Longest Hello or control PDU in bytes.
+/// The maximum size of a `Hello` or control PDU in bytes.
 pub const MAX_PDU: usize = 8 * 1024;
 
 #[cfg(test)]
@@ -507,10 +524,11 @@ mod tests {
 
     use super::*;
 
-    // Numbers up to 250 are one byte; 251, 252 and 253 announce two, four and eight, little-endian.
+    // An integer up to 250 takes one byte. The prefixes 251, 252 and 253 introduce little-endian
+    // integers of two, four and eight bytes.
     const ADA: &[u8] = b"\x11mem://A@h.test:10";
     const BOB: &[u8] = b"\x11mem://B@h.test:20";
-    /// Of ada with the uid 7.
+    /// The checksum of `ADA` with UID 7.
     const CHECK_SUM: &[u8] = &[252, 0x39, 0xaf, 0x09, 0xb1];
     const LIMITS_AND_REGISTRY: &[u8] = &[251, 0x00, 0x04, 252, 0xef, 0xbe, 0xad, 0xde];
 

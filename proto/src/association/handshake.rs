@@ -1,7 +1,7 @@
-//! The machine's handshake: the answers to a Hello, the choice of a link, and which incarnation is
-//! at the other end.
+//! Handshake handling of the association state machine: responses to a `Hello`, link selection, and
+//! tracking of the peer's incarnation.
 //!
-//! The rules are in the module above; here is the code for each.
+//! The parent module documents the rules that this module implements.
 
 use std::time::Instant;
 
@@ -72,9 +72,10 @@ impl Association {
             }
         } else {
             self.confirm_peer(now, link);
-            // Any number but 0 will do. Links keep their order, so this is the latest choice: the
-            // chooser may have forgotten this node and begun to count anew, or this node may have
-            // taken a garbled number for true.
+            // Accept any generation except 0. Links preserve order, so this is the chooser's latest
+            // selection even if the number is lower than expected: the chooser may have forgotten
+            // this node and restarted its count, or this node may have accepted a corrupted number
+            // earlier.
             let Some(terms) = self.candidate(link).filter(|_| generation > 0) else {
                 return self.violation(now, link, "the peer chose a link out of turn");
             };
@@ -110,7 +111,7 @@ impl Association {
         self.close(link, "the handshake was refused");
     }
 
-    /// Lets a link of the peer wait for the choice, and closes an earlier one.
+    /// Keeps an incoming link as a candidate for activation, and closes any earlier candidate.
     pub(super) fn hold_incoming(&mut self, incoming: IncomingLink) {
         let earlier = match &mut self.state {
             State::Up(up) => up.incoming.replace(incoming),
@@ -126,8 +127,8 @@ impl Association {
         }
     }
 
-    /// Chooses a link where this side is the chooser: the own dial if it succeeded, the peer's if
-    /// it failed.
+    /// Selects a link if this node is the chooser: the outgoing link if the dial succeeded, and the
+    /// incoming link if the dial failed or none is in progress.
     pub(super) fn choose(&mut self, now: Instant) {
         let State::Pending(pending) = &self.state else { return };
         if !self.is_chooser() {
@@ -143,7 +144,8 @@ impl Association {
         self.activate(now, chosen.0, chosen.1, generation);
     }
 
-    /// Takes an answer on a waiting link as the proof that the incarnation that dialled it lives.
+    /// Treats a response on a pending incoming link as proof that the dialling incarnation is
+    /// alive.
     pub(super) fn confirm_peer(&mut self, now: Instant, link: LinkId) {
         let incoming = match &self.state {
             State::Pending(pending) => pending.incoming.as_ref(),
@@ -175,8 +177,8 @@ impl Association {
         self.actions.push_back(Action::Activate { link, peer, terms, generation });
     }
 
-    /// Takes note of the incarnation at the other end; if it is another one than before, that one
-    /// is quarantined.
+    /// Records the peer's incarnation. If a different incarnation was known before, quarantines the
+    /// previous incarnation.
     fn note_peer(&mut self, now: Instant, uid: Uid) {
         if let Some(known) = self.peer.filter(|known| known.uid != uid) {
             self.quarantine.fence(known.uid, FenceCause::Replaced);
@@ -187,13 +189,13 @@ impl Association {
                 current: UniqueAddress::new(self.remote.clone(), uid),
             });
             self.peer = None;
-            // The dials that have failed were for the former one.
+            // The failed dials so far concerned the previous incarnation.
             self.backoff.reset();
         }
         self.peer.get_or_insert(KnownPeer { uid, generation: 0 });
     }
 
-    /// Closes the links whose handshake was with another incarnation than `uid`.
+    /// Closes the links whose handshake was with an incarnation other than `uid`.
     fn close_links_of_others(&mut self, uid: Uid) {
         let State::Pending(pending) = &mut self.state else { return };
         let outgoing =
@@ -222,8 +224,8 @@ impl Association {
         }
     }
 
-    /// Gives up what waits for a quarantined incarnation, unless a link may still lead to a later
-    /// one.
+    /// Gives up on the messages queued for a quarantined incarnation. If a pending link may still
+    /// reach a newer incarnation, defers the decision until the pending links have failed.
     pub(super) fn give_up_quarantined(&mut self) {
         let has_no_link = matches!(self.state, State::Idle | State::Backoff { .. });
         self.is_last_try = !has_no_link && self.away_since.is_some();
@@ -246,7 +248,7 @@ impl Association {
         }
     }
 
-    /// Returns the peer's terms on a link that may be activated.
+    /// Returns the peer's handshake parameters if `link` is a candidate for activation.
     fn candidate(&self, link: LinkId) -> Option<Terms> {
         let (outgoing, incoming) = match &self.state {
             State::Pending(pending) => (pending.outgoing.as_ref(), pending.incoming.as_ref()),
@@ -289,15 +291,16 @@ pub fn quarantined_peer() -> LinkError {
     LinkError::new(LinkErrorKind::Refused, STAYS_OUT).with_code(Code::LinkQuarantined)
 }
 
-/// Why the links of a quarantined incarnation are closed.
+/// The close reason for the links of a quarantined incarnation.
 #[doc(hidden)]
 pub const QUARANTINED: &str = "the peer is quarantined until it begins anew, or is started again";
-/// Why there is no link to a quarantined incarnation that has answered or dialled.
+/// The error message for a quarantined incarnation that has answered or dialled.
 #[doc(hidden)]
 pub const STAYS_OUT: &str = "it runs, and is quarantined until it begins anew, or is started again";
-/// Why the link to one is closed that still answers, though another one has taken its place.
+/// The close reason for a link to an incarnation that still answers although another incarnation
+/// has replaced it.
 const REPLACED: &str = "a node answered that another one has replaced at its address: if that was \
                         one with a copy of the address, stop it, and start this one again";
-/// Nonce of the Ping that asks for a proof of life on a waiting link; those of `liveness` start at
-/// 1.
+/// The nonce of the `Ping` that asks for proof of life on a pending link. The nonces of `liveness`
+/// start at 1.
 pub const PROOF_NONCE: u64 = 0;

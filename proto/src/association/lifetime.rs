@@ -1,4 +1,4 @@
-//! The machine apart from the handshake: dialling, waiting, watching and ending.
+//! Connection lifecycle of the association state machine: dialling, backoff, timeouts and shutdown.
 
 use std::time::{Duration, Instant};
 
@@ -57,8 +57,8 @@ impl Association {
         }
     }
 
-    /// Closes the active link, if any, and takes nothing more from it. An incoming link beside it
-    /// stays.
+    /// Fences the active link, if any: closes the link and stops accepting its frames. A pending
+    /// incoming link is kept.
     pub(super) fn fence(&mut self, now: Instant, why: &'static str) {
         let State::Up(up) = &mut self.state else { return };
         let (link, incoming) = (up.link, up.incoming.take());
@@ -90,8 +90,8 @@ impl Association {
         self.retry_without_links(now);
     }
 
-    /// Lets the chooser choose among the links that are left. Without any, backs off before the
-    /// next dial, or rests if none is wanted.
+    /// Continues after a link has ended. If other links remain, the chooser selects among them.
+    /// Otherwise, backs off before the next dial, or becomes idle if no link is needed.
     pub(super) fn retry_without_links(&mut self, now: Instant) {
         if matches!(&self.state, State::Pending(Pending { outgoing: None, incoming: None })) {
             if self.is_stopping {
@@ -197,7 +197,7 @@ impl Association {
         self.actions.push_back(Action::Stopped);
     }
 
-    /// Ends a link whose peer breaks the rules.
+    /// Closes a link because of a protocol violation by the peer.
     pub(super) fn violation(&mut self, now: Instant, link: LinkId, why: &'static str) {
         self.close(link, why);
         self.handle_link_error(now, link, LinkError::new(LinkErrorKind::Other, why));
@@ -228,14 +228,15 @@ fn timeout(message: &str) -> LinkError {
     LinkError::new(LinkErrorKind::Timeout, message)
 }
 
-/// Returns when a wait is over. `Duration::MAX` stands for no end.
+/// Returns `at + wait` without overflowing. A wait of `Duration::MAX` means no deadline.
 pub(super) fn deadline(at: Instant, wait: Duration) -> Instant {
     at.checked_add(wait).unwrap_or_else(|| at + NO_END)
 }
 
-/// What is said of a node that takes a link and does not answer on it. Small packets, which open a
-/// link, may get through where those of a handshake do not.
+/// The error message for a peer that accepts a connection but does not answer the `Hello`. The
+/// small packets that open a connection may get through a path that drops the larger handshake
+/// packets.
 const UNANSWERED: &str = "the node has taken the link and not answered in time: it stands still, or \
     large packets are lost on the way (MTU)";
-/// Stands in for a wait without end: 30 years, longer than any node runs.
+/// The substitute for an unlimited wait: 30 years, which is longer than any node runs.
 const NO_END: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);

@@ -1,50 +1,55 @@
-//! Signs of life on a link: any frame counts, and silence is answered with a Ping.
+//! Link liveness detection (keepalive). Any received frame counts as a sign of life, and silence
+//! triggers a `Ping`.
 //!
-//! A Ping and its answer show each side that the other one lives, so both would ask again at the
-//! same time. Whoever asked last therefore waits a quarter longer: on an idle link the sides take
-//! turns, with one Ping an interval in all.
+//! A `Ping` and its `Pong` reset the timers of both sides, so both sides would send their next
+//! `Ping` at the same time. The side that pinged last therefore waits an extra quarter of the
+//! interval. On an idle link, the sides then take turns, with a single `Ping` per interval in
+//! total.
 //!
-//! A busy link is asked as well, but seldom: the answer also tells how long a round trip takes.
+//! A busy link is also pinged, but less often, because the `Pong` measures the round-trip time.
 //!
-//! A process that was held up has asked nobody, so it asks before it takes a peer for dead.
+//! A paused process has sent no pings, so after a process pause, the node pings the peer before
+//! declaring the link dead.
 
 use std::time::{Duration, Instant};
 
 use crate::association::lifetime::deadline;
 
-/// When the peer was last heard, and when it was last asked.
+/// The liveness state of a link: when the peer was last heard from, and when the peer was last
+/// pinged.
 #[derive(Debug, Clone)]
 pub(crate) struct Liveness {
     begun: Instant,
     heard: Instant,
-    /// When this side asked last.
+    /// The time of this side's last `Ping`.
     pinged: Option<Instant>,
     nonce: u64,
 }
 
-/// What the silence of a peer asks for.
+/// The result of a liveness check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Silence {
-    /// Nothing yet.
+    /// No action is needed yet.
     Fine,
-    /// Ask for a sign of life.
+    /// Send a `Ping` with this nonce.
     Ping(u64),
-    /// The link is dead.
+    /// The liveness timeout has expired, so the link is dead.
     Dead,
 }
 
 impl Liveness {
-    /// Begins at `now`, as if the peer had just been heard.
+    /// Starts monitoring at `now`, as if a frame had just arrived.
     pub(crate) fn new(now: Instant) -> Self {
         Self { begun: now, heard: now, pinged: None, nonce: 0 }
     }
 
-    /// Notes that a frame came in at `at`.
+    /// Records that a frame arrived at `at`.
     pub(crate) fn heard(&mut self, at: Instant) {
         self.heard = self.heard.max(at);
     }
 
-    /// Returns what the silence until `now` asks for: a Ping at most once an interval.
+    /// Checks the link at `now`, and returns the required action. Requests at most one `Ping` per
+    /// interval.
     pub(crate) fn check(&mut self, now: Instant, interval: Duration, timeout: Duration) -> Silence {
         let late_by = now.saturating_duration_since(self.due(interval, timeout));
         if late_by >= interval {
@@ -59,7 +64,7 @@ impl Liveness {
         Silence::Ping(self.ask(now))
     }
 
-    /// Asks for a sign of life now; returns the number of the question.
+    /// Records a `Ping` sent at `now`, and returns the nonce to use.
     pub(crate) fn ask(&mut self, now: Instant) -> u64 {
         self.nonce += 1;
         self.pinged = Some(now);
@@ -81,7 +86,7 @@ impl Liveness {
     }
 }
 
-/// Intervals between two Pings on a link that is never silent.
+/// The number of ping intervals between two pings on a link that is never silent.
 const BUSY: u32 = 4;
 
 #[cfg(test)]
@@ -120,7 +125,7 @@ mod tests {
         let start = Instant::now();
         let mut sides = [Liveness::new(start), Liveness::new(start)];
         let mut asked = Vec::new();
-        // Both look at the same times; a Ping and its answer take none.
+        // Both sides check at the same instants, and the round trip takes no time.
         for quarter in 1..=60 {
             let now = start + INTERVAL / 4 * quarter;
             for side in 0..2 {

@@ -1,11 +1,13 @@
-//! The state machine of one association, the logical connection to one peer address: it decides
-//! when to dial, and which link carries users' frames.
+//! Association state machine. An association is the logical connection to a peer address; the
+//! machine decides when to dial and which link carries user frames.
 //!
-//! Floor 2: no IO, clock or randomness of its own. `handle_*` takes what happened, `poll_action`
-//! returns what to do until it returns None, `poll_timeout` says when to call `handle_timeout`. It
-//! knows links by number and never sees a user's frame; `node/link/driver.rs` owns the links and
-//! carries the actions out. A Ping is answered by the link that brought it, whatever its state;
-//! only the Pong of a link that is not active comes here.
+//! The machine is in layer 2, and has no I/O, clock or source of randomness. The driver in
+//! `node/link/driver.rs` owns the links. The driver reports events through the `handle_*` methods,
+//! executes the actions from `poll_action` until that method returns `None`, and calls
+//! `handle_timeout` at the time given by `poll_timeout`.
+//!
+//! The machine identifies links by number and never sees user frames. Each link answers a `Ping`
+//! itself, in any state. A `Pong` is passed to the machine only if the link is not active.
 //!
 //! ```text
 //!            demand                  dialled              Welcome/Hello + choice
@@ -16,33 +18,50 @@
 //!    │                      └── waited, urged ──▶ Dialing                      Draining
 //!    └────────────────────── goodbye heard, or late ◀──────────────────────────────┘
 //! ```
-//! A Hello from the peer leads from Idle, Dialing or Backoff to Handshaking.
 //!
-//! **Which link.** Both sides may dial at once, and a link may be dead for one side only. So a link
-//! carries users' frames only after its *activation*, and the node with the smaller address (the
-//! chooser) decides: its own dial if that succeeds, else the peer's. The peer keeps its own dial
-//! open until the choice arrives. No user's frame is ever written to a link that is not chosen,
-//! hence a race loses or reorders nothing. Activations are numbered per pair of incarnations. A
-//! Hello names the last number its sender has seen. If that is the present activation, the sender
-//! has lost that link, and the new one replaces it. If it is an earlier one, the Hello was sent
-//! before the choice arrived, and its link waits unused until it closes. The peer obeys whatever
-//! the number: a chooser that has forgotten it begins at 1 again, and both then count their frames
-//! anew.
+//! A `Hello` from the peer moves the machine from `Idle`, `Dialing` or `Backoff` to `Handshaking`.
 //!
-//! **Incarnations.** Another uid at the same address belongs to a later process only if that
-//! process has answered something that was sent since the known one was met: by its Activate, by
-//! the Pong of a Ping on its waiting link, or by its Welcome to a Hello sent since. A Hello or
-//! Welcome alone may be what a dead process left in flight. The incarnation that is replaced is
-//! quarantined: its links are closed, and it is refused from then on.
+//! # Link selection
 //!
-//! **Accounting.** Each activation carries how many frames its sender has received from the peer's
-//! incarnation. Older links are fenced by then, so the difference to what was written is exactly
-//! what was lost.
+//! Both sides may dial simultaneously, and a link may be half-open. A link therefore carries user
+//! frames only after its *activation*. The node with the lower address, the *chooser*, selects the
+//! link: its own outgoing link if the dial succeeds, and otherwise the peer's link. The peer keeps
+//! its outgoing link open until the selection arrives. User frames are never written to an
+//! unselected link, so simultaneous dials neither lose nor reorder messages.
 //!
-//! **Quarantine.** The present incarnation may be quarantined from outside: its link is closed,
-//! what waits for it is given up, and it is refused when it dials. New messages still cause dials,
-//! with back-off, since a later incarnation may have taken its place. If the quarantined one
-//! answers, the association is Quarantined again: Idle, with a peer that is refused.
+//! Activations have a generation number, counted per pair of incarnations. A `Hello` carries the
+//! latest generation that the dialler has seen:
+//!
+//! - If the generation is current, the dialler has lost the active link, and the new link replaces
+//!   the active link.
+//! - If the generation is older, the `Hello` was sent before the selection arrived, and the new
+//!   link stays unused until it closes.
+//!
+//! The peer follows the chooser regardless of the generation. A chooser that has forgotten the peer
+//! starts again at generation 1, and both sides then reset their frame counts.
+//!
+//! # Incarnations
+//!
+//! A `Hello` or `Welcome` with an unknown UID does not prove a restart, because a dead process may
+//! have left the frame in flight. A new UID is accepted as a newer incarnation only after the
+//! process has responded to a frame sent since this node met the known incarnation. The response
+//! can be an `Activate`, the `Pong` to a `Ping` on the pending link, or the `Welcome` to a `Hello`
+//! sent since then. The replaced incarnation is quarantined: its links are closed, and its
+//! handshakes are refused.
+//!
+//! # Loss accounting
+//!
+//! Each `Activate` carries the number of frames that the sender has received from the peer's
+//! incarnation. Older links are already fenced at that point, so the difference from the number of
+//! frames written is exactly the number of lost frames.
+//!
+//! # Quarantine
+//!
+//! The caller can quarantine the current incarnation. The machine then closes the link, gives up on
+//! the queued messages, and refuses the incarnation's handshakes. New messages still trigger dials,
+//! with backoff, because a newer incarnation may have taken over the address. If the quarantined
+//! incarnation answers, the association returns to `Quarantined`, which is the idle state with a
+//! quarantined peer.
 
 mod checksummed;
 pub mod control;
@@ -67,65 +86,67 @@ use crate::event::Reason;
 use crate::link_error::{LinkError, LinkErrorKind};
 use crate::settings::AssociationSettings;
 
-/// The number of a link within its association.
+/// Identifies a link within an association.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LinkId(u64);
 
-/// What the driver is to do next.
+/// An action that the driver must execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the fields are named after what they hold")]
 pub enum Action {
-    /// Dial the peer and report as this link.
+    /// Dial the peer, and report the result under this link id.
     Dial { link: LinkId, timeout: Duration },
-    /// Send the Hello on the link.
+    /// Send the `Hello` on the link.
     Greet { link: LinkId, hello: Hello },
-    /// Send the PDU on the link, stamped with what was received so far.
+    /// Send the PDU on the link, after filling in the current receive count.
     Transmit { link: LinkId, pdu: ControlPdu },
-    /// Let users' frames flow on this link, both ways; send the Activate first.
+    /// Send an `Activate` on the link, then start exchanging user frames in both directions.
     Activate { link: LinkId, peer: UniqueAddress, terms: Terms, generation: u64 },
-    /// Stop users' frames: the active link is fenced, which means that nothing it still brings is
-    /// delivered.
+    /// Stop exchanging user frames. The active link is fenced: frames that still arrive on the link
+    /// are not delivered.
     Deactivate { why: String },
-    /// The peer has received so many frames over all links before the present one; the rest is
-    /// lost.
+    /// Account for losses. The peer has received `received` frames on all earlier links; the
+    /// remaining frames written to those links are lost.
     Settle { received: u64 },
-    /// Another incarnation answers: what the old one held is gone.
+    /// The peer has a new incarnation. All state held by the previous incarnation is lost.
     Incarnation { previous: UniqueAddress, current: UniqueAddress },
-    /// This node has another identity: for the peer what the old one held is gone.
+    /// This node has a new identity. From the peer's perspective, all state of the previous
+    /// incarnation is lost.
     Renewed,
-    /// Turn what waits for the peer into dead letters.
+    /// Turn the messages queued for the peer into dead letters.
     GiveUp { reason: Reason, why: String },
-    /// Write what waits, then call `handle_flushed`.
+    /// Write all queued frames, then call `handle_flushed`.
     Flush { link: LinkId },
-    /// Close the link after writing its last control frames.
+    /// Close the link after writing its remaining control frames.
     Close { link: LinkId, why: &'static str },
-    /// A handshake was refused, by this side or the other.
+    /// Either side has refused a handshake.
     Refused { uid: Option<Uid>, why: Refusal },
-    /// Nothing more will come: the association has stopped.
+    /// The association has stopped, and no further actions follow.
     Stopped,
 }
 
-/// The state of the association with one peer.
+/// The state of the association with a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum AssociationState {
-    /// Nothing to send, no link.
+    /// There is no link, and no message is waiting.
     Idle,
-    /// A dial is in flight.
+    /// A dial is in progress.
     Dialing,
-    /// A link exists, but it is not chosen yet.
+    /// A link is connected, but has not been activated yet.
     Handshaking,
-    /// Tells flow.
+    /// A link is active and carries messages.
     Up,
-    /// Writing what waits, before the end.
+    /// The association is writing its queued messages before closing.
     Draining,
-    /// Waiting before the next dial.
+    /// The association is waiting before the next dial.
     Backoff,
-    /// The known incarnation is never talked to again; a later one at the same address will be.
+    /// The known incarnation of the peer is quarantined. A newer incarnation at the same address
+    /// can connect.
     Quarantined,
 }
 
-/// The state machine: one peer address, whatever its incarnations.
+/// The state machine for a peer address, across all of the peer's incarnations.
 #[derive(Debug, Clone)]
 pub struct Association {
     settings: AssociationSettings,
@@ -136,15 +157,17 @@ pub struct Association {
     quarantine: Quarantine,
     backoff: Backoff,
     rng: fastrand::Rng,
-    /// Since when a link is wanted and there is none; `give_up_after` counts from here.
+    /// The time since which a link has been needed but unavailable. `give_up_after` is measured
+    /// from this time.
     away_since: Option<Instant>,
-    /// Whether what waits is given up with the links that are under way: its incarnation was
-    /// quarantined while these could still lead to a later one.
+    /// Whether to give up on the queued messages once the pending links have failed. Set if the
+    /// peer was quarantined while pending links could still reach a newer incarnation.
     is_last_try: bool,
-    /// When the next dial is due. Links of the peer that come to nothing do not put it off.
+    /// The time of the next dial. Failed incoming links do not postpone the dial.
     dial_at: Option<Instant>,
     last_error: LinkError,
-    /// Whether that is the peer's refusal, which says more than the end of a link that it dials.
+    /// Whether `last_error` is a refusal by the peer. A refusal is more informative than the end of
+    /// an incoming link, which therefore does not overwrite the error.
     is_refused: bool,
     next_link: u64,
     is_stopping: bool,
@@ -153,7 +176,7 @@ pub struct Association {
 }
 
 impl Association {
-    /// Creates the association with a peer, without a link.
+    /// Creates an idle association with the peer at `remote`. `seed` seeds the backoff jitter.
     pub fn new(
         settings: AssociationSettings,
         identity: Identity,
@@ -181,14 +204,14 @@ impl Association {
         }
     }
 
-    /// Returns a number for a link that the driver accepted.
+    /// Allocates an id for a new link, such as a link that the driver has accepted.
     pub fn new_link(&mut self) -> LinkId {
         self.next_link += 1;
         LinkId(self.next_link)
     }
 
-    /// Takes note that something waits for the peer. To be called whenever the queue stops being
-    /// empty, in any state.
+    /// Handles demand for a link, and dials if the association is idle. The driver must call this
+    /// method, in any state, whenever the peer's queue becomes non-empty.
     pub fn handle_demand(&mut self, now: Instant) {
         if self.is_stopping {
             return;
@@ -205,17 +228,19 @@ impl Association {
         }
     }
 
-    /// Takes note that the peer may be back: if something waits for it, the back-off ends at once.
+    /// Handles a hint that the peer may be reachable again. If messages are waiting, ends the
+    /// current backoff and dials immediately.
     ///
-    /// The next back-off is as long as it would have been, so the caller limits how often this is
-    /// called.
+    /// The hint does not change the length of the next backoff, so the caller must rate-limit the
+    /// hints.
     pub fn handle_urge(&mut self, now: Instant) {
         if matches!(self.state, State::Backoff { .. }) && self.away_since.is_some() {
             self.dial(now);
         }
     }
 
-    /// Takes a link that the dial gave.
+    /// Handles a successful dial by starting the handshake, or closes the link if the link is no
+    /// longer needed.
     pub fn handle_dialled(&mut self, now: Instant, link: LinkId) {
         let until = deadline(now, self.settings.handshake_timeout);
         let seen =
@@ -242,12 +267,13 @@ impl Association {
         if self.outgoing_mut(link).is_some() {
             self.outgoing_failed(now, error);
         } else if matches!(self.state, State::Backoff { .. }) {
-            // The dial has timed out already, but its own error is more precise.
+            // The machine has already timed out the dial, but the dial's own error is more precise.
             self.last_error = error;
         }
     }
 
-    /// Takes the Hello of a link that the peer dialled; the identity was checked before.
+    /// Handles the `Hello` on an incoming link. The caller must already have validated the `Hello`
+    /// with `Identity::check`.
     pub fn handle_hello(&mut self, now: Instant, link: LinkId, hello: &Hello) {
         let uid = hello.from.uid();
         if let Some(refusal) = self.refusal(uid) {
@@ -271,7 +297,7 @@ impl Association {
         self.choose(now);
     }
 
-    /// Takes a control PDU of a link.
+    /// Handles a control PDU received on a link.
     pub fn handle_control(&mut self, now: Instant, link: LinkId, pdu: ControlPdu) {
         match pdu {
             ControlPdu::Welcome(welcome) => self.welcomed(now, link, &welcome),
@@ -291,7 +317,7 @@ impl Association {
         }
     }
 
-    /// Takes note that the active link brought a frame at `at`.
+    /// Records that a frame arrived on the active link at `at`.
     pub fn handle_heard(&mut self, at: Instant) {
         if let State::Up(up) = &mut self.state {
             up.liveness.heard(at);
@@ -325,15 +351,15 @@ impl Association {
         }
     }
 
-    /// Takes note that nothing waits for the peer, and nothing that was written is in doubt: it is
-    /// dialled again when something does.
+    /// Records that no messages are queued for the peer and all written messages are accounted for.
+    /// During a backoff, the machine then stops redialling until the next demand.
     pub fn handle_settled(&mut self) {
         if matches!(self.state, State::Backoff { .. }) {
             self.away_since = None;
         }
     }
 
-    /// Takes note that everything was written to the draining link.
+    /// Handles the completion of a flush on the draining link by sending `Goodbye`.
     pub fn handle_flushed(&mut self, link: LinkId) {
         match &mut self.state {
             State::Draining(draining) if draining.link == link && !draining.has_said_goodbye => {
@@ -345,7 +371,7 @@ impl Association {
         }
     }
 
-    /// Ends the association in order; `queued` frames wait for the peer.
+    /// Starts a graceful shutdown. `queued` is the number of frames waiting to be sent to the peer.
     pub fn handle_stop(&mut self, now: Instant, queued: usize) {
         if self.is_stopping {
             return;
@@ -363,7 +389,8 @@ impl Association {
         }
     }
 
-    /// Quarantines the incarnation: it is never talked to again, and what waits for it is given up.
+    /// Quarantines the incarnation `uid`: refuses all further contact, and gives up on the messages
+    /// queued for the incarnation.
     pub fn handle_quarantine(&mut self, now: Instant, uid: Uid, cause: FenceCause) {
         self.quarantine.fence(uid, cause);
         let is_known = self.peer.get_or_insert(KnownPeer { uid, generation: 0 }).uid == uid;
@@ -385,7 +412,8 @@ impl Association {
         }
     }
 
-    /// Asks the peer what it has received, and tells what came from it: the link is about to close.
+    /// Sends a `Ping` on the active link, so that both sides exchange their receive counts before
+    /// the link closes.
     pub fn handle_settling(&mut self, now: Instant) {
         if let State::Up(up) = &mut self.state {
             let pdu = ControlPdu::Ping { nonce: up.liveness.ask(now), received: 0 };
@@ -393,8 +421,8 @@ impl Association {
         }
     }
 
-    /// Takes another identity of this node, which begins anew as if its process had restarted:
-    /// links are closed, and what waits goes out on the next one.
+    /// Switches to a new local identity, as if the process had restarted. All links are closed, and
+    /// queued messages are sent on the next link.
     pub fn handle_renewal(&mut self, now: Instant, identity: Identity) {
         self.identity = identity;
         self.quarantine.keep_final();
@@ -408,7 +436,7 @@ impl Association {
         self.retry_without_links(now);
     }
 
-    /// Acts on the time that has come.
+    /// Handles the timers that have expired by `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.give_up_at().is_some_and(|at| now >= at) {
             return self.give_up(Reason::Unreachable);
@@ -432,7 +460,7 @@ impl Association {
         }
     }
 
-    /// Returns the time at which `handle_timeout` is to be called.
+    /// Returns the time at which the driver must call `handle_timeout`, if any.
     pub fn poll_timeout(&self) -> Option<Instant> {
         let by_state = match &self.state {
             State::Idle => None,
@@ -452,13 +480,16 @@ impl Association {
         by_state.into_iter().chain(self.give_up_at()).min()
     }
 
-    /// Returns the next thing to do.
+    /// Returns the next action to execute, if any.
     pub fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
-    /// Returns the incarnation of the peer if there is a link to it, be it in its handshake. A
-    /// Hello of another one may end that incarnation for good.
+    /// Returns the UID of the known incarnation if a link to the incarnation exists, even a link
+    /// that is still in its handshake.
+    ///
+    /// Passing a `Hello` from a different incarnation to the machine may quarantine the linked
+    /// incarnation permanently.
     #[doc(hidden)]
     pub fn linked(&self) -> Option<Uid> {
         let uid = self.peer?.uid;
@@ -473,7 +504,7 @@ impl Association {
         is_linked.then_some(uid)
     }
 
-    /// Returns the state, as snapshots show it.
+    /// Returns the state as reported in snapshots.
     pub fn state(&self) -> AssociationState {
         match &self.state {
             State::Idle | State::Backoff { .. }
@@ -482,7 +513,7 @@ impl Association {
                 AssociationState::Quarantined
             }
             State::Idle => AssociationState::Idle,
-            // Nothing waits for the peer. The back-off only delays the dial of the next demand.
+            // No messages are waiting. The backoff only delays the dial for the next demand.
             State::Backoff { .. } if self.away_since.is_none() => AssociationState::Idle,
             State::Pending(Pending { outgoing: Some(outgoing), incoming: None })
                 if matches!(outgoing.phase, DialPhase::Dialing) =>
@@ -496,7 +527,7 @@ impl Association {
         }
     }
 
-    /// Returns why there was no link, or none any more, the last time.
+    /// Returns the message of the most recent failure of a dial or a link.
     pub fn last_why(&self) -> &str {
         self.last_error.message()
     }
@@ -506,8 +537,8 @@ impl Association {
         &self.last_error
     }
 
-    /// Tells whether the association ended with both sides' goodbye, so that nothing written was
-    /// lost.
+    /// Returns whether both sides exchanged `Goodbye` at shutdown, in which case no written frame
+    /// was lost.
     pub fn has_drained(&self) -> bool {
         self.has_drained
     }
@@ -527,7 +558,7 @@ impl fmt::Display for AssociationState {
     }
 }
 
-/// Why the links of a node that begins anew are closed.
+/// The close reason for links when this node rejoins as a new incarnation.
 const RENEWED: &str = "this node begins anew";
 
 #[cfg(test)]

@@ -1,30 +1,32 @@
-//! The incarnations of one address that are not talked to again.
+//! Quarantine list: the incarnations at a peer address with which all contact is refused.
 
 use std::collections::VecDeque;
 
 use crate::address::Uid;
 
-/// The quarantined incarnations of one address, as many of the latest as `CAPACITY`.
+/// The most recently quarantined incarnations of an address, up to `CAPACITY` entries.
 #[derive(Debug, Clone, Default)]
 pub struct Quarantine {
     fenced: VecDeque<(Uid, FenceCause)>,
 }
 
-/// Why an incarnation is in quarantine.
+/// The reason why an incarnation is quarantined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FenceCause {
-    /// The cluster that this node is in has removed it. That ends with this node's membership: the
-    /// next cluster may have it as a member.
+    /// This node's cluster has removed the incarnation. The quarantine ends with this node's
+    /// membership, because the incarnation may be a member of the next cluster that this node
+    /// joins.
     Removed,
-    /// Another one has taken its place. That ends with this node's membership too: the other one
-    /// may have been a node with a copy of its address, and this one may still run.
+    /// Another incarnation has taken over the address. This quarantine also ends with this node's
+    /// membership: the replacement may have been a different node with a duplicate address, and the
+    /// replaced incarnation may still be running.
     Replaced,
-    /// A user has asked for it.
+    /// A user requested the quarantine, which outlasts this node's membership.
     Final,
 }
 
 impl Quarantine {
-    /// Adds `uid`; the oldest is forgotten when there are too many.
+    /// Quarantines `uid`, evicting the oldest entry if the list is full.
     pub fn fence(&mut self, uid: Uid, cause: FenceCause) {
         if let Some((_, known)) = self.fenced.iter_mut().find(|(fenced, _)| *fenced == uid) {
             *known = cause.max(*known);
@@ -36,12 +38,12 @@ impl Quarantine {
         self.fenced.push_back((uid, cause));
     }
 
-    /// Lifts each quarantine that is not final.
+    /// Lifts every quarantine whose cause is not `Final`.
     pub fn keep_final(&mut self) {
         self.fenced.retain(|(_, cause)| *cause == FenceCause::Final);
     }
 
-    /// Tells whether `uid` is quarantined.
+    /// Returns whether `uid` is quarantined.
     pub fn contains(&self, uid: Uid) -> bool {
         self.fenced.iter().any(|(fenced, _)| *fenced == uid)
     }

@@ -1,4 +1,4 @@
-//! The data of each state of the machine; the chart is in the module above.
+//! Per-state data of the association state machine. The parent module has the state chart.
 
 use std::time::Instant;
 
@@ -7,11 +7,11 @@ use crate::association::LinkId;
 use crate::association::control::Terms;
 use crate::association::liveness::Liveness;
 
-/// What the machine knows in each state.
+/// The internal state of the machine, with the data of each state.
 #[derive(Debug, Clone)]
 pub(super) enum State {
     Idle,
-    /// Dialing or Handshaking: up to one link of each direction competes.
+    /// `Dialing` or `Handshaking`, with at most one candidate link in each direction.
     Pending(Pending),
     Up(Up),
     Draining(Draining),
@@ -20,45 +20,47 @@ pub(super) enum State {
     },
 }
 
-/// The links that compete while none is active.
+/// The candidate links while no link is active.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Pending {
     pub(super) outgoing: Option<OutgoingLink>,
     pub(super) incoming: Option<IncomingLink>,
 }
 
-/// The link that this side dials.
+/// A link dialled by this node.
 #[derive(Debug, Clone)]
 pub(super) struct OutgoingLink {
     pub(super) id: LinkId,
     pub(super) phase: DialPhase,
-    /// The incarnation that was known when the Hello was sent.
+    /// The peer's known incarnation at the time when the `Hello` was sent.
     pub(super) known_before: Option<Uid>,
     pub(super) until: Instant,
 }
 
-/// How far the handshake of an outgoing link has come.
+/// The handshake progress of an outgoing link.
 #[derive(Debug, Clone)]
 pub(super) enum DialPhase {
     /// The transport is still connecting.
     Dialing,
-    /// The Hello was sent.
+    /// The `Hello` has been sent.
     Greeted,
-    /// The peer's Welcome has come.
+    /// The peer's `Welcome` has arrived.
     Welcomed(Terms),
 }
 
-/// A link that the peer dialled and that is not chosen (yet).
+/// A link dialled by the peer that has not been activated.
 #[derive(Debug, Clone)]
 pub(super) struct IncomingLink {
     pub(super) id: LinkId,
-    /// The incarnation that dialled; unless it is the known one, nothing proves yet that it lives.
+    /// The UID of the dialler. If the UID differs from the known incarnation, the dialler has not
+    /// yet proved to be alive.
     pub(super) uid: Uid,
     pub(super) terms: Terms,
     pub(super) until: Instant,
 }
 
-/// The last phase: flush, say goodbye, hear the peer's goodbye.
+/// Graceful shutdown in progress: the machine flushes the link, sends `Goodbye`, and waits for the
+/// peer's `Goodbye`.
 #[derive(Debug, Clone)]
 pub(super) struct Draining {
     pub(super) link: LinkId,
@@ -67,19 +69,21 @@ pub(super) struct Draining {
     pub(super) has_heard_goodbye: bool,
 }
 
-/// The active link, and a later one of the peer that may take its place.
+/// The active link, and possibly a newer incoming link that may replace the active link.
 #[derive(Debug, Clone)]
 pub(super) struct Up {
     pub(super) link: LinkId,
     pub(super) since: Instant,
-    /// Since when the peer was away before, until it has agreed to this link. One that has fenced
-    /// this node dials it to see who is there, and hangs up: that is no return.
+    /// The previous value of `away_since`, kept until the peer has confirmed this link.
+    ///
+    /// A peer that has quarantined this node still dials to check for a new incarnation, and then
+    /// disconnects. Such a link must not reset the `give_up_after` timer.
     pub(super) away_before: Option<Instant>,
     pub(super) liveness: Liveness,
     pub(super) incoming: Option<IncomingLink>,
 }
 
-/// The incarnation at the other end, and the number of the latest activation with it.
+/// The peer's known incarnation, and the generation of the latest activation with that incarnation.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct KnownPeer {
     pub(super) uid: Uid,

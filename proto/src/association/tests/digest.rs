@@ -1,8 +1,9 @@
-//! A digest of a state of the model, of what can change its future.
+//! State hashing for the model checker. The hash covers only the state that can affect future
+//! behavior.
 //!
-//! Left out are the log, the texts, the random generator and the number of failures: they change
-//! only how long a back-off lasts, and it has no length in the model. Timers count relative to the
-//! clock of their side.
+//! The log, message texts, random generator and failure count are excluded. The generator and the
+//! count affect only the length of a backoff, and durations are irrelevant in the model. Timers are
+//! hashed relative to their side's clock.
 
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};

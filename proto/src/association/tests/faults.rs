@@ -1,4 +1,4 @@
-//! Scripts of broken links, half-open links and peers that restart.
+//! Fault scenarios: broken links, half-open links and peer restarts.
 
 use std::time::Duration;
 
@@ -112,7 +112,7 @@ fn an_urge_ends_a_back_off_and_nothing_else() {
     let took = pair.run_until(SECOND, |pair| pair.agreed().is_some());
     assert!(took < Duration::from_millis(100), "{took:?}");
 
-    // Nobody is waited for.
+    // Without waiting messages, the hint does not trigger a dial.
     let mut idle = Pair::new(1);
     idle.urge(ADA);
     assert_eq!(idle.states()[ADA], AssociationState::Idle);
@@ -255,7 +255,7 @@ fn giving_up_on_a_lost_peer_closes_what_is_pending() {
     assert_eq!(pair.count(BOB, is_dial), dials);
 }
 
-/// Returns the uids that a side was told of as new incarnations of its peer.
+/// Returns the UIDs that the machine of `side` has reported as new incarnations of the peer.
 fn incarnations(pair: &Pair, side: Side) -> Vec<u64> {
     let uid = |action: &Action| match action {
         Action::Incarnation { current, .. } => Some(current.uid().get()),

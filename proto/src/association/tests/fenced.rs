@@ -1,4 +1,4 @@
-//! Scripts of quarantine: who is fenced is refused, who comes after it is not.
+//! Quarantine scenarios: a quarantined incarnation is refused, but its successor is accepted.
 
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ fn the_incarnation_after_a_quarantined_one_is_talked_to() {
 #[test]
 fn a_node_that_begins_anew_talks_to_all_again_and_what_waited_goes_out() {
     for (side, was_fenced) in [(ADA, false), (BOB, false), (ADA, true), (BOB, true)] {
-        // Either side may have taken the other for removed.
+        // The scenario also covers a side that has quarantined the other side as removed.
         let mut pair = if was_fenced { fenced(side) } else { Pair::up(ADA) };
         let before = [ADA, BOB].map(|side| pair.shells[side].inbox.len());
         pair.renew(side, 9);
@@ -82,7 +82,7 @@ fn a_node_that_begins_anew_talks_to_all_again_and_what_waited_goes_out() {
     }
 }
 
-/// The one that has replaced it was no restart, but a node with a copy of its address.
+/// The apparent replacement was not a restart, but a different node with a duplicate address.
 #[test]
 fn a_node_that_begins_anew_talks_again_to_one_that_it_took_for_replaced() {
     let mut pair = Pair::up(ADA);

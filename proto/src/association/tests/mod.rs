@@ -1,8 +1,9 @@
-//! Tests of the machine: scripts for each state and event, random faults, and an exhaustive model.
+//! Tests of the association state machine: scripted scenarios for each state and event, random
+//! faults, and exhaustive model checking.
 //!
-//! `shell.rs` carries the actions of one machine out, without IO; `pair.rs` lets two of them talk
-//! over virtual links in virtual time; `model.rs`, of the feature `models`, lets two of them talk
-//! in every order there is.
+//! `shell.rs` executes the actions of a single machine without I/O. `pair.rs` connects two machines
+//! over simulated links in virtual time. `model.rs`, which needs the `models` feature, explores
+//! every interleaving of two machines.
 
 #[cfg(feature = "models")]
 mod digest;
@@ -22,7 +23,7 @@ mod world;
 
 use crate::address::{Address, Uid, UniqueAddress};
 
-/// Index of a side: the chooser is `ADA`.
+/// The index of a side. `ADA` has the lower address and is therefore the chooser.
 type Side = usize;
 const ADA: Side = 0;
 const BOB: Side = 1;

@@ -1,9 +1,9 @@
-//! Two machines that talk in every order there is, within stated bounds.
+//! Model checking: explores every interleaving of two machines within given bounds.
 //!
-//! Time has no length here: each side has its own clock, which jumps to a timer when the timer is
-//! chosen to fire. A broken wire is seen by each side whenever its end is delivered, so half-open
-//! wires are included. States are compared without what cannot change the future: the log, the
-//! texts, the lengths of the waits.
+//! Durations are irrelevant in the model. Each side has its own clock, which jumps to a timer's
+//! deadline when the checker fires the timer. Each side notices a broken wire only when the end
+//! marker is delivered, so the model includes half-open connections. State comparison ignores the
+//! data that cannot affect future behavior: the log, message texts and backoff lengths.
 
 use stateright::{Checker, Model, Property};
 
@@ -11,17 +11,17 @@ use super::Side;
 use super::world::{WireId, World};
 use crate::association::LinkId;
 
-/// How often each thing may happen.
+/// The maximum number of occurrences of each event in a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Bounds {
-    /// Frames told by each side.
+    /// The number of frames that each side sends.
     pub(super) tells: [u8; 2],
     pub(super) breaks: u8,
     pub(super) restarts: u8,
     pub(super) failed_dials: u8,
-    /// Timers that fire while a handshake is under way.
+    /// The number of timeouts during a dial, handshake or drain.
     pub(super) late: u8,
-    /// Dials after a back-off, of both sides together.
+    /// The number of dials after a backoff, for both sides together.
     pub(super) retries: u8,
     pub(super) stops: u8,
 }
@@ -38,7 +38,7 @@ pub(super) enum Step {
     Stop(Side),
 }
 
-/// Two machines within bounds.
+/// The model of two machines, limited by the given bounds.
 struct Talk(Bounds);
 
 impl Model for Talk {
@@ -74,8 +74,8 @@ impl Model for Talk {
     }
 }
 
-/// Checks every order of what `bounds` allow; fewer than `states` states would mean that orders are
-/// missing.
+/// Checks every interleaving that `bounds` allows. Also requires at least `states` unique states,
+/// because a lower count would mean that interleavings are missing.
 fn explore(states: usize, bounds: Bounds) {
     let checker = Talk(bounds).checker().threads(2).spawn_bfs().join();
     checker.assert_properties();

@@ -1,8 +1,9 @@
-//! Two machines that talk over virtual links in virtual time, with faults on demand.
+//! Deterministic simulation of two machines over virtual links in virtual time, with fault
+//! injection.
 //!
-//! A wire is a transport connection: two ordered queues with one latency. A cut is seen by the
-//! sides that are told of it; for the other the wire is half-open. Nothing here sleeps; the same
-//! seed gives the same run.
+//! A *wire* simulates a transport connection as two ordered queues with the same latency. When a
+//! wire is cut, only the notified sides see the cut; for the other side, the wire is half-open. The
+//! simulation never sleeps, and the same seed reproduces the same run.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,21 +14,21 @@ use crate::address::Uid;
 use crate::association::LinkId;
 use crate::settings::{AssociationSettings, Settings};
 
-/// What becomes of the dials of one side.
+/// The outcome of a side's dials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Road {
     Open,
     Refused,
-    /// Neither answer nor failure ever comes.
+    /// The dial neither succeeds nor fails.
     Blackhole,
 }
 
-/// One transport connection.
+/// A simulated transport connection.
 #[derive(Debug, Clone)]
 pub(super) struct Wire {
     pub(super) ends: [End; 2],
     latency: Duration,
-    /// Whatever travels is lost.
+    /// Whether the wire drops all packets.
     is_cut: bool,
 }
 
@@ -36,7 +37,8 @@ pub(super) struct End {
     uid: Uid,
     link: Option<LinkId>,
     pub(super) is_open: bool,
-    /// Nothing arrives here before: a wire keeps the order.
+    /// The earliest time at which the next packet may arrive at this end, which preserves packet
+    /// order.
     not_before: Instant,
 }
 
@@ -48,21 +50,21 @@ pub(super) enum Event {
     Flushed { side: Side, uid: Uid, link: LinkId },
 }
 
-/// Two machines and what lies between them.
+/// Two machines and the simulated network between them.
 pub(super) struct Pair {
     pub(super) now: Instant,
     pub(super) shells: [Shell; 2],
-    /// Shells of incarnations that are gone.
+    /// The shells of terminated incarnations.
     pub(super) graves: Vec<(Side, Shell)>,
     pub(super) roads: [Road; 2],
-    /// Latency of new wires and dials in milliseconds.
+    /// The latency range for new wires and dials, in milliseconds.
     pub(super) latency: std::ops::Range<u64>,
     settings: AssociationSettings,
     rng: fastrand::Rng,
     pub(super) wires: Vec<Wire>,
     pub(super) events: BTreeMap<(Instant, u64), Event>,
     scheduled: u64,
-    /// Steps since time went on.
+    /// The number of steps since the clock last advanced, used to detect livelocks.
     idle_steps: u32,
 }
 
@@ -87,7 +89,7 @@ impl Pair {
         }
     }
 
-    /// Returns a pair that is up on a link of `dialler`'s, nothing in flight.
+    /// Returns a pair that is up on a link dialled by `dialler`, with no packets in flight.
     pub(super) fn up(dialler: Side) -> Self {
         let mut pair = Self::new(1);
         pair.tell(dialler);
@@ -116,7 +118,7 @@ impl Pair {
         self.apply(side, effects);
     }
 
-    /// Gives a side another uid while it runs.
+    /// Gives a side a new UID without restarting the side.
     pub(super) fn renew(&mut self, side: Side, uid: u64) {
         let local = unique(side, uid);
         let effects = self.shells[side].renew(self.now, local.clone());
@@ -124,7 +126,7 @@ impl Pair {
         self.shells[side].identity.local = local;
     }
 
-    /// Cuts the wires that a side has open; `seen` says which sides notice at once.
+    /// Cuts all wires. `seen` selects the sides that notice the cut immediately.
     pub(super) fn cut(&mut self, seen: [bool; 2]) {
         for wire in 0..self.wires.len() {
             self.cut_wire(wire, seen);
@@ -140,7 +142,8 @@ impl Pair {
         }
     }
 
-    /// Replaces the process of a side by a new one; what it had sent still arrives, then the ends.
+    /// Replaces the process of a side with a new incarnation. Packets already sent by the old
+    /// process still arrive, followed by the end of each wire.
     pub(super) fn restart(&mut self, side: Side, uid: u64) {
         let local = unique(side, uid);
         let remote = self.shells[1 - side].identity.local.clone();
@@ -154,7 +157,7 @@ impl Pair {
         self.graves.push((side, old));
     }
 
-    /// Lets `packet` arrive at `to` over the wire that carries it there.
+    /// Injects `packet` on `wire`, for immediate delivery to the side `to`.
     pub(super) fn forge(&mut self, wire: usize, to: Side, packet: Packet) {
         self.arrive(wire, to, packet);
         self.check();
@@ -166,7 +169,7 @@ impl Pair {
         self.now = end;
     }
 
-    /// Runs until `is_done`, and gives the time that took.
+    /// Runs until `is_done` returns true, and returns the elapsed virtual time.
     pub(super) fn run_until(&mut self, within: Duration, is_done: fn(&Self) -> bool) -> Duration {
         let start = self.now;
         while !is_done(self) {
@@ -175,7 +178,7 @@ impl Pair {
         self.now - start
     }
 
-    /// Does what comes next, if anything comes before `end`.
+    /// Processes the next event or timer. Returns `false` if none is due by `end`.
     pub(super) fn step(&mut self, end: Instant) -> bool {
         let event = self.events.keys().next().copied();
         let timer = [ADA, BOB]
@@ -201,7 +204,7 @@ impl Pair {
         true
     }
 
-    /// Opens a wire whose dialler is played by the test.
+    /// Opens a wire without a dial, so that a test can act as the dialler.
     pub(super) fn connect(&mut self) -> usize {
         let latency = self.draw();
         let end = |side: Side| End {

@@ -1,4 +1,4 @@
-//! Random faults and random nonsense, and what may never happen under them.
+//! Property tests: the machine's invariants hold under random faults and arbitrary input.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -15,19 +15,19 @@ use crate::association::{Action, AssociationState, LinkId};
 use crate::event::Reason;
 use crate::settings::Settings;
 
-/// What befalls a pair.
+/// An event or fault to inject into a pair.
 #[derive(Debug, Clone)]
 enum Fault {
     Tell(Side),
     Pass(u64),
-    /// A cut of every wire, and who notices.
+    /// Cuts every wire. The flags select the sides that notice the cut.
     Cut([bool; 2]),
     Road(Side, Road),
     Latency(u64),
     Restart(Side),
-    /// Quarantine of the incarnation that is at the other side.
+    /// The given side quarantines the other side's current incarnation.
     Quarantine(Side),
-    /// A hint that the other side may be back.
+    /// The given side receives a hint that the other side may be reachable again.
     Urge(Side),
     Stop(Side),
 }
@@ -69,7 +69,7 @@ fn befall(pair: &mut Pair, fault: Fault, next_uid: &mut u64) {
     }
 }
 
-/// Ends every fault; what is half-open stays so.
+/// Clears all faults, except that half-open wires stay half-open.
 fn heal(pair: &mut Pair, next_uid: &mut u64) {
     pair.roads = [Road::Open; 2];
     pair.latency = 1..10;
@@ -81,7 +81,7 @@ fn heal(pair: &mut Pair, next_uid: &mut u64) {
     }
 }
 
-/// Lets both sides talk until they hear each other, within `seconds`.
+/// Sends tells from both sides until both are up on the same link. Panics after `seconds`.
 fn reunite(pair: &mut Pair, seconds: u64) {
     for _ in 0..seconds {
         pair.tell(ADA);
@@ -94,7 +94,7 @@ fn reunite(pair: &mut Pair, seconds: u64) {
     panic!("still {:?} after {seconds} s", pair.states());
 }
 
-/// Runs on until no user's frame is in flight, on the slowest wire there may be.
+/// Runs until no user frame can be in flight, even on the slowest possible wire.
 fn calm(pair: &mut Pair) {
     pair.run_for(Duration::from_secs(20));
     assert!(pair.agreed().is_some(), "{:?}", pair.states());
@@ -103,7 +103,7 @@ fn calm(pair: &mut Pair) {
 proptest! {
     #![proptest_config(Config { cases: 2_000, failure_persistence: None, ..Config::default() })]
 
-    /// The shells and the pair check what may never happen after each step; see `Shell::wrong`.
+    /// The shells and the pair check the invariants after each step; see `Shell::wrong`.
     #[test]
     fn after_any_faults_both_are_up_and_every_frame_is_accounted_for(
         seed in any::<u64>(),
@@ -126,7 +126,8 @@ proptest! {
     }
 }
 
-/// Checks that what was written to the present incarnation is delivered or lost, frame by frame.
+/// Checks that every frame written to the peer's current incarnation was either delivered or
+/// reported as lost.
 fn assert_accounted(pair: &Pair, side: Side) {
     let (shell, peer) = (&pair.shells[side], &pair.shells[1 - side]);
     let arrived = peer.inbox.iter().filter(|(uid, _)| *uid == shell.uid()).count();
@@ -135,14 +136,14 @@ fn assert_accounted(pair: &Pair, side: Side) {
     assert_eq!(arrived as u64, peer.received, "side {side}");
 }
 
-/// What a hostile peer, or the shell, says to one machine at any moment.
+/// An input that a malicious peer or the shell can give to a machine at any time.
 #[derive(Debug, Clone)]
 enum Input {
     Tell,
-    /// The dial that is under way works or fails.
+    /// The pending dial succeeds or fails.
     Dialled(bool),
     Hello(Hello),
-    /// A frame on the latest link, or on one of those before it.
+    /// A frame on a recent link. The number counts back from the latest link.
     Packet(u64, Packet),
     Flushed(u64),
     Pass(u64),
@@ -207,7 +208,7 @@ fn number() -> impl Strategy<Value = u64> {
 proptest! {
     #![proptest_config(Config { cases: 3_000, failure_persistence: None, ..Config::default() })]
 
-    /// ADA's side chooses against BOB's peer, the other one does not.
+    /// `ADA` has a lower address than the peer and is the chooser; `PEER + 1` is not.
     #[test]
     fn nonsense_in_any_state_breaks_no_rule(
         is_chooser in any::<bool>(),
@@ -266,5 +267,5 @@ fn latest(shell: &Shell, back: u64) -> LinkId {
     LinkId(shell.machine.next_link.saturating_sub(back))
 }
 
-/// The side of the hostile peer.
+/// The side of the malicious peer.
 const PEER: Side = BOB;

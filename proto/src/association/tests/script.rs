@@ -1,4 +1,4 @@
-//! Scripts of dials, handshakes and the choice of a link.
+//! Connection scenarios: dials, handshakes and link selection.
 
 use std::time::{Duration, Instant};
 
@@ -245,7 +245,8 @@ fn waits_without_end_do_not_overflow() {
     assert_eq!(shell.machine.state(), AssociationState::Draining);
 }
 
-/// Returns ADA with one frame told and a link that is greeted.
+/// Returns the shell of `ADA` with a single queued frame and a link on which the `Hello` has been
+/// sent.
 pub(super) fn greeted() -> (Shell, Instant, LinkId) {
     let mut shell = Shell::new(Settings::lan().association, unique(ADA, 1), &unique(BOB, 2));
     let now = Instant::now();

@@ -1,5 +1,5 @@
-//! The driver's part in the tests: carries out what the machine of one side asks for, and keeps the
-//! accounts.
+//! Test driver: executes the actions of one side's machine, and tracks the frames sent, received
+//! and lost.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
@@ -11,12 +11,13 @@ use crate::association::quarantine::FenceCause;
 use crate::association::{Action, Association, LinkId};
 use crate::settings::AssociationSettings;
 
-/// What travels on a link.
+/// A unit of data on a simulated link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Packet {
     Hello(Hello),
     Control(ControlPdu),
-    /// A user's frame; the incarnation that wrote it is known to the tests only.
+    /// A user frame. Unlike a real frame, the packet names the sending incarnation, so that tests
+    /// can verify the sender.
     User {
         from: Uid,
         number: u64,
@@ -25,7 +26,7 @@ pub(super) enum Packet {
     End,
 }
 
-/// What the shell asks of the world of links.
+/// A request from the shell to the simulated network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Effect {
     Dial(LinkId),
@@ -34,34 +35,34 @@ pub(super) enum Effect {
     Close(LinkId),
 }
 
-/// One side: its machine, its links and its accounts.
+/// One side of a test: the machine, its links and its frame counters.
 #[derive(Debug, Clone)]
 pub(super) struct Shell {
     pub(super) machine: Association,
     pub(super) identity: Identity,
-    /// Links that are dialled, or open as far as this side knows.
+    /// The links that are being dialled, or that this side considers open.
     pub(super) open: BTreeSet<LinkId>,
-    /// The link that carries users' frames, and the incarnation at its other end.
+    /// The link that carries user frames, and the UID of the peer on that link.
     pub(super) active: Option<(LinkId, Uid)>,
-    /// The number of the last frame told.
+    /// The sequence number of the most recently queued frame.
     pub(super) told: u64,
     pub(super) outbox: VecDeque<u64>,
-    /// Frames written to the peer's present incarnation.
+    /// The frames written to the peer's current incarnation.
     pub(super) written: Vec<u64>,
-    /// How many of them were written before the present activation.
+    /// The number of frames in `written` that precede the current activation.
     pub(super) before: usize,
-    /// How many of those were reported lost.
+    /// The number of frames from before the current activation that were reported as lost.
     pub(super) lost: u64,
-    /// Frames received from the peer's present incarnation.
+    /// The number of frames received from the peer's current incarnation.
     pub(super) received: u64,
-    /// Every frame delivered, with the incarnation that wrote it.
+    /// Every delivered frame, with the UID of the sender.
     pub(super) inbox: Vec<(Uid, u64)>,
-    /// Frames given up before they were written.
+    /// The frames that became dead letters before being written.
     pub(super) dead: Vec<u64>,
     pub(super) settlements: Vec<Settlement>,
-    /// Everything the machine asked for.
+    /// All actions that the machine has emitted.
     pub(super) log: Vec<Action>,
-    /// Whatever no machine may do.
+    /// The invariant violations detected so far.
     pub(super) faults: Vec<String>,
     pub(super) has_stopped: bool,
     effects: Vec<Effect>,
@@ -101,7 +102,7 @@ impl Shell {
         self.identity.local.uid()
     }
 
-    /// Tells the peer one frame.
+    /// Queues a frame for the peer.
     pub(super) fn tell(&mut self, now: Instant) -> Vec<Effect> {
         if !self.machine.is_stopping {
             self.told += 1;
@@ -128,7 +129,7 @@ impl Shell {
         self.carry_out()
     }
 
-    /// Takes the first frame of a link that the peer dialled.
+    /// Handles the `Hello` of a new incoming link.
     pub(super) fn hello(&mut self, now: Instant, hello: &Hello) -> (LinkId, Vec<Effect>) {
         let link = self.machine.new_link();
         self.open.insert(link);
@@ -143,7 +144,7 @@ impl Shell {
         (link, self.carry_out())
     }
 
-    /// Takes any later frame of a link, or its end.
+    /// Handles any frame after the `Hello`, or the end of the link.
     pub(super) fn packet(&mut self, now: Instant, link: LinkId, packet: Packet) -> Vec<Effect> {
         let is_active = self.active.is_some_and(|(active, _)| active == link);
         if is_active {
@@ -175,7 +176,8 @@ impl Shell {
         self.carry_out()
     }
 
-    /// Gives the machine another identity; the shell keeps the old one until its links are closed.
+    /// Gives the machine a new identity. The shell keeps the old identity until the old links are
+    /// closed.
     pub(super) fn renew(&mut self, now: Instant, local: UniqueAddress) -> Vec<Effect> {
         let identity = Identity { local, ..self.identity.clone() };
         self.machine.handle_renewal(now, identity);

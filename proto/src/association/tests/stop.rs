@@ -1,4 +1,4 @@
-//! Scripts of the end of an association.
+//! Shutdown scenarios of an association.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Scripts of frames out of turn and of links beside the active one.
+//! Protocol violation scenarios: unexpected frames, and additional links beside the active link.
 
 use std::time::{Duration, Instant};
 
@@ -106,7 +106,7 @@ fn a_follower_obeys_a_chooser_that_counts_anew() {
     assert_eq!(pair.active_wire(BOB), Some(wire));
 }
 
-/// Returns a pair that is up, and a second wire that waits at `side` beside the active one.
+/// Returns a pair that is up, and a second wire that is pending at `side` beside the active wire.
 fn beside_the_active_link(side: Side) -> (Pair, usize) {
     beside_the_active_link_of(Pair::up(ADA), side)
 }

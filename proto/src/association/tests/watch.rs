@@ -1,4 +1,4 @@
-//! What may never happen, checked after each step of the machines.
+//! Invariants of the state machine, checked after each step.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,8 @@ use crate::address::Uid;
 use crate::association::{Action, AssociationState, LinkId, State};
 use crate::event::Reason;
 
-/// What one Settle said: so many of these frames were lost on the way to `to`.
+/// The result of a `Settle` action: `lost` of the frames `written` to the incarnation `to` did not
+/// arrive.
 #[derive(Debug, Clone)]
 pub(super) struct Settlement {
     pub(super) to: Uid,
@@ -18,7 +19,8 @@ pub(super) struct Settlement {
 }
 
 impl Settlement {
-    /// Checks the loss against what the incarnation it was written to has received from `from`.
+    /// Returns whether the reported loss matches the frames that the target incarnation actually
+    /// received from `from`.
     pub(super) fn is_true<'a>(
         &self,
         from: Uid,
@@ -34,7 +36,7 @@ impl Settlement {
 }
 
 impl Shell {
-    /// Returns the links that the machine still knows.
+    /// Returns the links that the machine still tracks.
     pub(super) fn known(&self) -> BTreeSet<LinkId> {
         match &self.machine.state {
             State::Idle | State::Backoff { .. } => BTreeSet::new(),
@@ -47,7 +49,7 @@ impl Shell {
         }
     }
 
-    /// Names what is wrong at rest, between two inputs.
+    /// Describes the first violated invariant, if any. Valid only between two inputs.
     pub(super) fn wrong(&self) -> Option<String> {
         if let Some(fault) = self.faults.first() {
             return Some(fault.clone());
@@ -82,7 +84,7 @@ impl Pair {
         [ADA, BOB].map(|side| self.shells[side].machine.state())
     }
 
-    /// Returns the wire that both sides hold to be active.
+    /// Returns the wire that both sides consider active.
     pub(super) fn agreed(&self) -> Option<usize> {
         let [ada, bob] = [ADA, BOB].map(|side| self.active_wire(side));
         ada.filter(|_| ada == bob)
@@ -97,7 +99,7 @@ impl Pair {
         self.events.is_empty()
     }
 
-    /// Counts what a machine asked for.
+    /// Counts the actions of a side's machine that match the predicate.
     pub(super) fn count(&self, side: Side, is_meant: fn(&Action) -> bool) -> usize {
         self.shells[side].log.iter().filter(|action| is_meant(action)).count()
     }
@@ -107,7 +109,7 @@ impl Pair {
         log.any(|action| matches!(action, Action::GiveUp { reason, .. } if *reason == why))
     }
 
-    /// Returns the numbers of the frames that were delivered to a side.
+    /// Returns the sequence numbers of the frames delivered to a side.
     pub(super) fn numbers_at(&self, side: Side) -> Vec<u64> {
         self.shells[side].inbox.iter().map(|(_, number)| *number).collect()
     }
@@ -117,7 +119,7 @@ impl Pair {
         self.wires.iter().filter(|wire| wire.ends.iter().all(|end| end.is_open)).count()
     }
 
-    /// Checks what holds between any two inputs.
+    /// Asserts the invariants that must hold between any two inputs.
     pub(super) fn check(&mut self) {
         for side in [ADA, BOB] {
             if let Some(wrong) = self.shells[side].wrong() {

@@ -1,4 +1,4 @@
-//! One state of the model: two machines, what is in flight between them, and what may still happen.
+//! Model state: two machines, the packets in flight between them, and the remaining event budget.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use crate::association::state::State;
 use crate::association::{AssociationState, LinkId};
 use crate::settings::{AssociationSettings, Settings};
 
-/// A wire, by who dialled it.
+/// Identifies a wire by the dialler's side, UID and link id.
 pub(super) type WireId = (Side, Uid, LinkId);
 
 #[derive(Debug, Clone)]
@@ -19,7 +19,7 @@ pub(super) struct Wire {
     pub(super) uids: [Uid; 2],
     pub(super) links: [Option<LinkId>; 2],
     pub(super) is_open: [bool; 2],
-    /// What is in flight to each side.
+    /// The packets in flight to each side.
     pub(super) queues: [VecDeque<Packet>; 2],
 }
 
@@ -31,7 +31,7 @@ pub(super) struct World {
     pub(super) dials: BTreeSet<WireId>,
     pub(super) flushes: BTreeSet<(Side, LinkId)>,
     pub(super) left: Bounds,
-    /// What earlier incarnations of each side had received.
+    /// The inboxes of terminated incarnations, by UID.
     pub(super) graves: Vec<(Uid, Vec<(Uid, u64)>)>,
     pub(super) fault: Option<String>,
 }
@@ -236,7 +236,7 @@ impl World {
         }
     }
 
-    /// Tells whether nothing is in flight, and no timer but those of silence is pending.
+    /// Returns whether no dial, flush or packet is in flight, and only liveness timers are pending.
     pub(super) fn is_at_rest(&self) -> bool {
         let is_busy = |shell: &Shell| {
             let waits = shell.machine.poll_timeout().is_some();
@@ -274,7 +274,7 @@ impl Wire {
     }
 }
 
-/// Returns settings under which only the timers of dials, handshakes and back-offs matter.
+/// Returns settings under which only the dial, handshake and backoff timers can expire.
 fn settings() -> AssociationSettings {
     let mut settings = Settings::lan().association;
     settings.give_up_after = Duration::MAX;
