@@ -1,44 +1,44 @@
-//! The names that a peer's registry accepts, as the peer spelled them.
+//! Accepted-name list: the wire names that a peer's codec registry accepts.
 //!
-//! A registry is spelled in lines, ordered by codec and then by manifest: `codec:manifest`, a space
-//! and the schema hash as 16 hexadecimal digits if there is one, and a line feed. The fingerprint
-//! hashes exactly this text. Everything here came from a peer: it is checked line by line and
-//! bounded, and a search costs no allocation.
+//! The list is text, sorted by codec and then by manifest. Each line consists of `codec:manifest`,
+//! optionally a space and the schema hash as 16 hexadecimal digits, and a line feed. The registry
+//! fingerprint is the hash of exactly this text. The list is untrusted input, so each line is
+//! validated and the size is bounded. Lookups do not allocate.
 //!
-//! The schema hashes travel here, once and before any message, and not with each name when it is
-//! first used: so a sender knows before it sends that the peer would refuse the message.
+//! Schema hashes are exchanged once in this list, before any message, rather than at the first use
+//! of each name. A sender therefore knows in advance whether the peer would refuse a message.
 
 use thiserror::Error;
 
 use super::grammar::{is_codec_name, is_manifest};
 
-/// The names that a peer's registry accepts.
+/// The wire names and schema hashes that a peer's registry accepts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Accepted {
     text: String,
-    /// Where each line begins.
+    /// The start offset of each line in `text`.
     starts: Vec<u32>,
 }
 
-/// What is wrong with a list of accepted names; the peer's fault.
+/// An error in a list of accepted names received from a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ListFault {
-    /// A line is not `codec:manifest`, with or without a hash.
+    /// A line is not `codec:manifest` with an optional hash.
     #[error("a line of the registry is malformed")]
     Malformed,
-    /// A line does not follow the one before it.
+    /// A line is out of order or repeats a name.
     #[error("the registry is out of order or names something twice")]
     OutOfOrder,
-    /// The list is longer than any may be.
+    /// The list exceeds the limit on names or bytes.
     #[error("the registry has more than {MAX_NAMES} names or {MAX_TEXT} bytes")]
     TooLong,
 }
 
 impl Accepted {
-    /// Appends the lines of one part.
+    /// Validates and appends the lines of a part of the list.
     ///
     /// # Errors
-    /// [`ListFault`]: too many names, or a line that is none.
+    /// Returns `ListFault` if a line is malformed or out of order, or if the list becomes too long.
     pub fn add(&mut self, lines: &str) -> Result<(), ListFault> {
         if self.text.len() + lines.len() > MAX_TEXT {
             return Err(ListFault::TooLong);
@@ -49,12 +49,13 @@ impl Accepted {
         lines.split_terminator('\n').try_for_each(|line| self.add_line(line))
     }
 
-    /// Returns the bytes of all lines.
+    /// Returns the total size of the lines in bytes.
     pub fn bytes(&self) -> usize {
         self.text.len()
     }
 
-    /// Finds a name: its schema hash if it has one, or nothing where the name is not accepted.
+    /// Looks up a name. Returns `None` if the name is not accepted, and otherwise the name's
+    /// optional schema hash.
     pub fn find(&self, codec: &str, manifest: &str) -> Option<Option<u64>> {
         let key = (codec, manifest);
         let at = self.starts.binary_search_by(|start| {
@@ -64,7 +65,7 @@ impl Accepted {
         self.line_at(*start).map(|line| line.schema)
     }
 
-    /// Lists codec, manifest and schema hash of each name, in order.
+    /// Returns the codec, manifest and schema hash of each name, in sorted order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str, Option<u64>)> {
         let lines = self.starts.iter().filter_map(|start| self.line_at(*start));
         lines.map(|line| (line.codec, line.manifest, line.schema))
@@ -92,7 +93,7 @@ impl Accepted {
     }
 }
 
-/// One line of the list: a name and its schema hash.
+/// A parsed line of the list: a wire name and its optional schema hash.
 #[derive(Debug, Clone, Copy)]
 struct AcceptedName<'a> {
     codec: &'a str,
@@ -105,7 +106,7 @@ impl<'a> AcceptedName<'a> {
         Self::split(line).filter(|line| is_codec_name(line.codec) && is_manifest(line.manifest))
     }
 
-    /// Splits a line whose words are known to be good.
+    /// Splits a line without validating the codec name or the manifest.
     fn split(line: &'a str) -> Option<Self> {
         let (name, schema) = match line.split_once(' ') {
             Some((name, digits)) => (name, Some(parse_schema(digits)?)),
@@ -120,16 +121,16 @@ impl<'a> AcceptedName<'a> {
     }
 }
 
-/// Reads a schema hash as it is spelled: 16 digits, lower case.
+/// Parses a schema hash of exactly 16 lower-case hexadecimal digits.
 pub(super) fn parse_schema(digits: &str) -> Option<u64> {
     let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_valid = digits.len() == 16 && digits.bytes().all(is_digit);
     is_valid.then(|| u64::from_str_radix(digits, 16).ok()).flatten()
 }
 
-/// The most names that a peer's registry may have.
+/// The maximum number of names in a peer's list.
 pub(crate) const MAX_NAMES: usize = 65_536;
-/// The most bytes that a peer's registry may take as text.
+/// The maximum size of a peer's list in bytes.
 pub(crate) const MAX_TEXT: usize = 4 * 1024 * 1024;
 
 #[cfg(test)]

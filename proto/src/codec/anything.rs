@@ -1,13 +1,14 @@
-//! The names by which a node says that it takes replies of any type in some formats: it asks
-//! without types.
+//! Wildcard manifests. A node that makes untyped asks lists these names to announce that it accepts
+//! replies of any type in a format.
 
 use super::{Codec, CodecEntry, CodecFault, Origin, RemoteMessage};
 
-/// Any message at all, under one of the [`NAMES`]; nothing ever becomes one.
+/// A placeholder message type for the wildcard at index `FORMAT` of [`NAMES`]. No message is ever
+/// decoded into this type.
 #[derive(Debug)]
 pub(crate) struct Anything<const FORMAT: usize>;
 
-/// A format by its name, in which no type of this crate travels.
+/// A placeholder codec that only supplies a format name. Encoding and decoding always fail.
 #[derive(Debug)]
 pub(crate) struct FormatName;
 
@@ -32,24 +33,24 @@ const fn any<const FORMAT: usize>() -> CodecEntry {
     CodecEntry::new::<Anything<FORMAT>>(Origin::new(file!(), line!(), module_path!()))
 }
 
-/// What a node lists that takes replies of any type in JSON.
+/// The registry entries of a node that accepts replies of any type in JSON.
 pub static ANY_JSON: &[CodecEntry] = &[
     any::<0>(),
-    // Such a node may also ask with types, and reads made ones in JSON only with this feature.
+    // Such a node may also make typed asks, and can decode JSON composites only with this feature.
     #[cfg(feature = "admin")]
     any::<6>(),
 ];
-/// What a node lists that takes them in all formats.
+/// The registry entries of a node that accepts replies of any type in every format.
 pub static ANY_FORMAT: &[CodecEntry] =
     &[any::<0>(), any::<1>(), any::<2>(), any::<3>(), any::<4>(), any::<5>()];
-/// The manifest that stands for all others of its format.
+/// The wildcard manifest that matches every manifest in its format.
 pub const ANYTHING: &str = "tellwire.v1.Anything";
-/// The manifest that stands for the replies of all types in its format: tells are not meant.
+/// The wildcard manifest that matches replies of any type in its format, but not tells.
 pub const ANY_REPLY: &str = "tellwire.v1.Reply";
-/// The manifest that stands for all types that are made of others. Earlier versions read those in
-/// bincode alone, and list it not.
+/// The wildcard manifest that matches all composite types in JSON. Older releases decode composites
+/// only from bincode, and do not list this manifest.
 pub const MADE_IN_JSON: &str = "tellwire.v1.made";
-/// The formats of this project, each with what it stands for.
+/// The wildcard names, as pairs of a tellwire format and a wildcard manifest.
 const NAMES: [(&str, &str); 7] = [
     ("json", ANYTHING),
     ("bincode", ANYTHING),

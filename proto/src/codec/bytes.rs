@@ -1,12 +1,12 @@
-//! Bytes within the messages of services.
+//! Byte strings for the messages of built-in services.
 
 use std::fmt;
 
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Bytes that are read and written at once; serde takes those of a `Vec<u8>` one by one. In bincode
-/// both look the same.
+/// A byte string that is serialized in a single operation, whereas serde handles a `Vec<u8>` byte
+/// by byte. Both types have the same encoding in bincode.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Bytes(pub Vec<u8>);
 

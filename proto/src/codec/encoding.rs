@@ -1,36 +1,36 @@
-//! One way in which messages of a type are put on the wire.
+//! Message encodings: the encoder for a single version and format of a message type.
 //!
-//! The encoder is a plain function whose format and version are erased, so a list of them is a
-//! constant: choosing one for a peer needs no allocation.
+//! An encoder is a function pointer with the format and version erased. A list of encodings can
+//! therefore be a constant, and choosing an encoding for a peer does not allocate.
 
 use std::fmt;
 
 use super::part::Write;
 use super::{Codec, CodecError, CodecFault, catch_panic};
 
-/// An encoder for messages of type `M`: one manifest, in one format.
+/// An encoder for messages of type `M`, for a single manifest and format.
 ///
-/// [`remote_messages!`](crate::remote_messages) lists those of a type in
+/// [`remote_messages!`](crate::remote_messages) lists the encodings of a type in
 /// [`RemoteMessage::ENCODINGS`](super::RemoteMessage::ENCODINGS).
 pub struct Encoding<M> {
     manifest: &'static str,
     codec: &'static str,
     schema: Option<u64>,
     encode: Write<M>,
-    /// How the message is written as a part of another one, in this version.
+    /// The encoder for this version of the message as a part of a composite.
     part: Option<Write<M>>,
-    /// Whether a peer takes all parts of the message, if it is made of others.
+    /// For a composite, the check whether a peer accepts all parts.
     are_taken: Option<AreTaken>,
 }
 
-/// Whether a peer takes a message of this format, manifest and schema hash.
+/// A predicate that returns whether a peer accepts a given format, manifest and schema hash.
 pub(crate) type Takes<'a> = &'a dyn Fn(&str, &str, Option<u64>) -> bool;
-/// Whether a peer takes all parts of a message.
+/// A predicate that returns whether a peer accepts all parts of a composite.
 #[doc(hidden)]
 pub type AreTaken = fn(Takes<'_>) -> bool;
 
 impl<M: 'static> Encoding<M> {
-    /// Creates the encoding of the type itself.
+    /// Creates an encoding of `M` itself, without version conversion, in the format `C`.
     #[must_use]
     pub const fn new<C: Codec<M>>(manifest: &'static str, schema: Option<u64>) -> Self {
         let part = match C::PART {
@@ -40,9 +40,9 @@ impl<M: 'static> Encoding<M> {
         Self { manifest, codec: C::NAME, schema, encode: C::encode, part, are_taken: None }
     }
 
-    /// Creates an encoding that converts into an older version of the type first.
+    /// Creates an encoding that converts the message to the older version `O` before encoding.
     ///
-    /// From a reference, since a tell borrows its message.
+    /// The conversion takes a reference, because a tell borrows its message.
     #[must_use]
     pub const fn older<O, C>(manifest: &'static str) -> Self
     where
@@ -60,26 +60,27 @@ impl<M: 'static> Encoding<M> {
         Self { manifest, codec: C::NAME, schema: None, encode, part, are_taken: None }
     }
 
-    /// Makes this the encoding of a message that is made of others.
+    /// Marks this encoding as the encoding of a composite.
     pub(super) const fn made(self, are_taken: AreTaken) -> Self {
         let Self { manifest, codec, schema, encode, .. } = self;
         let (part, are_taken) = (Some(encode), Some(are_taken));
         Self { manifest, codec, schema, encode, part, are_taken }
     }
 
-    /// Returns how the message is written as a part of another one.
+    /// Returns the encoder for the message as a part of a composite.
     pub(super) const fn part(&self) -> Option<Write<M>> {
         self.part
     }
 
-    /// Returns whether a peer takes all parts of the message, if it is made of others: no list has
-    /// its name.
+    /// Returns the acceptance check of a composite, or `None` for other messages. Peers do not list
+    /// the names of composites, so the parts must be checked instead.
     #[doc(hidden)]
     pub fn are_taken(&self) -> Option<AreTaken> {
         self.are_taken
     }
 
-    /// Returns whether a peer takes this, by what it `takes` under a name.
+    /// Returns whether a peer accepts this encoding. `takes` reports whether the peer accepts a
+    /// given name.
     pub(super) fn is_taken(&self, takes: Takes<'_>) -> bool {
         match self.are_taken {
             Some(are_taken) => are_taken(takes),
@@ -87,7 +88,7 @@ impl<M: 'static> Encoding<M> {
         }
     }
 
-    /// Returns the manifest under which peers find the decoder.
+    /// Returns the manifest, by which peers look up the decoder.
     #[must_use]
     pub const fn manifest(&self) -> &'static str {
         self.manifest
@@ -99,17 +100,19 @@ impl<M: 'static> Encoding<M> {
         self.codec
     }
 
-    /// Returns the schema hash; none is not compared, or is the registry's to say.
+    /// Returns the schema hash. If the hash is `None`, the registry's hash for the manifest
+    /// applies, or no hash is compared.
     #[must_use]
     pub const fn schema(&self) -> Option<u64> {
         self.schema
     }
 
-    /// Appends `message` to `out`, containing panics of the type's conversion code.
+    /// Encodes `message` and appends the bytes to `out`. Catches panics in the type's serialization
+    /// and conversion code.
     ///
     /// # Errors
-    /// Fails if the message cannot be represented or its conversion code panics; `out` is then as
-    /// it was.
+    /// Returns `CodecError` if the format cannot represent the message or the type's code panics.
+    /// `out` is then left unchanged.
     #[inline]
     pub fn encode(&self, message: &M, out: &mut Vec<u8>) -> Result<(), CodecError> {
         let start = out.len();

@@ -1,8 +1,8 @@
-//! One registered message type, without its generics.
+//! Codec registry entries: type-erased descriptions of registered message types.
 //!
-//! A [`CodecEntry`] is what a registry stores and a table lists: a manifest, a format, where they
-//! were registered, and a decoder whose message type is erased. It is built in constants, so it may
-//! not allocate.
+//! Registries and tables consist of [`CodecEntry`] values. An entry contains a manifest, a format,
+//! the source location of the registration, and a type-erased decoder. Entries are built in
+//! constant expressions, so their construction cannot allocate.
 
 use std::any::{Any, TypeId, type_name};
 use std::fmt;
@@ -14,7 +14,7 @@ use super::macros::Upgrade;
 use super::part::Read;
 use super::{Codec, CodecError, CodecFault, RemoteMessage, catch_panic};
 
-/// The place in the source where a message type was registered.
+/// The source location at which a message type was registered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Origin {
     module: &'static str,
@@ -29,25 +29,25 @@ impl Origin {
         Self { module, file, line }
     }
 
-    /// Returns the source file, as the compiler names it.
+    /// Returns the source file, as reported by `file!()`.
     #[must_use]
     pub const fn file(&self) -> &'static str {
         self.file
     }
 
-    /// Returns the line in the file, counted from 1.
+    /// Returns the line number, starting at 1.
     #[must_use]
     pub const fn line(&self) -> u32 {
         self.line
     }
 
-    /// Returns the path of the module, beginning with the crate.
+    /// Returns the module path, starting with the crate name.
     #[must_use]
     pub const fn module(&self) -> &'static str {
         self.module
     }
 
-    /// Returns the name of the crate, as code refers to it.
+    /// Returns the crate name, as written in Rust paths.
     #[must_use]
     pub fn crate_name(&self) -> &'static str {
         self.module.split("::").next().unwrap_or(self.module)
@@ -60,36 +60,38 @@ impl fmt::Display for Origin {
     }
 }
 
-/// The entry of one manifest in one format, with the decoder into its Rust type.
+/// A registry entry for a manifest in a single format, with the decoder for the corresponding Rust
+/// type.
 #[derive(Clone, Copy)]
 pub struct CodecEntry {
     manifest: &'static str,
     codec: &'static str,
     schema: Option<u64>,
-    /// The format's place in the list of its manifest.
+    /// The position of the format in the manifest's list of formats.
     rank: u8,
     origin: Origin,
     type_id: fn() -> TypeId,
     type_name: fn() -> &'static str,
-    /// A [`Decode`] of the registered type. Its type is erased as a whole: this costs one look at
-    /// the type when the decoder is fetched. Erasing the decoded message would cost one per
-    /// message.
+    /// A type-erased [`Decode`] for the registered type. Erasing the function's type costs a single
+    /// downcast when the decoder is fetched, whereas erasing the decoded value would cost a
+    /// downcast per message.
     decode: &'static (dyn Any + Send + Sync),
-    /// An `Option<Read<_>>` of that type: how it is read as a part of another message.
+    /// A type-erased `Option<Read<_>>`, which decodes the registered type as a part of a composite.
     part: &'static (dyn Any + Send + Sync),
 }
 
 impl CodecEntry {
-    /// Creates the entry of a message type in the format in which it is sent.
+    /// Creates the entry for a message type in its preferred format.
     ///
-    /// A manifest or format name outside its grammar is a compile error.
+    /// An invalid manifest or format name causes a compile error.
     #[must_use]
     pub const fn new<M: RemoteMessage>(origin: Origin) -> Self {
         const { assert_manifest(M::MANIFEST) };
         Self::reading::<M, M::Codec, ()>(M::MANIFEST, origin).with_schema(M::SCHEMA)
     }
 
-    /// Creates the entry that decodes an `O` and converts it along `V`.
+    /// Creates an entry that decodes an `O` in the format `C`, and converts the value through the
+    /// upgrade chain `V`.
     #[doc(hidden)]
     #[must_use]
     pub const fn reading<O, C, V>(manifest: &'static str, origin: Origin) -> Self
@@ -112,22 +114,23 @@ impl CodecEntry {
         }
     }
 
-    /// Sets the schema hash; none is not compared.
+    /// Sets the schema hash. `None` disables the schema comparison.
     #[must_use]
     pub const fn with_schema(mut self, schema: Option<u64>) -> Self {
         self.schema = schema;
         self
     }
 
-    /// Sets the format's place in the list of its manifest; the one at 0 sends.
+    /// Sets the position of the format in the manifest's list of formats. Rank 0 is preferred for
+    /// sending.
     #[must_use]
     pub const fn with_rank(mut self, rank: u8) -> Self {
         self.rank = rank;
         self
     }
 
-    /// An empty entry, with which [`concat`](super::macros::concat) fills its table at first;
-    /// decodes nothing.
+    /// An empty entry without a decoder, which [`concat`](super::macros::concat) uses to initialize
+    /// its array.
     pub(super) const PLACEHOLDER: Self = Self {
         manifest: "",
         codec: "",
@@ -140,7 +143,8 @@ impl CodecEntry {
         part: &(),
     };
 
-    /// Creates the entry of a type that this program knows by name alone, and decodes elsewhere.
+    /// Creates an entry for a message type that has a name but no Rust type. The application
+    /// decodes such messages itself.
     pub(super) const fn named(codec: &'static str, manifest: &'static str, origin: Origin) -> Self {
         Self {
             codec,
@@ -164,61 +168,64 @@ impl CodecEntry {
         self.codec
     }
 
-    /// Returns the name under which peers refer to this entry, `codec:manifest`.
+    /// Returns the wire name, `codec:manifest`, by which peers refer to this entry.
     #[must_use]
     pub fn wire_name(&self) -> String {
         format!("{}:{}", self.codec, self.manifest)
     }
 
-    /// Returns the schema hash of the manifest; none is not compared.
+    /// Returns the schema hash of the manifest, or `None` if schemas are not compared.
     #[must_use]
     pub const fn schema(&self) -> Option<u64> {
         self.schema
     }
 
-    /// Returns the format's place in the list of its manifest; the one at 0 sends.
+    /// Returns the position of the format in the manifest's list of formats. Rank 0 is preferred
+    /// for sending.
     #[must_use]
     pub const fn rank(&self) -> u8 {
         self.rank
     }
 
-    /// Returns where the type was registered.
+    /// Returns the source location of the registration.
     #[must_use]
     pub const fn origin(&self) -> Origin {
         self.origin
     }
 
-    /// Returns the Rust type's name, for people only.
+    /// Returns the name of the Rust type, for diagnostics only.
     #[must_use]
     pub fn type_name(&self) -> &'static str {
         (self.type_name)()
     }
 
-    /// Tells whether this entry decodes into `M`.
+    /// Returns whether this entry decodes into `M`.
     #[must_use]
     pub fn decodes<M: 'static>(&self) -> bool {
         (self.type_id)() == TypeId::of::<M>()
     }
 
-    /// Tells whether this is the entry of `M` under its present name, in the format in which it is
-    /// sent: then [`Codec::decode`] of that format is the decoder.
+    /// Returns whether this is the entry for the current manifest and preferred format of `M`. If
+    /// so, the entry's decoder is equivalent to the format's [`Codec::decode`].
     #[doc(hidden)]
     #[must_use]
     pub fn is_own_of<M: RemoteMessage>(&self) -> bool {
         self.decodes::<M>() && self.key() == (<M::Codec as Codec<M>>::NAME, M::MANIFEST)
     }
 
-    /// Tells whether both entries decode into the same type, in whatever format.
+    /// Returns whether both entries decode into the same type, regardless of format.
     #[doc(hidden)]
     pub fn is_alike(&self, other: &Self) -> bool {
         (self.type_id)() == (other.type_id)()
     }
 
-    /// Decodes one message from all of `bytes`, containing panics of the type's conversion code.
+    /// Decodes a message that spans all of `bytes`. Catches panics in the type's deserialization
+    /// and conversion code.
     ///
     /// # Errors
-    /// Fails if the bytes are not one message of this type, if they cost more than their length
-    /// justifies, or if `M` is not the registered type.
+    /// Returns `CodecError` if the bytes are not exactly one message of this type, if decoding
+    /// exceeds the resource budget for the input length, if the type's code panics, or if `M` is
+    /// not the registered type.
     pub fn decode<M: 'static>(&self, bytes: &[u8]) -> Result<M, CodecError> {
         match self.decoder::<M>() {
             Some(decode) => catch_panic(|| decode(bytes).map_err(|fault| *fault)),
@@ -227,28 +234,28 @@ impl CodecEntry {
         .map_err(|fault| self.error(fault))
     }
 
-    /// Returns the decoder itself, if `M` is the registered type; panics of the type's code are the
-    /// caller's.
+    /// Returns the raw decoder if `M` is the registered type. The caller must catch panics in the
+    /// type's code.
     #[must_use]
     #[doc(hidden)]
     pub fn decoder<M: 'static>(&self) -> Option<Decode<M>> {
         self.decode.downcast_ref().copied()
     }
 
-    /// Returns how an `M` is read as a part of another message, if this entry can do that.
+    /// Returns the decoder for an `M` as a part of a composite, if this entry has such a decoder.
     pub(super) fn part<M: 'static>(&self) -> Option<Read<M>> {
         self.part.downcast_ref().copied().flatten()
     }
 
-    /// Adds the names of this entry to what its decoder reported.
+    /// Wraps a decoder's fault in an error that names this entry's manifest and format.
     #[must_use]
     #[doc(hidden)]
     pub fn error(&self, fault: CodecFault) -> CodecError {
         CodecError { manifest: self.manifest, codec: self.codec, fault }
     }
 
-    /// Returns the entry's line in the list for peers, which the fingerprint hashes too; `accepted`
-    /// has the grammar.
+    /// Returns the entry's line in the list of accepted names, which is also the input of the
+    /// fingerprint. The `accepted` module documents the syntax.
     pub(super) fn line(&self) -> String {
         match self.schema {
             Some(schema) => format!("{} {schema:016x}\n", self.wire_name()),
@@ -256,12 +263,12 @@ impl CodecEntry {
         }
     }
 
-    /// Returns the two halves of the wire name, by which the registry sorts and finds.
+    /// Returns the codec name and the manifest, which form the registry's sort and lookup key.
     pub(super) fn key(&self) -> (&'static str, &'static str) {
         (self.codec, self.manifest)
     }
 
-    /// Tells whether both describe one registration that was collected twice.
+    /// Returns whether both entries come from the same registration, collected twice.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         self.key() == other.key()
             && self.origin == other.origin
@@ -283,15 +290,16 @@ impl fmt::Debug for CodecEntry {
     }
 }
 
-/// The type of all messages that this program knows by name alone; there are none.
+/// The uninhabited placeholder type of entries that have a name but no Rust type.
 enum Nameless {}
 
-/// A decoder of one message from all of the bytes. The fault is boxed, so that the result is no
-/// larger than most messages are.
+/// A function that decodes a message from a whole byte slice. The fault is boxed, so that the
+/// result is no larger than a typical message.
 #[doc(hidden)]
 pub type Decode<M> = fn(&[u8]) -> Result<M, Box<CodecFault>>;
 
-/// The decoder of an old version: reads an `O` in format `C` and converts it along `V`.
+/// The decoder for a message version: decodes an `O` in the format `C`, and converts the value
+/// through the upgrade chain `V`.
 struct VersionDecoder<O, C, V>(PhantomData<(O, C, V)>);
 
 impl<O, C: Codec<O>, V: Upgrade<O>> VersionDecoder<O, C, V> {

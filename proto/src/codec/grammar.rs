@@ -1,21 +1,21 @@
-//! The grammar of the two halves of a wire name, checked when the program is compiled and when a
-//! peer sends them.
+//! Validation of wire names, which consist of a codec name and a manifest.
 //!
-//! The functions are constant, so a wrong name never gets into a running program.
+//! The functions are `const`, so an invalid name in the program is a compile error. The same
+//! functions validate names received from peers.
 
-/// Fails the compilation if `manifest` is outside the grammar.
+/// Panics if `manifest` is invalid, which is a compile error in a constant context.
 pub const fn assert_manifest(manifest: &str) {
     if let Some(flaw) = manifest_flaw(manifest) {
         panic!("{}", flaw);
     }
 }
 
-/// Fails the compilation if `name` cannot stand before the colon of a wire name.
+/// Panics if `name` is not a valid codec name, which is a compile error in a constant context.
 pub(super) const fn assert_codec_name(name: &str) {
     assert!(is_codec_name(name), "a codec name has 1 to 32 bytes of a-z, 0-9 and `-`");
 }
 
-/// Tells whether `name` can stand before the colon of a wire name.
+/// Returns whether `name` is a valid codec name, the part before the colon of a wire name.
 pub(super) const fn is_codec_name(name: &str) -> bool {
     let bytes = name.as_bytes();
     let mut at = 0;
@@ -28,12 +28,12 @@ pub(super) const fn is_codec_name(name: &str) -> bool {
     !bytes.is_empty() && bytes.len() <= MAX_CODEC_NAME
 }
 
-/// Tells whether `manifest` is within the grammar.
+/// Returns whether `manifest` is a valid manifest.
 pub(super) const fn is_manifest(manifest: &str) -> bool {
     manifest_flaw(manifest).is_none()
 }
 
-/// Returns what is wrong with a manifest, in words for the author of the message type.
+/// Returns an error message for the author of the message type if the manifest is invalid.
 const fn manifest_flaw(manifest: &str) -> Option<&'static str> {
     let bytes = manifest.as_bytes();
     if bytes.is_empty() {
@@ -69,7 +69,7 @@ const fn has_version_segment(bytes: &[u8]) -> bool {
     let mut start = 0;
     while start < bytes.len() {
         let end = segment_end(bytes, start);
-        // A version alone would name no message, so one side must have a neighbour.
+        // A version alone does not name a message, so at least one other segment is required.
         if (start > 0 || end < bytes.len()) && is_version(bytes, start, end) {
             return true;
         }
@@ -100,11 +100,11 @@ const fn is_version(bytes: &[u8], start: usize, end: usize) -> bool {
     true
 }
 
-/// Longest manifest in bytes; with the codec name it stays below the 512 bytes of a dictionary
-/// text.
+/// The maximum length of a manifest in bytes. Together with the codec name, a manifest stays below
+/// the 512-byte limit of a dictionary entry.
 const MAX_MANIFEST: usize = 200;
 
-/// Longest codec name in bytes.
+/// The maximum length of a codec name in bytes.
 const MAX_CODEC_NAME: usize = 32;
 
 #[cfg(test)]

@@ -1,19 +1,28 @@
-//! A guard for serde formats: decodes hostile bytes with bounded stack, work and memory.
+//! Resource limits for serde deserialization: decodes untrusted input with bounded stack depth,
+//! work and memory.
 //!
-//! A guard stands between a format and a type's `Deserialize`. It counts what happens while the
-//! format visits the type, and ends the decoding when a [`Budget`] is used up:
+//! A guard sits between a format's deserializer and a type's `Deserialize` implementation. The
+//! guard tracks the following resources against a [`Budget`]:
 //!
-//! * **depth**, since formats recurse once per nested value and a stack overflow cannot be caught;
-//! * **elements** of sequences and maps, since one may take no bytes, and any number be claimed;
-//! * **memory** of those elements, since one that takes a byte on the wire may be of any size here;
-//! * **reservations**, since collections reserve by the length that the input claims.
+//! * **Depth**, because formats recurse for each nested value, and a stack overflow cannot be
+//!   caught.
+//! * **Elements** of sequences and maps, because an element can take zero bytes, and the input can
+//!   claim any number of elements.
+//! * **Memory** of the elements, because an element that takes a single byte on the wire can have
+//!   any size in memory.
+//! * **Reservations**, because collections preallocate according to the length that the input
+//!   claims.
 //!
-//! Text and bytes are requested in borrowed form, so that a format compares their length with its
-//! input before it allocates. Trailing bytes are the codec's to check, panics its caller's. A guard
-//! knows no format and no message type, and may not change what a valid message means.
+//! Decoding fails when the depth, element or memory limit is exceeded. Reservations are only
+//! capped.
 //!
-//! What a format or a type says of bytes that it refuses may quote them, and a fault ends in logs.
-//! So a guard says in words of the program alone which type was expected, and where.
+//! The guard requests strings and bytes in borrowed form, so that the format checks their length
+//! against the input before allocating. The codec must check for trailing bytes, and the codec's
+//! caller must catch panics. The guard is independent of formats and message types, and must not
+//! change the meaning of a valid message.
+//!
+//! The error messages of formats and types may quote the payload, and errors are logged. The guard
+//! therefore reports the expected type and its location using only identifiers from the program.
 
 mod place;
 
@@ -29,10 +38,10 @@ use serde::de::{
 use self::place::Place;
 use super::{CodecFault, brief};
 
-/// Decodes one value within the default [`Budget`] for `input_len` bytes.
+/// Deserializes a value within the default [`Budget`] for `input_len` bytes.
 ///
 /// # Errors
-/// Fails if the format or the type refuses the input, or if the budget is used up.
+/// Returns `CodecFault` if the format or the type rejects the input, or if the budget is exceeded.
 #[inline]
 pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
@@ -41,10 +50,10 @@ pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserialize_within(deserializer, Budget::for_input(input_len))
 }
 
-/// Decodes one value within `budget`.
+/// Deserializes a value within `budget`.
 ///
 /// # Errors
-/// Fails if the format or the type refuses the input, or if the budget is used up.
+/// Returns `CodecFault` if the format or the type rejects the input, or if the budget is exceeded.
 #[inline]
 pub fn deserialize_within<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
@@ -55,38 +64,41 @@ pub fn deserialize_within<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     guard.finish(outcome)
 }
 
-/// The bounds of what decoding one message may cost.
+/// The resource limits for decoding a single message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Budget {
-    /// Levels of nested values; struct, tuple, sequence, map, `Some`, newtype and variant all
-    /// count.
+    /// The maximum nesting depth. Each struct, tuple, sequence, map, `Some`, newtype and variant
+    /// counts as a level.
     ///
-    /// Default 128, where formats overflow a stack of 2 MiB at some 10 000.
+    /// The default is 128. Formats overflow a 2 MiB stack at about 10,000 levels.
     pub depth: usize,
-    /// Elements of all sequences and maps together, the end of each counted as one more; fields of
-    /// fixed shapes do not count.
+    /// The maximum total number of elements in all sequences and maps. The end of each collection
+    /// counts as an additional element. Fields of structs and tuples do not count.
     ///
-    /// Default 1024 plus 4 per input byte. A sequence takes at least one byte, and so does an
-    /// element with content, so only elements without content can use it up.
+    /// The default is 1024 plus 4 per input byte. A sequence and a non-empty element each take at
+    /// least one byte, so only elements that encode to zero bytes can exhaust the default.
     pub elements: usize,
-    /// Bytes of memory of those elements, each taken as the size of its Rust type.
+    /// The maximum total memory of the elements in bytes, counting the size of each element's Rust
+    /// type.
     ///
-    /// Default 4 MiB plus 64 per input byte: what takes a byte on the wire seldom takes more here,
-    /// a `Vec` 24 and a `HashMap` 48. The exception is the absent or small variant of a large type,
-    /// such as the `None` of an `Option` of a large struct: a long list of little else may be
-    /// refused. The cure is to `Box` what is large there.
+    /// The default is 4 MiB plus 64 bytes per input byte. A value that takes a single byte on the
+    /// wire rarely takes more in memory: a `Vec` takes 24 bytes and a `HashMap` 48. The exception
+    /// is a small variant of a large type, such as `None` for an `Option` of a large struct. A long
+    /// list of mostly such values may be rejected; to avoid this, put the large variant in a `Box`.
     ///
-    /// A list that grows holds its old and its new memory for a moment, so decoding may take three
-    /// times as much.
+    /// A growing list briefly holds both its old and its new allocation, so peak usage can reach
+    /// three times this limit.
     pub memory: usize,
-    /// Elements for which memory is reserved at one time, before they have arrived.
+    /// The maximum number of elements that may be preallocated at any time, before the elements
+    /// have been decoded.
     ///
-    /// Default 1024 plus 1 per 8 input bytes. At 32 bytes an element, nested collections that claim
-    /// large lengths then reserve at most 4 times the input plus 32 KiB; longer collections grow as
-    /// their elements arrive.
+    /// The default is 1024 plus 1 per 8 input bytes. At 32 bytes per element, nested collections
+    /// that claim large lengths then reserve at most 4 times the input size plus 32 KiB. Longer
+    /// collections grow as their elements are decoded.
     pub reserved: usize,
-    /// The same for one collection. Default 1024, or the length of a shorter input.
+    /// The maximum number of preallocated elements for a single collection. The default is 1024 or
+    /// the input length, whichever is smaller.
     pub reserved_each: usize,
 }
 
@@ -104,25 +116,25 @@ impl Budget {
     }
 }
 
-/// The account of one decoding.
+/// Tracks the resource usage of a single decoding against a budget.
 ///
-/// Formats that hand out a `Deserializer` need only [`deserialize`]; others may take a
+/// A format that exposes a `Deserializer` needs only [`deserialize`]. Other formats can use
 /// [`Guard::seed`].
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Guard {
     budget: Budget,
-    /// Number of elements that may still come.
+    /// The remaining element budget.
     elements: Cell<usize>,
-    /// Bytes of memory that they may still take.
+    /// The remaining memory budget in bytes.
     memory: Cell<usize>,
     reserved: Cell<usize>,
     exceeded: Cell<Option<Limit>>,
-    /// Where the decoding has ended.
+    /// The location at which decoding failed.
     place: Cell<Option<Place>>,
 }
 
-/// The limit that ended a decoding.
+/// The limit that a decoding exceeded.
 #[derive(Debug, Clone, Copy)]
 enum Limit {
     Depth,
@@ -131,7 +143,7 @@ enum Limit {
 }
 
 impl Guard {
-    /// Creates an account with nothing used.
+    /// Creates a guard with the full budget available.
     #[must_use]
     #[inline]
     pub fn new(budget: Budget) -> Self {
@@ -145,7 +157,7 @@ impl Guard {
         }
     }
 
-    /// Returns a seed that decodes a `T` on this account.
+    /// Returns a seed that deserializes a `T` within this guard's budget.
     #[inline]
     pub fn seed<'de, T: Deserialize<'de>>(&self) -> impl DeserializeSeed<'de, Value = T> {
         let level = Level { guard: self, left: self.budget.depth };
@@ -158,21 +170,22 @@ impl Guard {
         self.exceeded.get().is_none()
     }
 
-    /// Turns a format's outcome into a fault that names the exceeded limit, if there is one, or
-    /// else what was expected.
+    /// Converts a format's result into a codec result. A fault names the exceeded limit, if any,
+    /// and otherwise the expected type.
     ///
     /// # Errors
-    /// Fails as `outcome` does, and also if a type swallowed the error of an exceeded budget.
+    /// Returns `CodecFault` if `outcome` is an error, or if the budget was exceeded and the type
+    /// ignored the resulting error.
     #[inline]
     pub fn finish<T>(self, outcome: Result<T, impl fmt::Display>) -> Result<T, CodecFault> {
         self.finish_by(outcome, |_| None)
     }
 
-    /// The same for a format that has `own` words for some errors, which quote neither the input
-    /// nor a type.
+    /// Converts a format's result like `finish`, but uses the message from `own` if `own` returns
+    /// `Some`. Such a message must quote neither the input nor a type's error message.
     ///
     /// # Errors
-    /// As for [`finish`](Self::finish).
+    /// Returns the same errors as [`finish`](Self::finish).
     #[inline]
     pub fn finish_by<T, E: fmt::Display>(
         self,
@@ -198,8 +211,10 @@ impl Guard {
         }
     }
 
-    /// Takes note of a type that could not be decoded. The innermost comes first, and counts.
-    // For each type one function, which takes as little as can be where all goes well.
+    /// Records that a `T` failed to decode. The innermost type is recorded first and takes
+    /// precedence.
+    // This function is instantiated for each type, and kept out of line to minimize the cost on the
+    // success path.
     #[cold]
     #[inline(never)]
     fn noted<T, E>(&self, error: E) -> E {
@@ -207,7 +222,7 @@ impl Guard {
         error
     }
 
-    /// The same for a struct or an enum, with its fields or variants.
+    /// Records that a struct or an enum failed to decode, with the names of its fields or variants.
     #[cold]
     #[inline(never)]
     fn noted_names<E>(&self, error: E, name: &'static str, parts: &'static [&'static str]) -> E {
@@ -219,13 +234,14 @@ impl Guard {
         self.place.get().unwrap_or_default()
     }
 
-    /// Counts one more `T` in a list that is read without this guard.
+    /// Charges a `T` to the element and memory budgets, for a list that is not read through this
+    /// guard.
     pub(super) fn count<T, E: Error>(&self) -> Result<(), E> {
         self.count_element()?;
         self.count_memory::<T, E>()
     }
 
-    /// Counts one more element.
+    /// Charges an element to the element budget.
     #[inline]
     fn count_element<E: Error>(&self) -> Result<(), E> {
         let Some(left) = self.elements.get().checked_sub(1) else {
@@ -235,7 +251,7 @@ impl Guard {
         Ok(())
     }
 
-    /// Counts the memory of a `T`.
+    /// Charges the size of a `T` to the memory budget.
     #[inline]
     fn count_memory<T, E: Error>(&self) -> Result<(), E> {
         let Some(left) = self.memory.get().checked_sub(size_of::<T>()) else {
@@ -253,7 +269,8 @@ impl Guard {
         granted
     }
 
-    /// Remembers the first limit that was exceeded, since serde's errors cannot carry it.
+    /// Records the first exceeded limit, because serde errors cannot carry the limit, and returns
+    /// an error.
     #[cold]
     fn exceed<E: Error>(&self, limit: Limit) -> E {
         let first = self.exceeded.get().unwrap_or(limit);
@@ -271,12 +288,12 @@ impl Guard {
     }
 }
 
-/// The level of nesting that the decoding has reached. It is passed by value, since a compiler that
-/// inlines a type's decoding then needs no code for it.
+/// The current nesting level. The level is passed by value, so that the compiler can optimize the
+/// depth tracking away when it inlines a type's deserialization.
 #[derive(Clone, Copy)]
 struct Level<'g> {
     guard: &'g Guard,
-    /// Number of levels that may still be below this one.
+    /// The number of further levels allowed below this level.
     left: usize,
 }
 
@@ -290,14 +307,14 @@ impl Level<'_> {
     }
 }
 
-/// A seed, a deserializer or an accessor of a format, under a guard.
+/// Wraps a seed, a deserializer or a format's accessor with a guard.
 struct Guarded<'g, T> {
     inner: T,
     level: Level<'g>,
 }
 
-// Each layer that is a call of its own moves the value once more, so these are always inlined; what
-// a type itself does is left to the compiler.
+// Each layer that is a separate call moves the value again, so the guard's layers are always
+// inlined. Inlining of the type's own code is left to the compiler.
 
 impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Guarded<'_, S> {
     type Value = S::Value;
@@ -323,7 +340,8 @@ macro_rules! forward_deserialize {
     )*};
 }
 
-/// The same for a struct or an enum, which is noted by its name if it cannot be decoded.
+/// Forwards the `Deserializer` methods for structs and enums, and records the type's name if
+/// decoding fails.
 macro_rules! forward_named {
     ($($shape:ident: $method:ident)*) => {$(
         #[inline(always)]
@@ -357,7 +375,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Guarded<'_, D> {
 
     forward_named! { FIXED: deserialize_struct OPEN: deserialize_enum }
 
-    // For owned text, formats allocate the claimed length before they check that the input has it.
+    // For an owned string, formats allocate the claimed length before checking the length against
+    // the input. Request the borrowed form instead.
     #[inline(always)]
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         self.deserialize_str(visitor)
@@ -374,22 +393,23 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Guarded<'_, D> {
     }
 }
 
-/// A type's visitor that puts everything nested under the guard.
+/// Wraps a type's visitor, so that all nested values are guarded.
 ///
-/// The shape is a type parameter, so that the compiler leaves out what a fixed shape does not need.
+/// The shape is a const parameter, so that the compiler omits element counting for fixed shapes.
 struct GuardedVisitor<'g, V, const SHAPE: bool> {
     visitor: V,
     level: Level<'g>,
 }
 
-/// The shape of a value whose number of elements the input decides, so that every element counts.
+/// The shape of a value whose element count depends on the input. Every element is charged to the
+/// budget.
 const OPEN: bool = true;
 
-/// The shape of a value whose number of elements the Rust type decides, so that none needs to
-/// count.
+/// The shape of a value whose element count is fixed by the Rust type. The elements are not charged
+/// to the budget.
 const FIXED: bool = false;
 
-/// Forwards `Visitor` methods for values that contain no others.
+/// Forwards the `Visitor` methods for scalar values.
 macro_rules! forward_visit {
     ($($method:ident($type:ty))*) => {$(
         #[inline(always)]
@@ -506,7 +526,8 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Guarded<'_, A> {
     }
 }
 
-/// The fields of a fixed shape. It has no `size_hint`, since the type knows how many there are.
+/// Access to the fields of a fixed shape. No `size_hint` is provided, because the type knows its
+/// field count.
 impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Guarded<'_, A> {
     type Error = A::Error;
 
@@ -536,11 +557,12 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Guarded<'_, A> {
     }
 }
 
-/// The elements of a sequence or map: counts them, and limits the length that is claimed for them.
+/// Access to the elements of a sequence or map. Charges each element to the budget, and caps the
+/// claimed length.
 struct Elements<'g, A> {
     fields: Guarded<'g, A>,
-    /// How many elements were reserved for in advance; given back once real elements have taken
-    /// their place.
+    /// The number of preallocated elements. The reservation is released on drop, when decoded
+    /// elements have taken its place.
     granted: OnceCell<usize>,
 }
 
@@ -550,8 +572,9 @@ impl<'g, A> Elements<'g, A> {
         Self { fields: Guarded { inner, level }, granted: OnceCell::new() }
     }
 
-    /// Counts the element that is asked for next. Counting it afterwards would be exact, but would
-    /// move each element once more between format and type, which would be most of a guard's cost.
+    /// Charges the next element before decoding it. Charging afterwards would be exact, but would
+    /// move each element again between the format and the type, and those moves would dominate the
+    /// guard's overhead.
     #[inline]
     fn count_next<T, E: Error>(&self) -> Result<(), E> {
         self.fields.level.guard.count_element()?;

@@ -1,8 +1,8 @@
-//! Registers message types while the program is compiled and linked.
+//! Message type registration at compile time and link time.
 //!
-//! [`remote_messages!`](crate::remote_messages) is the one place where a type meets its wire names.
-//! Its lines become constants, which join to one table; a program that links the table has
-//! registered it.
+//! [`remote_messages!`](crate::remote_messages) is the only place where a type is associated with
+//! its wire names. Each line expands to constants, which are concatenated into a table. Linking the
+//! table into a program registers its types.
 
 use std::fmt;
 
@@ -10,16 +10,16 @@ use super::CodecEntry;
 
 /// Registers message types under explicit wire names.
 ///
-/// Implements `RemoteMessage` for every type, registers each for
+/// The macro implements `RemoteMessage` for each type, registers each type for
 /// [`CodecRegistry::linked`](crate::codec::CodecRegistry::linked), and defines a `static` table of
 /// the entries for explicit registration. A manifest is 1 to 200 bytes of `[A-Za-z0-9._-]` with a
-/// version segment (`.v1.` inside, `v1.` in front or `.v1` at the end); anything else does not
-/// compile.
+/// version segment: `.v1.` in the middle, `v1.` at the start or `.v1` at the end. Any other
+/// manifest is a compile error.
 ///
-/// A generic type needs one line for each concrete type that travels.
+/// A generic type needs a separate line for each concrete type that is sent.
 ///
-/// A crate that is listed in `Cargo.toml` but named nowhere in code is not linked, and registers
-/// nothing: say `use that_crate as _;`, or name its table.
+/// A crate that is listed in `Cargo.toml` but never referenced in code is not linked, so its types
+/// are not registered. Add `use that_crate as _;`, or refer to the crate's table.
 ///
 /// ```
 /// use serde::{Deserialize, Serialize};
@@ -55,29 +55,33 @@ use super::CodecEntry;
 /// struct Number(u8);
 /// ```
 ///
-/// # Several formats
+/// # Multiple formats
 ///
-/// `codecs = [Bincode, Json]` in place of `codec = Bincode`: the first one sends, all are accepted.
-/// A peer that does not accept the first is sent the first that it does.
+/// Write `codecs = [Bincode, Json]` instead of `codec = Bincode` to accept all listed formats. Each
+/// peer is sent the first listed format that the peer accepts.
 ///
-/// # Options of a line
+/// # Per-type options
 ///
-/// In braces behind the type, separated by commas:
+/// Options follow the type in braces, separated by commas:
 ///
-/// | option | means |
+/// | Option | Meaning |
 /// |---|---|
-/// | `codec = Json` or `codecs = [Json, Bincode]` | takes the place of the table's |
-/// | `schema = 0x1f3a` | hashes the type's shape; two nodes with different hashes refuse the manifest |
-/// | `until understood "shop.v1.AddItem" => AddItemV1` | sends the older version to each peer that is not known to accept this one |
+/// | `codec = Json` or `codecs = [Json, Bincode]` | Overrides the table's formats. |
+/// | `schema = 0x1f3a` | Sets the schema hash. Two nodes with different hashes reject each other's messages of this type. |
+/// | `until understood "shop.v1.AddItem" => AddItemV1` | Sends the given older version to each peer that is not known to accept this version. |
 ///
 /// # Versions
 ///
-/// `"shop.v1.AddItem" => AddItemV1 as AddItem` decodes the old version and converts it with `From`,
-/// so actors know the newest only; `V1 as V2 as V3` converts step by step. The other way, `until
-/// understood`, wants `From<&AddItem> for AddItemV1`; several of them stand from newer to older. A
-/// tell goes to one peer, so it is enough that this peer understands: each one is sent the new
-/// version as soon as its registry is known to accept it, at once after its restart with the new
-/// build. Once no node of the old build is left, both can be deleted.
+/// To receive an old version, write `"shop.v1.AddItem" => AddItemV1 as AddItem`. The node decodes
+/// the old version and converts the message with `From`, so actors handle only the newest version.
+/// `V1 as V2 as V3` converts in several steps.
+///
+/// To send an old version, add `until understood`, which requires `From<&AddItem> for AddItemV1`.
+/// List several older versions from newest to oldest. The version is chosen per peer: a peer
+/// receives the new version as soon as its registry is known to accept the version, which is
+/// immediately after the peer restarts with the new build.
+///
+/// Once no node runs the old build, both declarations can be deleted.
 ///
 /// ```standalone_crate
 /// use serde::{Deserialize, Serialize};
@@ -158,8 +162,8 @@ macro_rules! remote_messages {
     };
 }
 
-/// Expands one line of `remote_messages!`: takes its options one by one, each into its place (the
-/// codecs, the schema, the older versions), then gives what the first word asks for.
+/// Expands a single line of `remote_messages!`. The macro first sorts the options into their slots
+/// (codecs, schema and older versions), and then emits the output selected by the first token.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __remote_message {
@@ -249,10 +253,11 @@ macro_rules! __remote_message {
     };
 }
 
-/// Gives the function that returns the words of a message: those of its `Display`, if it has one.
+/// Expands to a function that returns a message's `Display` text, or `None` if the type does not
+/// implement `Display`.
 ///
-/// Which one it is the compiler decides where the type is known: the method of [`Said`] itself goes
-/// first.
+/// The compiler chooses where the concrete type is known: the inherent method of [`Said`] takes
+/// precedence over the trait method of `Wordless`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __words {
@@ -265,21 +270,21 @@ macro_rules! __words {
     };
 }
 
-/// A message that may have words.
+/// A wrapper for detecting whether a message implements `Display`.
 #[derive(Debug)]
 pub struct Said<'a, M>(pub &'a M);
 
 impl<M: fmt::Display> Said<'_, M> {
-    /// Returns them.
+    /// Returns the message's `Display` text.
     #[must_use]
     pub fn words(&self) -> Option<String> {
         Some(self.0.to_string())
     }
 }
 
-/// Is what a message is that has no words.
+/// The fallback for messages that do not implement `Display`.
 pub trait Wordless {
-    /// Returns none.
+    /// Returns `None`.
     fn words(&self) -> Option<String> {
         None
     }
@@ -287,7 +292,7 @@ pub trait Wordless {
 
 impl<M> Wordless for Said<'_, M> {}
 
-/// Holds what the expansion of [`remote_messages!`](crate::remote_messages) refers to.
+/// Items used by the expansion of [`remote_messages!`](crate::remote_messages).
 pub mod private {
     pub use inventory;
 
@@ -295,20 +300,21 @@ pub mod private {
     pub use crate::codec::grammar::assert_manifest;
 }
 
-/// Registers one table at link time.
+/// The link-time registration of a table.
 #[derive(Debug)]
 pub struct Linked(pub fn() -> &'static [CodecEntry]);
 
 inventory::collect!(Linked);
 
-/// Converts an old version `O` of a message into the one that actors know, step by step.
+/// An upgrade chain, which converts an old message version `O` step by step into the version that
+/// actors handle.
 ///
-/// `()` is no step; `(N, V)` goes to `N`, and from there along `V`.
+/// `()` is the empty chain. `(N, V)` converts to `N`, and then continues with the chain `V`.
 pub trait Upgrade<O>: 'static {
-    /// Is where the steps lead.
+    /// The final type of the chain.
     type Last: 'static;
 
-    /// Takes the steps.
+    /// Applies all conversions of the chain.
     fn upgrade(old: O) -> Self::Last;
 }
 
@@ -328,7 +334,7 @@ impl<O, N: From<O> + 'static, V: Upgrade<N>> Upgrade<O> for (N, V) {
     }
 }
 
-/// Gives each entry of a line its place.
+/// Sets the rank of each entry of a line to the entry's index.
 pub const fn ranked<const N: usize>(mut entries: [CodecEntry; N]) -> [CodecEntry; N] {
     assert!(N <= MAX_CODECS, "a message has at most 16 codecs");
     let mut at = 0;
@@ -351,7 +357,7 @@ pub const fn count(lines: &[&[CodecEntry]]) -> usize {
     count
 }
 
-/// Joins the entries of all lines, `N` in number.
+/// Concatenates the entries of all lines. `N` must be the total number of entries.
 pub const fn concat<const N: usize>(lines: &[&[CodecEntry]]) -> [CodecEntry; N] {
     let mut all = [CodecEntry::PLACEHOLDER; N];
     let (mut filled, mut line) = (0, 0);
@@ -367,5 +373,6 @@ pub const fn concat<const N: usize>(lines: &[&[CodecEntry]]) -> [CodecEntry; N] 
     all
 }
 
-/// Bounds the formats of one message: each peer's choice among versions and formats is one byte.
+/// The maximum number of formats per message. The limit exists because the version and format
+/// chosen for a peer are stored in a single byte.
 const MAX_CODECS: usize = 16;

@@ -1,9 +1,12 @@
-//! Messages that are made of others: a `Result`, an `Option` or a `Vec`.
+//! Composite messages: a `Result`, `Option` or `Vec` of other messages.
 //!
-//! They are in no registry: who asks for one knows what it is, and an actor says what it takes. A
-//! name is a hash of what the type is made of. Each part may travel in an older version, so a made
-//! message has a version for each choice. It is sent in the first one whose parts the peer takes,
-//! and read in all into which this program converts the parts.
+//! Composites are not in any registry, because the caller of an ask knows the reply type, and an
+//! actor declares the types that it accepts. A composite's manifest contains a hash of its
+//! container type and its parts' manifests.
+//!
+//! Each part may be sent in an older version, so a composite has a version for each combination of
+//! part versions. The sender uses the first version whose parts the peer accepts. The receiver can
+//! decode every version whose parts the program can convert.
 
 use std::any::{Any, TypeId, type_name};
 use std::collections::BTreeMap;
@@ -24,20 +27,20 @@ use super::{
 };
 use crate::hash;
 
-/// A type that is made of one or two others.
+/// A composite message type with one or two part types.
 trait Made: RemoteMessage + Serialize + DeserializeOwned {
-    /// In how many versions each part is sent; 1 for one that is not there.
+    /// The number of versions in which each part can be sent; 1 for an absent second part.
     const SENT: [usize; 2];
-    /// The names of the versions that are sent, the newest first; the rest is empty.
+    /// The manifests of the versions that can be sent, newest first. Unused slots are zeroed.
     const NAMES: [Name; MOST];
 
-    /// Appends the message with its parts in these versions.
+    /// Appends the message to `out`, with the parts encoded in the given versions.
     fn write(&self, versions: [usize; 2], out: &mut Vec<u8>) -> Result<(), CodecFault>;
 
-    /// Returns whether a peer takes the parts in these versions.
+    /// Returns whether a peer accepts the parts in the given versions.
     fn are_taken(versions: [usize; 2], takes: Takes<'_>) -> bool;
 
-    /// Lists the versions that can be read.
+    /// Returns the versions that can be decoded.
     fn readable() -> Vec<Readable<Self>>;
 }
 
@@ -157,14 +160,15 @@ made!(
     }
 );
 
-/// Decodes a message by its name, if it can be read from that.
+/// A function that decodes a message by wire name, or returns `None` if the name is not a version
+/// of `M`.
 type DecodeNamed<M> = fn(&str, &[u8]) -> Option<Result<M, CodecError>>;
 
-/// What only messages have that are made of others.
+/// The additional encoding and decoding support of a composite message type.
 pub struct MadeOf<M: 'static> {
     readable: fn() -> Vec<Readable<M>>,
     decode: DecodeNamed<M>,
-    /// How the message is sent to who asks without types, if that is possible.
+    /// The JSON encoding for untyped callers, if the `admin` feature is enabled.
     #[doc(hidden)]
     pub in_json: Option<&'static Encoding<M>>,
 }
@@ -183,7 +187,8 @@ impl<M: 'static> fmt::Debug for MadeOf<M> {
     }
 }
 
-/// Decodes a message by its name, if it is a made one that `M` can be read from.
+/// Decodes a composite by wire name. Returns `None` if `M` is not a composite or the name is not a
+/// version of `M`.
 pub(super) fn decode<M: RemoteMessage>(
     wire_name: &str,
     bytes: &[u8],
@@ -205,7 +210,7 @@ fn decode_named<M: Made>(wire_name: &str, bytes: &[u8]) -> Option<Result<M, Code
     Some(decoded.map_err(|fault| CodecError { manifest: &version.name, codec, fault }))
 }
 
-/// A version that a message can be read from.
+/// A decodable version of a message: the manifest and the decoder.
 struct Readable<M> {
     name: Arc<str>,
     read: Arc<ReadPart<M>>,
@@ -229,7 +234,7 @@ impl<M> Clone for Readable<M> {
     }
 }
 
-/// Lists the versions that a part can be read from, its own first.
+/// Returns the versions from which a part can be decoded, starting with the part's current version.
 fn readable<T: RemoteMessage + DeserializeOwned>() -> Vec<Readable<T>> {
     if let Some(made) = T::MADE {
         return (made.readable)();
@@ -245,7 +250,7 @@ fn readable<T: RemoteMessage + DeserializeOwned>() -> Vec<Readable<T>> {
     versions
 }
 
-/// What was found out about a made type, once in a program.
+/// The decodable versions and codec entries of a composite type, computed once per process.
 struct Known<M: 'static> {
     versions: Vec<Readable<M>>,
     entries: OnceLock<Vec<CodecEntry>>,
@@ -258,14 +263,14 @@ fn known<M: Made>() -> Option<&'static Known<M>> {
     let found = KNOWN.read().unwrap_or_else(PoisonError::into_inner).get(&of).copied();
     let known = found.unwrap_or_else(|| {
         let known = Box::new(Known::<M> { versions: M::readable(), entries: OnceLock::new() });
-        // There is one for each type that the program names.
+        // The leak is bounded, because there is a single value per composite type in the program.
         let mut all = KNOWN.write().unwrap_or_else(PoisonError::into_inner);
         *all.entry(of).or_insert_with(|| Box::leak(known))
     });
     known.downcast_ref()
 }
 
-/// Returns the codec entry by which an actor takes a message of this name.
+/// Returns the codec entry with which an actor decodes a composite with this wire name.
 fn entry<M: Made>(wire_name: &str) -> Option<&'static CodecEntry> {
     let known = known::<M>()?;
     let entries = known.entries.get_or_init(|| {
@@ -280,8 +285,8 @@ fn entry<M: Made>(wire_name: &str) -> Option<&'static CodecEntry> {
     entries.iter().find(|entry| entry.key() == name)
 }
 
-/// The codec of one version of the made types: by its place among those that are sent, or that are
-/// read.
+/// The codec for a single version of a composite. `AT` indexes the sendable versions when encoding,
+/// and the decodable versions when decoding.
 struct Version<const AT: usize>;
 
 impl<M: Made, const AT: usize> Codec<M> for Version<AT> {
@@ -309,7 +314,7 @@ fn decode_version<M: Made>(at: usize, bytes: &[u8]) -> Result<M, CodecFault> {
     Values::decode(bytes, &*version.read)
 }
 
-/// JSON as serde writes it, for who asks without types.
+/// The codec for composites in serde's standard JSON representation, for untyped callers.
 #[cfg(feature = "admin")]
 struct InJson;
 
@@ -329,7 +334,7 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for InJson {
     }
 }
 
-/// The version at one place among those that are sent.
+/// The constants of the composite version at index `AT` among the sendable versions.
 struct Sent<M, const AT: usize>(PhantomData<M>);
 
 impl<M: Made, const AT: usize> Sent<M, AT> {
@@ -370,7 +375,8 @@ impl<M: Made> EachVersion<M> {
     const ALL: &'static [&'static [Encoding<M>]] = &Self::LISTS;
     #[cfg(feature = "admin")]
     const IN_JSON: &'static Encoding<M> = &Encoding::new::<InJson>(M::MANIFEST, None);
-    /// Most types have no older versions: then nothing is compiled for those.
+    /// The encodings of a type without older versions. Most types have none, and this constant
+    /// avoids compiling code for the unused versions.
     const ONLY: &'static [&'static [Encoding<M>]] = &[&[Sent::<M, 0>::ENCODING]];
 }
 
@@ -381,7 +387,7 @@ const fn encodings<M: Made>() -> &'static [&'static [Encoding<M>]] {
     }
 }
 
-/// Returns in how many versions a type is sent as a part.
+/// Returns the number of versions in which a type can be sent as a part.
 const fn sent_versions<T: RemoteMessage>() -> usize {
     let mut count = 1;
     while count < T::ENCODINGS.len() && part_of(T::ENCODINGS[count]).is_some() {
@@ -390,7 +396,7 @@ const fn sent_versions<T: RemoteMessage>() -> usize {
     count
 }
 
-/// Finds how a version is written as a part, among its formats.
+/// Returns the first part encoder among the formats of a version.
 const fn part_of<T: 'static>(mut formats: &[Encoding<T>]) -> Option<Write<T>> {
     while let Some((format, others)) = formats.split_first() {
         if format.part().is_some() {
@@ -420,18 +426,19 @@ const fn manifest<T: RemoteMessage>(version: usize) -> &'static str {
     if version == 0 { T::MANIFEST } else { T::ENCODINGS[version][0].manifest() }
 }
 
-/// Returns how many versions there are of a whole.
+/// Returns the number of versions of a composite, given the version counts of its parts.
 const fn count([first, second]: [usize; 2]) -> usize {
     let count = first * second;
     if count < MOST { count } else { MOST }
 }
 
-/// Returns the versions of the parts in one version of the whole.
+/// Returns the version of each part for the composite version at index `at`.
 const fn split(at: usize, sent: [usize; 2]) -> [usize; 2] {
     [at / sent[1], at % sent[1]]
 }
 
-/// Appends the hash of what a type is made of to the common name.
+/// Builds a composite's manifest: the `MADE` prefix, followed by a hash of the container kind and
+/// the parts' manifests.
 const fn name(kind: &str, of: &[&str]) -> Name {
     let mut hash = hash::add(hash::EMPTY, kind.as_bytes());
     let mut at = 0;
@@ -460,8 +467,8 @@ const fn text(name: &Name) -> &str {
     }
 }
 
-/// Returns the wire name of a made type that is spelled in manifests, as in
-/// `json:Option<shop.v1.AddItem>`.
+/// Converts a composite written in Rust-like syntax, such as `json:Option<shop.v1.AddItem>`, into
+/// its wire name. Returns `None` if the input is not a valid composite.
 #[doc(hidden)]
 pub fn spelled(wire_name: &str) -> Option<String> {
     let (codec, made) = wire_name.split_once(':').filter(|_| wire_name.len() <= LONGEST_SPELLED)?;
@@ -469,7 +476,7 @@ pub fn spelled(wire_name: &str) -> Option<String> {
     (rest.is_empty() && manifest.starts_with(MADE)).then(|| format!("{codec}:{manifest}"))
 }
 
-/// Returns the manifest of the first type in a text, and what follows it.
+/// Parses the first type in `spelled`, and returns the type's manifest and the remaining text.
 fn spelled_part(spelled: &str) -> Option<(String, &str)> {
     let end = spelled.find(['<', ',', '>']).unwrap_or(spelled.len());
     let (word, mut rest) = (spelled[..end].trim(), &spelled[end..]);
@@ -492,13 +499,13 @@ fn spelled_part(spelled: &str) -> Option<(String, &str)> {
 
 type Name = [u8; NAME];
 
-/// What the names of all made types begin with.
+/// The prefix of all composite manifests.
 #[doc(hidden)]
 pub const MADE: &str = "tellwire.v1.made.";
 const NAME: usize = MADE.len() + 16;
-/// The most versions of one made type: older ones are not sent.
+/// The maximum number of versions of a composite. Older versions beyond this limit are not sent.
 const MOST: usize = 16;
-/// Bytes of a spelled type, and so a bound to its depth.
+/// The maximum input length of `spelled` in bytes, which also bounds the recursion depth.
 const LONGEST_SPELLED: usize = 1024;
 const ORIGIN: Origin = Origin::new(file!(), line!(), module_path!());
 

@@ -1,14 +1,16 @@
-//! Message formats: typed messages to bytes and back, and which types a node accepts.
+//! Message serialization: codecs, and the registry of the message types that a node accepts.
 //!
-//! A message type names itself on the wire with a manifest and a format ([`RemoteMessage`]), both
-//! written once in [`remote_messages!`](crate::remote_messages). [`encode`] is the way out; a
-//! [`CodecRegistry`] of [`CodecEntry`]s is the way in.
+//! A message type implements [`RemoteMessage`], which defines the type's manifest and formats on
+//! the wire. Both are declared once, in [`remote_messages!`](crate::remote_messages). [`encode`]
+//! serializes outgoing messages, and a [`CodecRegistry`] of [`CodecEntry`] values decodes incoming
+//! messages.
 //!
-//! This module sits below everything that does IO and imports only words of the crate. It may not
-//! trust the bytes it decodes: whatever a peer sends ends as a value or as a [`CodecError`], never
-//! as a panic, an overflowing stack or an allocation out of proportion to the input. Formats built
-//! on serde decode through [`guard`], and [`encode`] and [`CodecEntry::decode`] contain panics, as
-//! far as the program is built with unwinding panics.
+//! This module is below all I/O, and depends only on the crate's plain value types.
+//!
+//! All input is treated as untrusted. Any bytes from a peer must produce either a value or a
+//! [`CodecError`], and never a panic, a stack overflow, or an allocation out of proportion to the
+//! input. Formats based on serde decode through [`guard`]. [`encode`] and [`CodecEntry::decode`]
+//! catch panics, provided that the program is built with unwinding panics.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -64,7 +66,8 @@ mod registry;
 #[cfg(feature = "kameo")]
 mod reply;
 
-/// Returns whether a text is a format and a manifest, as in `json:shop.v1.AddItem`.
+/// Returns whether `text` is a valid wire name, which is a format and a manifest, such as
+/// `json:shop.v1.AddItem`.
 #[doc(hidden)]
 pub fn is_wire_name(text: &str) -> bool {
     let is_name =
@@ -72,10 +75,10 @@ pub fn is_wire_name(text: &str) -> bool {
     text.split_once(':').is_some_and(is_name)
 }
 
-/// A message type: its name on the wire, and the formats in which it travels.
+/// A message type that can be sent to other nodes, with a manifest and one or more formats.
 ///
-/// Implement it with [`remote_messages!`](crate::remote_messages), which registers the type as
-/// well.
+/// Implement this trait with [`remote_messages!`](crate::remote_messages), which also registers the
+/// type.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` has no name on the wire",
     note = "add a line for it to `tellwire::remote_messages!`, or derive `RemoteMessage`"
@@ -84,136 +87,149 @@ pub trait RemoteMessage: Sized + Send + 'static {
     /// The name of the type on the wire: 1 to 200 bytes of `[A-Za-z0-9._-]` with a version segment,
     /// such as `shop.v1.AddItem`.
     const MANIFEST: &'static str;
-    /// The format in which the type is sent, where the peer accepts it.
+    /// The preferred format, used for every peer that accepts the format.
     type Codec: Codec<Self>;
-    /// A hash of the type's shape, so that two nodes whose types differ behind the manifest notice.
-    /// `None` is not compared.
+    /// The schema hash, which lets two nodes detect that they have different types under the same
+    /// manifest. `None` disables the comparison.
     const SCHEMA: Option<u64> = None;
-    /// The ways to send the type: its versions, the newest first, each in its formats, the
-    /// preferred one first.
+    /// All encodings of the type: a list of versions, newest first, each with its formats in order
+    /// of preference.
     ///
-    /// A peer is sent the first one that it accepts. One that never says what it accepts is sent
-    /// the oldest version in its first format.
+    /// A peer is sent the first encoding that the peer accepts. A peer that never announces its
+    /// accepted names is sent the oldest version in its first format.
     const ENCODINGS: &'static [&'static [Encoding<Self>]] =
         &[&[Encoding::new::<Self::Codec>(Self::MANIFEST, Self::SCHEMA)]];
-    /// Tells whether a reply says that nothing was done, as an `Err` does. Whoever answers a record
-    /// of a journal so gets it again.
+    /// Returns whether a reply indicates that the message was not processed, as an `Err` does. A
+    /// journal record that is answered with such a reply is delivered again.
     const IS_FAILURE: fn(&Self) -> bool = |_| false;
-    /// What an error says, for the log of the node whose actor returns it: the words of its
-    /// `Display`, if it has some.
+    /// Returns the `Display` text of an error reply, if available, for the log of the node whose
+    /// actor returned the error.
     #[doc(hidden)]
     const WORDS: fn(&Self) -> Option<String> = |_| None;
-    /// What only types have that are made of others.
+    /// The additional support for a composite type, or `None` for other types.
     #[doc(hidden)]
     const MADE: Option<MadeOf<Self>> = None;
-    /// Finds the codec entry of such a type for an actor that takes it: no registry has it.
+    /// Looks up the codec entry of a composite for a receiving actor, because composites are not in
+    /// any registry.
     #[doc(hidden)]
     const ENTRY: fn(&str) -> Option<&'static CodecEntry> = |_| None;
 }
 
-/// A wire format for messages of type `M`.
+/// A serialization format for messages of type `M`.
 ///
-/// Implementations are zero-sized marker types. They need not contain panics, which their callers
-/// do, but they must bound depth, element counts and allocations by themselves; for a serde format,
-/// [`guard::deserialize`] does it. The feature `testkit` brings a test suite for implementations,
-/// `testkit::codec`. It checks all of this, and that no small input takes more than 50 ms.
+/// Implementations are zero-sized marker types. An implementation does not need to catch panics,
+/// because its callers do. However, an implementation must limit nesting depth, element counts and
+/// allocations itself. For a serde format, [`guard::deserialize`] enforces these limits.
+///
+/// The `testkit` feature provides a conformance suite, `testkit::codec`. The suite checks these
+/// requirements, and also that no small input takes more than 50 ms to decode.
 pub trait Codec<M>: 'static {
     /// The name of the format on the wire: 1 to 32 bytes of `[a-z0-9-]`.
     const NAME: &'static str;
-    /// How a message travels inside a `Result`, an `Option` or a `Vec`: a format for types with
-    /// serde says `Some(Part::of_serde())`. Without it, older versions are not converted there.
+    /// The encoding of the message inside a `Result`, `Option` or `Vec`. A codec for serde types
+    /// should set `Some(Part::of_serde())`. With the default of `None`, messages inside such
+    /// composites are not converted between versions.
     const PART: Option<Part<M>> = None;
 
     /// Appends the encoded message to `out`.
     ///
     /// # Errors
-    /// Fails if the message cannot be represented. What was appended until then is unspecified.
+    /// Returns `CodecFault` if the format cannot represent the message. The bytes appended before
+    /// the error are unspecified.
     fn encode(message: &M, out: &mut Vec<u8>) -> Result<(), CodecFault>;
 
-    /// Decodes exactly one message from all of `bytes`.
+    /// Decodes exactly one message, which must span all of `bytes`.
     ///
     /// # Errors
-    /// Fails if the bytes are not one message of this type, or cost more than their length
-    /// justifies.
+    /// Returns `CodecFault` if the bytes are not exactly one message of this type, or if decoding
+    /// would use resources out of proportion to the input length.
     fn decode(bytes: &[u8]) -> Result<M, CodecFault>;
 }
 
-/// Why a message could not be encoded or decoded.
+/// The reason why a message could not be encoded or decoded.
 ///
-/// None of these goes away by trying the same message again. They end in logs, dead letters and at
-/// peers, so they say which place and which type, and never what a message says.
+/// Retrying the same message does not help. Faults appear in logs and dead letters and are reported
+/// to peers, so a fault identifies the position and the type, but never includes the message
+/// content.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CodecFault {
-    /// A value that the format cannot represent. The sending program's fault; nothing was sent.
+    /// The format cannot represent the value. The error is in the sending program, and the message
+    /// was not sent.
     #[error("the value cannot be encoded: {0}")]
     Encode(String),
-    /// Bytes that are not a message of this type. The sender's fault, or of two nodes whose types
-    /// differ behind the same manifest.
+    /// The bytes are not a valid message of this type. Either the sender is faulty, or the two
+    /// nodes have different types under the same manifest.
     #[error("the bytes are not a message of this type: {0}")]
     Decode(String),
-    /// Bytes after the message. The sender's fault, as for [`Decode`](Self::Decode).
+    /// The message is followed by trailing bytes. The possible causes are the same as for
+    /// [`Decode`](Self::Decode).
     #[error("{extra} bytes follow the message")]
     Trailing {
-        /// Number of bytes after the message.
+        /// The number of trailing bytes.
         extra: usize,
     },
-    /// Values nested too deeply. The sender's fault; a flatter type is the cure.
+    /// The sender's values are nested too deeply. Use a flatter type.
     #[error("values are nested more than {limit} deep")]
     TooDeep {
-        /// Number of levels that would have been accepted.
+        /// The maximum nesting depth.
         limit: usize,
     },
-    /// More elements than the length of the input justifies. The sender's fault.
+    /// The sender's message has too many elements for its encoded length.
     #[error("more than {limit} elements, too many for the length of the input")]
     TooManyElements {
-        /// Number of elements that would have been accepted.
+        /// The maximum number of elements for this input.
         limit: usize,
     },
-    /// Elements that take more memory than the length of the input justifies: many that are tiny on
-    /// the wire, of a type that is large here. The sender's fault, or the type's, where `Box` is
-    /// the cure.
+    /// The elements need too much memory for the encoded length of the message.
+    ///
+    /// The error occurs when many elements are tiny on the wire but have a large Rust type. Either
+    /// the sender is faulty, or the large parts of the type should be put in a `Box`.
     #[error("elements of more than {limit} bytes of memory, too many for the length of the input")]
     TooMuchMemory {
-        /// Bytes of memory that would have been accepted.
+        /// The memory limit for this input, in bytes.
         limit: usize,
     },
-    /// A message longer than the codec handles. The sender's fault; splitting it is the cure.
+    /// The message exceeds the codec's size limit. The sender should split the message.
     #[error("the message is longer than {limit} bytes")]
     TooLarge {
-        /// Bytes that would have been accepted.
+        /// The maximum message size in bytes.
         limit: usize,
     },
-    /// A panic in the conversion code of the type. That type's fault, on this node.
+    /// The type's serialization or conversion code panicked on this node.
     #[error("the conversion code of the type panicked")]
     Panicked,
-    /// A request for another type than the registered one. The calling code's fault, on this node.
+    /// Code on this node requested a type other than the registered type.
     #[error("registered for `{registered}`, not for `{asked}`")]
     WrongType {
         /// The registered Rust type.
         registered: &'static str,
-        /// The Rust type that was asked for.
+        /// The requested Rust type.
         asked: &'static str,
     },
 }
 
 impl CodecFault {
-    /// Builds [`Encode`](Self::Encode) from what a format reports, shortened to one brief line, and
-    /// without what it quotes: that is the message mostly.
+    /// Creates an [`Encode`](Self::Encode) fault from a format's error.
+    ///
+    /// The text is shortened to a single line. Quoted text is removed, because a quotation usually
+    /// contains message content.
     pub fn encode(reason: impl fmt::Display) -> Self {
         Self::Encode(brief(without_quotes(&reason.to_string())))
     }
 
-    /// Builds [`Decode`](Self::Decode) from what a format reports, in the same way.
+    /// Creates a [`Decode`](Self::Decode) fault from a format's error, shortened to a single line
+    /// and with quoted text removed.
     ///
-    /// [`guard::deserialize`] does better for serde formats. Words of your own belong into
-    /// [`Decode`](Self::Decode) itself; let them name the place, and not what is there.
+    /// For serde formats, [`guard::deserialize`] produces better messages. To use your own text
+    /// unchanged, construct [`Decode`](Self::Decode) directly, and describe the position of the
+    /// error rather than the content.
     pub fn decode(reason: impl fmt::Display) -> Self {
         Self::Decode(brief(without_quotes(&reason.to_string())))
     }
 
-    /// Adds to a [`Decode`](Self::Decode) at which byte of the message the format stopped; the
-    /// other faults name what they count.
+    /// Adds the byte offset at which decoding stopped to a [`Decode`](Self::Decode) fault. Other
+    /// faults are returned unchanged.
     #[must_use]
     pub fn at_byte(self, offset: usize) -> Self {
         match self {
@@ -230,9 +246,10 @@ impl CodecFault {
     }
 }
 
-/// Which message could not be encoded or decoded, and why.
+/// An error encoding or decoding a message, with the message's manifest and format.
 ///
-/// Nothing was sent or delivered. [`CodecFault`] says whose fault it is; retrying does not help.
+/// The message was not sent or delivered. The [`CodecFault`] identifies the cause. Retrying does
+/// not help.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{codec}:{manifest}: {fault}")]
 pub struct CodecError {
@@ -254,49 +271,51 @@ impl CodecError {
         self.codec
     }
 
-    /// Returns what went wrong.
+    /// Returns the cause of the error.
     #[must_use]
     pub fn fault(&self) -> &CodecFault {
         &self.fault
     }
 }
 
-/// Appends `message` to `out` in the first format of its type.
+/// Encodes `message` in the preferred format of its type, and appends the bytes to `out`.
 ///
 /// # Errors
-/// Fails if the message cannot be represented or its conversion code panics; `out` is then as it
-/// was.
+/// Returns `CodecError` if the format cannot represent the message or the type's serialization code
+/// panics. `out` is then left unchanged.
 pub fn encode<M: RemoteMessage>(message: &M, out: &mut Vec<u8>) -> Result<(), CodecError> {
     Encoding::new::<M::Codec>(M::MANIFEST, M::SCHEMA).encode(message, out)
 }
 
-/// Runs conversion code of a user's type, and turns a panic into a fault.
+/// Runs the serialization or conversion code of a user's type, and converts a panic into a fault.
 ///
 /// # Errors
-/// The fault of the conversion, or its panic.
+/// Returns the error of `convert`, or `CodecFault::Panicked` if `convert` panics.
 #[inline]
 pub fn catch_panic<T>(convert: impl FnOnce() -> Result<T, CodecFault>) -> Result<T, CodecFault> {
-    // A panic can only leave a value that nobody gets to see, or bytes that `encode` cuts off.
+    // Unwinding is safe here: a panic can leave behind only a partial value that is never observed,
+    // or bytes that `encode` truncates.
     catch_unwind(AssertUnwindSafe(convert)).unwrap_or(Err(CodecFault::Panicked))
 }
 
-/// Returns a text as one brief line.
+/// Shortens text to a single line of about `BRIEF_BYTES` bytes.
 fn brief(text: impl fmt::Display) -> String {
     event::brief(text, BRIEF_BYTES)
 }
 
-/// Leaves out all from the first quotation mark to the last.
+/// Replaces the text between the first and the last quotation mark with an ellipsis.
 fn without_quotes(text: &str) -> String {
     let is_quote = |letter| matches!(letter, '"' | '\'' | '`');
     match (text.find(is_quote), text.rfind(is_quote)) {
         (Some(begin), Some(end)) if begin < end => format!("{}…{}", &text[..=begin], &text[end..]),
-        // One that is never closed quotes all that follows, unless it is an apostrophe.
+        // An unclosed quotation extends to the end of the text, unless the mark is an apostrophe.
         (Some(begin), _) if !text[begin..].starts_with('\'') => format!("{}…", &text[..=begin]),
         _ => text.to_owned(),
     }
 }
 
-/// Bytes of quoted text: enough for two type names and a position, little enough for a log line.
+/// The length limit for text in an error, in bytes: enough for two type names and a position, but
+/// short enough for a log line.
 const BRIEF_BYTES: usize = 256;
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Entries of message types that this program knows by name alone: for a language binding or a
-//! gateway, which learns its types at run time and decodes them itself.
+//! Registry entries for untyped messages, which have a wire name but no Rust type. Language
+//! bindings and gateways learn their types at run time and decode the messages themselves.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -7,8 +7,10 @@ use std::sync::{Mutex, PoisonError};
 use super::accepted::MAX_NAMES;
 use super::{CodecEntry, Origin, RegistryError, brief, is_wire_name};
 
-/// Returns the one entry of a wire name and schema. Peers, routes and dead letters refer to it for
-/// as long as the program runs, so it is never freed, and there is a bound to how many there are.
+/// Returns the interned entry for a wire name and schema hash.
+///
+/// Peers, routes and dead letters can refer to an entry for the lifetime of the process. Entries
+/// are therefore never freed, and their number is limited.
 pub(super) fn entry(
     wire_name: &str,
     schema: Option<u64>,

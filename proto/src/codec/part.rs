@@ -1,8 +1,8 @@
-//! A message as a part of another one: of a `Result`, an `Option` or a `Vec`.
+//! Parts of composite messages: the encoding of a message inside a `Result`, `Option` or `Vec`.
 //!
-//! Those travel in bincode, whatever the format of their parts is elsewhere. bincode writes one
-//! value behind the other, so each part can be written and read by itself, and in a version of its
-//! own.
+//! Composites are encoded in bincode, regardless of the format that their parts use elsewhere.
+//! Bincode writes values consecutively, so each part can be encoded and decoded separately, in its
+//! own version.
 
 use std::fmt;
 
@@ -12,21 +12,22 @@ use serde::de::DeserializeOwned;
 use super::bincode::{Unread, Values};
 use super::{Bincode, Codec, CodecFault};
 
-/// How messages of type `M` travel inside a `Result`, an `Option` or a `Vec`.
+/// The encoder and decoder for messages of type `M` inside a `Result`, `Option` or `Vec`.
 ///
-/// A [`Codec`] names it, so that older versions of a message are converted there too.
+/// A [`Codec`] provides a `Part` so that messages inside such composites are also converted between
+/// versions.
 pub struct Part<M> {
     pub(super) write: Write<M>,
     pub(super) read: Read<M>,
 }
 
-/// Appends a part.
+/// A function that appends an encoded part to a buffer.
 pub(super) type Write<M> = fn(&M, &mut Vec<u8>) -> Result<(), CodecFault>;
-/// Takes a part from the values of a message.
+/// A function that decodes the next part of a composite.
 pub(super) type Read<M> = fn(&mut Values<'_>) -> Result<M, Unread>;
 
 impl<M: Serialize + DeserializeOwned> Part<M> {
-    /// Returns how a type with serde does.
+    /// Returns the part encoding for a serde type.
     #[must_use]
     pub const fn of_serde() -> Self {
         Self { write: <Bincode as Codec<M>>::encode, read: |values| values.read() }

@@ -1,5 +1,6 @@
-//! The message types that programs cannot name on the wire themselves, since they are not theirs:
-//! mostly replies. Every node accepts them.
+//! Built-in message types: primitives and `String`, which are mostly used as replies.
+//!
+//! Programs cannot register these foreign types themselves, so every node accepts them.
 
 use super::{Bincode, CodecEntry, Origin, RemoteMessage};
 
@@ -11,7 +12,7 @@ macro_rules! plain {
             const WORDS: fn(&Self) -> Option<String> = crate::__words!();
         })*
 
-        /// The codecs of the plain types.
+        /// The codec entries of the built-in message types.
         #[doc(hidden)]
         pub static PLAIN: &[CodecEntry] =
             &[$(CodecEntry::new::<$message>(Origin::new(file!(), line!(), module_path!()))),*];

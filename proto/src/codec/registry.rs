@@ -1,8 +1,8 @@
-//! The codec entries that one node accepts, found by wire name.
+//! Codec registry: the message types that a node accepts, indexed by wire name.
 //!
-//! A registry is a value, fixed once built: sorted, without duplicates, with a fingerprint that two
-//! nodes can compare. Several may exist in one process. It is the closed list of what peers may
-//! send; it may not learn anything from them.
+//! A registry is an immutable, sorted set of entries, with a fingerprint that two nodes can
+//! compare. A process can have several registries. The registry is the complete allowlist of the
+//! messages that peers may send, and must never be extended from peer input.
 
 use std::any::type_name;
 use std::fmt;
@@ -14,7 +14,7 @@ use super::macros::Linked;
 use super::{Codec, CodecEntry, CodecError, MADE, RemoteMessage, brief, catch_panic, made, named};
 use crate::hash;
 
-/// The codecs of one node: decodes messages by their wire name.
+/// The set of message types that a node accepts. Decodes messages by wire name.
 #[derive(Debug, Clone)]
 pub struct CodecRegistry {
     entries: Vec<&'static CodecEntry>,
@@ -22,11 +22,11 @@ pub struct CodecRegistry {
 }
 
 impl CodecRegistry {
-    /// Collects everything that [`remote_messages!`](crate::remote_messages) registered in linked
-    /// crates.
+    /// Creates a registry of all types that [`remote_messages!`](crate::remote_messages) has
+    /// registered in the linked crates.
     ///
     /// # Errors
-    /// Fails if one wire name was registered twice.
+    /// Returns `RegistryError::Duplicate` if a wire name is registered twice.
     pub fn linked() -> Result<Self, RegistryError> {
         let registry = Self::collect(inventory::iter::<Linked>().flat_map(|table| (table.0)()))?;
         tracing::debug!(
@@ -37,27 +37,29 @@ impl CodecRegistry {
         Ok(registry)
     }
 
-    /// Collects the given tables only, whatever else is linked.
+    /// Creates a registry from the given tables only, ignoring all other linked registrations.
     ///
     /// # Errors
-    /// Fails if one wire name occurs twice with another origin or type.
+    /// Returns `RegistryError::Duplicate` if a wire name occurs twice with a different origin or
+    /// type.
     pub fn from_tables(tables: &[&'static [CodecEntry]]) -> Result<Self, RegistryError> {
         Self::collect(tables.iter().copied().flatten())
     }
 
-    /// Adds tables to what was collected already; entries that are known change nothing.
+    /// Adds tables to the registry. Entries that are already present have no effect.
     ///
     /// # Errors
-    /// Fails if one wire name occurs twice with another origin or type.
+    /// Returns `RegistryError::Duplicate` if a wire name occurs twice with a different origin or
+    /// type.
     pub fn with_tables(self, tables: &[&'static [CodecEntry]]) -> Result<Self, RegistryError> {
         Self::collect(self.entries.into_iter().chain(tables.iter().copied().flatten()))
     }
 
-    /// Adds types that this program knows by name alone, each with its schema hash, if it has one:
-    /// for what learns its types at run time, and takes them encoded. A name that was collected
-    /// already stays as it is.
+    /// Adds wire names that have no Rust type, each with an optional schema hash.
     ///
-    /// Each name is kept for as long as the program runs.
+    /// This method is for programs that learn their types at run time and receive messages in
+    /// encoded form. A name that is already in the registry is left unchanged. Each added name
+    /// stays allocated for the lifetime of the process.
     ///
     /// ```
     /// # use tellwire_proto::codec::CodecRegistry;
@@ -67,7 +69,8 @@ impl CodecRegistry {
     /// ```
     ///
     /// # Errors
-    /// Fails for a text that is no wire name, and beyond 65 536 names in one program.
+    /// Returns `RegistryError::WireName` if a name is not a valid wire name, or
+    /// `RegistryError::TooManyNames` if the process would exceed 65,536 such names.
     pub fn with_names<N: AsRef<str>>(
         self,
         names: impl IntoIterator<Item = (N, Option<u64>)>,
@@ -81,10 +84,11 @@ impl CodecRegistry {
         Self::of(entries)
     }
 
-    /// Checks that every entry of `table` was collected.
+    /// Checks that the registry contains every entry of `table`.
     ///
     /// # Errors
-    /// Fails naming all that are missing, or one whose wire name belongs to another type.
+    /// Returns `RegistryError::Missing` with all missing entries, or `RegistryError::Duplicate` if
+    /// a wire name belongs to a different registration.
     pub fn require(&self, table: &'static [CodecEntry]) -> Result<(), RegistryError> {
         let mut missing = Vec::new();
         for wanted in table {
@@ -96,52 +100,53 @@ impl CodecRegistry {
         if missing.is_empty() { Ok(()) } else { Err(RegistryError::Missing { entries: missing }) }
     }
 
-    /// Finds the entry for a wire name, `codec:manifest`.
+    /// Looks up the entry for a wire name of the form `codec:manifest`.
     #[must_use]
     pub fn find(&self, wire_name: &str) -> Option<&'static CodecEntry> {
         self.lookup(wire_name.split_once(':')?)
     }
 
-    /// Finds the entry by the two halves of its wire name.
+    /// Looks up the entry for a codec name and a manifest.
     #[doc(hidden)]
     pub fn find_parts(&self, codec: &str, manifest: &str) -> Option<&'static CodecEntry> {
         self.lookup((codec, manifest))
     }
 
-    /// Decodes one message of the named type from all of `bytes`.
+    /// Decodes a message with the given wire name. The message must span all of `bytes`.
     ///
     /// # Errors
-    /// Fails if the wire name is unknown, or as [`CodecEntry::decode`] does.
+    /// Returns `DecodeError::Unknown` if the wire name is not registered, or `DecodeError::Codec`
+    /// if [`CodecEntry::decode`] fails.
     pub fn decode<M: 'static>(&self, wire_name: &str, bytes: &[u8]) -> Result<M, DecodeError> {
         decode_by(self.find(wire_name), wire_name, bytes)
     }
 
-    /// Returns a number that depends on the set of wire names and schema hashes alone, equal across
-    /// builds and machines.
+    /// Returns a hash of the registry's wire names and schema hashes. The fingerprint depends on no
+    /// other input, so it is stable across builds and machines.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
 
-    /// Counts the entries.
+    /// Returns the number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Tells whether nothing was collected.
+    /// Returns whether the registry has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Lists the entries, ordered by codec and then by manifest.
+    /// Returns an iterator over the entries, ordered by codec and then by manifest.
     pub fn iter(&self) -> impl Iterator<Item = &'static CodecEntry> + '_ {
         self.entries.iter().copied()
     }
 
-    /// Returns the registry as text for a peer, in parts of at most `max` bytes, and whether that
-    /// is all of it: a list has its bounds.
+    /// Returns the list of accepted names for a peer, split into parts of at most `max` bytes. The
+    /// flag is `false` if the list was truncated at its size limit.
     #[doc(hidden)]
     pub fn parts(&self, max: usize) -> (Vec<String>, bool) {
         let (mut parts, mut bytes) = (vec![String::new()], 0);
@@ -159,7 +164,7 @@ impl CodecRegistry {
         (parts, true)
     }
 
-    /// Lists the names that a peer's registry and this one know with different schemas.
+    /// Returns the names for which this registry and the peer's list have different schema hashes.
     #[doc(hidden)]
     pub fn mismatches<'a>(&'a self, accepted: &'a Accepted) -> impl Iterator<Item = Mismatch> + 'a {
         self.entries.iter().filter_map(|entry| {
@@ -176,8 +181,8 @@ impl CodecRegistry {
     }
 
     fn of(mut entries: Vec<&'static CodecEntry>) -> Result<Self, RegistryError> {
-        // The origin is part of the order so that an error names the same culprit first in every
-        // run.
+        // Sort by origin as well, so that a duplicate error lists the two entries in the same order
+        // in every run.
         entries.sort_by_key(|entry| (entry.key(), entry.origin()));
         for pair in entries.windows(2) {
             if let [first, second] = pair {
@@ -195,15 +200,14 @@ impl CodecRegistry {
     }
 }
 
-/// Why a set of codec entries makes no registry, or lacks what a program needs.
+/// An error building a registry or checking for required entries.
 ///
-/// Each is a fault of how this program was put together. Nothing was started; retrying does not
-/// help.
+/// Every variant indicates a mistake in how the program was built or configured. The operation has
+/// no effect, and retrying does not help.
 #[derive(Clone, Error)]
 #[non_exhaustive]
 pub enum RegistryError {
-    /// One wire name that was registered twice. The fault of whoever registered it second: rename
-    /// one.
+    /// A wire name is registered twice. Rename one of the two registrations.
     #[error(
         "`{}` is registered twice: for `{}` in {}, and for `{}` in {}",
         first.wire_name(), first.type_name(), first.origin(), second.type_name(), second.origin()
@@ -211,57 +215,58 @@ pub enum RegistryError {
     Duplicate {
         /// The entry whose origin sorts first.
         first: &'static CodecEntry,
-        /// The entry it collides with.
+        /// The conflicting entry.
         second: &'static CodecEntry,
     },
-    /// Required entries that are not in the registry. The fault of the program's build: a crate
-    /// named nowhere in code is not linked.
+    /// Required entries are missing from the registry. A crate that is never referenced in code is
+    /// not linked, and therefore registers no types.
     #[error("not registered: {}; {}", NameList(entries), LinkHint(entries))]
     Missing {
-        /// The entries that were not found, in the order of the table.
+        /// The missing entries, in the order of the table.
         entries: Vec<&'static CodecEntry>,
     },
-    /// A text that is no wire name; the caller's fault.
+    /// The caller passed a string that is not a valid wire name.
     #[error(
         "`{}` is no wire name: write format and manifest, as in `json:shop.v1.AddItem`",
         crate::event::OneLine(wire_name)
     )]
     WireName {
-        /// The beginning of the text.
+        /// The invalid string, truncated if necessary.
         wire_name: String,
     },
-    /// This program has [named](CodecRegistry::with_names) as many types as it may.
+    /// The process has reached the limit on types [added by name](CodecRegistry::with_names).
     #[error("{limit} types are known by name, as many as may be")]
     TooManyNames {
-        /// The bound.
+        /// The maximum number of names.
         limit: usize,
     },
 }
 
 debug_in_words!(RegistryError);
 
-/// Why named bytes did not become a message.
+/// An error decoding a message by its wire name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum DecodeError {
-    /// A wire name that is not registered. The sender's fault, or of nodes built from different
-    /// versions; nothing was decoded, and a retry fails until this node is rebuilt.
+    /// The wire name is not registered. Either the sender is faulty, or the nodes run different
+    /// builds. Retries fail until this node is rebuilt with the type.
     #[error("`{wire_name}` is not registered")]
     Unknown {
-        /// The beginning of the name that was asked for.
+        /// The unknown wire name, truncated if necessary.
         wire_name: String,
     },
-    /// A reply of another type than the asker has asked for: a `Result`, `Option` or `Vec` of other
-    /// messages. The asker's fault, or the actor's.
+    /// The reply is a `Result`, `Option` or `Vec` that does not match the requested type. The
+    /// caller and the actor disagree on the reply type.
     #[error(
         "`{asked}` was asked for, and the reply is a `Result`, `Option` or `Vec` of something else"
     )]
     OtherReply {
-        /// The Rust type that was asked for.
+        /// The requested Rust type.
         asked: &'static str,
     },
-    /// Stored data that was written with another schema hash than this program has for the type.
-    /// Nothing was decoded or changed; a program with the stored hash can still read the data.
+    /// The stored data was written with a schema hash that differs from this program's hash for the
+    /// type. The data is neither decoded nor modified, so a program with the stored hash can still
+    /// read the data.
     #[error(
         "`{wire_name}` is stored with schema {stored:016x} but has {here:016x} here: restore its \
          layout and give the changed type a new version, or replace an entity's state via `Store`"
@@ -274,13 +279,13 @@ pub enum DecodeError {
         /// The schema hash of this program.
         here: u64,
     },
-    /// Bytes that the registered codec refused; see [`CodecFault`](super::CodecFault) for whose
-    /// fault it is. A retry fails alike.
+    /// The registered codec rejected the bytes; see [`CodecFault`](super::CodecFault) for the
+    /// causes. Retrying does not help.
     #[error(transparent)]
     Codec(#[from] CodecError),
 }
 
-/// Decodes one message with the entry that [`CodecRegistry::find`] returned for its name.
+/// Decodes a message with the entry that [`CodecRegistry::find`] returned for its wire name.
 #[inline]
 pub(crate) fn decode_by<M: 'static>(
     found: Option<&'static CodecEntry>,
@@ -291,8 +296,10 @@ pub(crate) fn decode_by<M: 'static>(
     Ok(entry.decode(bytes)?)
 }
 
-/// Decodes a reply in the same way, or by its own codec if it has the very name that was asked for,
-/// or of a version of its parts.
+/// Decodes a reply with the registry entry `found`, if there is such an entry.
+///
+/// An unregistered reply is still decoded if its wire name is exactly the wire name of `R`, or if
+/// `R` is a composite and the name belongs to one of its versions.
 #[inline]
 #[doc(hidden)]
 pub fn decode_reply<R: RemoteMessage>(
@@ -313,7 +320,7 @@ pub fn decode_reply<R: RemoteMessage>(
     Ok(decoded.map_err(|fault| CodecError { manifest, codec, fault })?)
 }
 
-/// Refuses two entries under one wire name unless they are one registration.
+/// Returns an error if two entries have the same wire name but come from different registrations.
 fn refuse_other(
     first: &'static CodecEntry,
     second: &'static CodecEntry,
@@ -324,26 +331,26 @@ fn refuse_other(
     Ok(())
 }
 
-/// Hashes the lines of all entries, in the order of the registry.
+/// Hashes the lines of all entries in registry order.
 fn fingerprint(entries: &[&'static CodecEntry]) -> u64 {
     entries.iter().fold(hash::EMPTY, |hash, entry| hash::add(hash, entry.line().as_bytes()))
 }
 
-/// One manifest that two nodes know with different schemas.
+/// A manifest for which two nodes have different schema hashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct Mismatch {
-    /// The format.
+    /// The name of the format.
     pub codec: &'static str,
-    /// The name of the type.
+    /// The manifest of the type.
     pub manifest: &'static str,
-    /// The schema hash of this node.
+    /// The schema hash on this node.
     pub here: u64,
-    /// The one of the other node.
+    /// The schema hash on the peer.
     pub there: u64,
 }
 
-/// A list of wire names with their origins, for an error.
+/// Formats a list of wire names with their origins, for an error message.
 struct NameList<'a>(&'a [&'static CodecEntry]);
 
 impl fmt::Display for NameList<'_> {
@@ -356,7 +363,7 @@ impl fmt::Display for NameList<'_> {
     }
 }
 
-/// What to write so that the entries get linked, for an error.
+/// Formats a hint on how to link the missing entries, for an error message.
 struct LinkHint<'a>(&'a [&'static CodecEntry]);
 
 impl fmt::Display for LinkHint<'_> {

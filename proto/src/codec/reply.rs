@@ -1,24 +1,26 @@
-//! What a handler of kameo returns, as a reply that can travel.
+//! Conversion of kameo handler results into remote replies.
 //!
-//! Here and not beside the other adapters: only where [`RemoteMessage`] is defined does the
-//! compiler know that kameo's [`Infallible`] is none.
+//! The trait is defined here rather than with the other adapters because of trait coherence: only
+//! in the crate that defines [`RemoteMessage`] can the compiler rely on kameo's [`Infallible`] not
+//! implementing `RemoteMessage`.
 
 use kameo::error::Infallible;
 
 use super::RemoteMessage;
 
-/// What a handler returns can travel: a message, or the `Ok` of a `Result` of two messages.
+/// A handler result that can be sent as a reply: either a message, or the `Ok` type of a `Result`
+/// of two messages.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot travel as a reply",
     note = "wrap it in a struct of yours, with a line in `tellwire::remote_messages!`"
 )]
 pub trait RemoteReply<E>: Sized {
-    /// Whether the handler may return an error.
+    /// Whether the handler can return an error.
     const MAY_FAIL: bool;
-    /// What the asker gets.
+    /// The reply type that the caller receives.
     type Remote: RemoteMessage;
 
-    /// Puts together again what kameo has taken apart.
+    /// Reassembles the handler's return value, which kameo has split into a value and an error.
     fn remote(outcome: Result<Self, E>) -> Self::Remote;
 }
 

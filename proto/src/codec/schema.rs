@@ -1,17 +1,17 @@
-//! The comparison of a registry with a committed table of it, so that an incompatible change fails
-//! a project's checks and not its cluster.
+//! Schema compatibility checks. Compares a registry with a table kept in version control, so that
+//! an incompatible change fails a project's tests instead of breaking its cluster.
 //!
-//! A table has one line for each manifest, in order: the manifest, its formats with the one that
-//! sends first, and the schema hash, or `-` where there is none. Lines that begin with `#` are
-//! comments.
+//! A table has a line for each manifest, in sorted order. A line contains the manifest, the formats
+//! with the preferred format first, and the schema hash or `-` for no hash. Lines that start with
+//! `#` are comments.
 //!
 //! ```text
 //! shop.v1.AddItem bincode,json 7c0f3a2b91e45d68
 //! shop.v1.Checkout bincode -
 //! ```
 //!
-//! A program writes its table with [`SchemaTable::of`] and [`Display`](fmt::Display), and a test
-//! compares:
+//! Generate the table with [`SchemaTable::of`] and [`Display`](fmt::Display), and compare the table
+//! with the current registry in a test:
 //!
 //! ```standalone_crate
 //! use tellwire::codec::CodecRegistry;
@@ -25,7 +25,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! It sits on the registry and may not read files: where a table is kept is its caller's choice.
+//! This module depends only on the registry and reads no files, so the caller decides where to
+//! store the table.
 
 use std::fmt;
 use std::str::FromStr;
@@ -43,81 +44,81 @@ pub struct SchemaTable {
     rows: LiteMap<String, ManifestRow>,
 }
 
-/// The formats and the schema hash of one manifest.
+/// The formats and the schema hash of a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ManifestRow {
-    /// The names of the formats; the first one sends.
+    /// The format names, with the preferred format first.
     codecs: Vec<String>,
     schema: Option<u64>,
 }
 
-/// How a manifest has changed since a table was committed.
+/// A change to a manifest since a table was committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Change {
-    /// The manifest is new. Compatible.
+    /// The manifest was added. This change is compatible.
     Added {
         /// The manifest.
         manifest: String,
     },
-    /// The manifest is no longer accepted. Peers that still send it are refused.
+    /// The manifest was removed. Messages from peers that still send the manifest are refused.
     Gone {
         /// The manifest.
         manifest: String,
     },
-    /// The shape of the type has changed. Peers with the old one are refused; a changed type needs
-    /// a new manifest.
+    /// The schema hash has changed or was removed. Messages from peers with a different hash are
+    /// refused, so a changed type needs a new manifest.
     Schema {
         /// The manifest.
         manifest: String,
-        /// The hash that was committed.
+        /// The committed hash.
         before: u64,
-        /// The hash of this program; none if it is no longer compared.
+        /// The current hash, or `None` if the schema is no longer compared.
         after: Option<u64>,
     },
-    /// The shape of the type is compared from here on. Compatible.
+    /// The manifest now has a schema hash. This change is compatible.
     SchemaAdded {
         /// The manifest.
         manifest: String,
     },
-    /// Another format sends. Peers that have only the old one would not understand it if they
-    /// cannot be asked.
+    /// The preferred format has changed. A peer that supports only the old format cannot decode the
+    /// messages unless the format is negotiated with the peer.
     FirstCodec {
         /// The manifest.
         manifest: String,
-        /// The format that sent.
+        /// The previous preferred format.
         before: String,
-        /// The format that sends.
+        /// The current preferred format.
         after: String,
     },
-    /// A format is accepted in addition. Compatible.
+    /// An additional format is accepted. This change is compatible.
     CodecAdded {
         /// The manifest.
         manifest: String,
-        /// The format.
+        /// The added format.
         codec: String,
     },
-    /// A format is no longer accepted. Peers that still send it are refused.
+    /// A format is no longer accepted. Messages from peers that still send the format are refused.
     CodecGone {
         /// The manifest.
         manifest: String,
-        /// The format.
+        /// The removed format.
         codec: String,
     },
 }
 
-/// A line of a table that cannot be read; its author's fault.
+/// An error parsing a line of a schema table.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("line {line} is not `manifest codec,… hash` with a hash of 16 digits or `-`: `{text}`")]
 pub struct TableError {
-    /// The line, counted from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// Its beginning.
+    /// The text of the line, truncated if necessary.
     pub text: String,
 }
 
 impl SchemaTable {
-    /// Lists what a registry holds.
+    /// Creates the table of a registry's entries.
     #[must_use]
     pub fn of(registry: &CodecRegistry) -> Self {
         let mut entries: Vec<_> = registry.iter().collect();
@@ -131,7 +132,7 @@ impl SchemaTable {
         Self { rows }
     }
 
-    /// Lists what has changed from this table to a later one, in the order of the manifests.
+    /// Returns the changes from this table to `later`, ordered by manifest.
     #[must_use]
     #[inline]
     pub fn changes_to(&self, later: &Self) -> Vec<Change> {
@@ -187,7 +188,9 @@ impl ManifestRow {
 }
 
 impl Change {
-    /// Tells whether nodes of the committed build and of this one would refuse each other's tells.
+    /// Returns whether the change is incompatible, meaning that nodes of the committed build and
+    /// the current build may refuse each other's messages. Removing a schema hash also counts as
+    /// incompatible.
     #[must_use]
     pub fn is_incompatible(&self) -> bool {
         match self {

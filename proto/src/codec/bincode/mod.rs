@@ -1,8 +1,9 @@
-//! The default format: bincode 2 in its standard configuration, written and read by hand.
+//! Bincode codec, the default format: a custom implementation of bincode 2 in its standard
+//! configuration.
 //!
-//! With the crate of that name, a small message takes a quarter longer from actor to actor: there,
-//! each number is several calls, and each part of a message has room for a large error. `tests.rs`
-//! holds both equal, byte by byte.
+//! With the `bincode` crate, a small message takes 25 % longer from actor to actor, because each
+//! integer costs several calls and the result for each field reserves space for a large error.
+//! `tests.rs` verifies that both implementations agree byte for byte.
 
 mod read;
 #[cfg(test)]
@@ -18,17 +19,20 @@ use self::write::Writer;
 use super::guard::{Budget, Guard};
 use super::{Codec, CodecFault, Part};
 
-/// The bincode 2 format: little endian, variable-length integers, lengths up to 64 MiB.
+/// The bincode 2 codec: little-endian, with variable-length integers and messages of up to 64 MiB.
 ///
-/// The default, for programs in Rust that share their types; there are hardly any readers in other
-/// languages. Small and fast, not self-describing: field order and types are the schema, so a
-/// changed type needs a new manifest. The serde attributes `flatten`, `tag`, `untagged`, `skip` and
-/// `skip_serializing_if` need a self-describing format and do not work here.
+/// Bincode is the default format, intended for Rust programs that share their message types. Few
+/// libraries exist for other languages.
+///
+/// The format is compact and fast, but not self-describing. The order and types of the fields
+/// define the schema, so a changed type needs a new manifest. The serde attributes `flatten`,
+/// `tag`, `untagged`, `skip` and `skip_serializing_if` require a self-describing format and are not
+/// supported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bincode;
 
 impl Bincode {
-    /// Longest encoded message in bytes, on both sides (64 MiB).
+    /// The maximum size of an encoded message in bytes (64 MiB), for both encoding and decoding.
     pub const MAX_BYTES: usize = 64 * 1024 * 1024;
 }
 
@@ -47,14 +51,14 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for Bincode {
     }
 }
 
-/// The values of a message, which are read one by one on one account.
+/// A reader for the consecutive values of a message, which share a single decoding budget.
 pub(super) struct Values<'de> {
     guard: Guard,
     reader: Reader<'de>,
 }
 
 impl Values<'_> {
-    /// Decodes a message from all of `bytes` by what `read` takes of its values.
+    /// Decodes a message with `read`, which must consume all of `bytes`.
     #[inline]
     pub(super) fn decode<M>(
         bytes: &[u8],
@@ -66,7 +70,7 @@ impl Values<'_> {
         }
         let guard = Guard::new(Budget::for_input(bytes.len()));
         let mut values = Values { guard, reader: Reader::new(bytes) };
-        // Straight to the caller: each step in between would move the message.
+        // Return the message directly, because each intermediate step would move the value again.
         match read(&mut values) {
             Ok(message) if values.are_all_read() => Ok(message),
             outcome => Err(values.fault(bytes.len(), outcome.map(drop))),
@@ -78,7 +82,7 @@ impl Values<'_> {
         self.reader.left.is_empty() && self.guard.is_kept()
     }
 
-    /// Says why a message of so many bytes could not be decoded.
+    /// Builds the error for a failed decoding. `bytes` is the length of the input.
     #[cold]
     fn fault(self, bytes: usize, outcome: Result<(), Unread>) -> CodecFault {
         let Self { guard, reader: Reader { left, flaw } } = self;
@@ -94,7 +98,7 @@ impl Values<'_> {
         self.guard.seed().deserialize(&mut self.reader)
     }
 
-    /// Reads a list, whose length comes first.
+    /// Reads a length-prefixed list, decoding each element with `read`.
     pub(super) fn list<T>(
         &mut self,
         read: impl Fn(&mut Self) -> Result<T, Unread>,
@@ -119,14 +123,15 @@ impl Flaw {
     }
 }
 
-/// Encodes straight behind what `out` holds, up to `limit` bytes.
+/// Encodes `message` directly onto the end of `out`. Fails if the encoding exceeds `limit` bytes.
 #[inline]
 fn append<M: Serialize>(message: &M, out: &mut Vec<u8>, limit: usize) -> Result<(), CodecFault> {
     let written = message.serialize(&mut Writer { out, room: limit, limit });
     written.map_err(|why| *why.0)
 }
 
-// What the first byte of an integer says if it is not the integer itself: how many bytes that has.
+// Varint prefixes. A first byte below 251 is the value itself; otherwise, the byte gives the width
+// of the integer that follows.
 const U16: u8 = 251;
 const U32: u8 = 252;
 const U64: u8 = 253;

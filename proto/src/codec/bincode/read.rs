@@ -1,7 +1,9 @@
-//! Reads values as bincode 2 does in its standard configuration; `write.rs` has the format.
+//! Bincode deserializer, compatible with bincode 2 in its standard configuration. `write.rs`
+//! documents the format.
 //!
-//! It bounds nothing by itself: a [`Guard`](crate::codec::guard::Guard) stands between it and the
-//! type. It allocates nothing, since that asks for borrowed text and bytes.
+//! The deserializer enforces no limits itself, and relies on a
+//! [`Guard`](crate::codec::guard::Guard) between the deserializer and the message type. The
+//! deserializer never allocates, because the guard requests strings and bytes in borrowed form.
 
 use std::fmt;
 
@@ -12,24 +14,24 @@ use serde::de::{
 
 use super::{U16, U32, U64, U128};
 
-/// The bytes of a value, which are taken from the front.
+/// A deserializer that consumes a byte slice from the front.
 pub(super) struct Reader<'de> {
     pub(super) left: &'de [u8],
-    /// What the format itself has to say of the value that could not be read.
+    /// The format-level cause of the decoding error, if known.
     pub(super) flaw: Option<Flaw>,
 }
 
-/// What is wrong with the bytes, or with a type.
+/// A format-level cause of a decoding error: truncated input or an unsupported type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Flaw {
-    /// So many more bytes were expected.
+    /// The input is truncated, and this many more bytes were expected.
     Ends(usize),
-    /// The type wants to be told what follows, which the format does not say.
+    /// The type requires a self-describing format.
     NeedsNames,
 }
 
-/// A value that could not be read. It says nothing, so that the result of each part is small: why
-/// is noted in the [`Reader`].
+/// A decoding error. The error is zero-sized to keep the result of each field small; the cause is
+/// recorded in the [`Reader`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::codec) struct Unread;
 
@@ -60,7 +62,7 @@ impl<'de> Reader<'de> {
         }
     }
 
-    /// Reads an integer of which the largest form begins with `largest`.
+    /// Reads a variable-length integer. `largest` is the prefix of the widest permitted form.
     #[inline]
     fn number(&mut self, largest: u8) -> Result<u64, Unread> {
         let [first] = self.array()?;
@@ -113,7 +115,7 @@ impl<'de> Reader<'de> {
     }
 }
 
-/// Undoes how signed integers are counted: 0, -1, 1, -2, 2, ..
+/// Decodes a zigzag-encoded integer: 0, 1, 2, 3, 4, … become 0, -1, 1, -2, 2, …
 #[inline]
 fn unfolded(number: u64) -> i64 {
     (number >> 1) as i64 ^ -((number & 1) as i64)
@@ -303,7 +305,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 }
 
-/// The parts of a value that are not read yet.
+/// Access to the remaining elements or fields of a compound value.
 struct Parts<'a, 'de> {
     reader: &'a mut Reader<'de>,
     left: usize,
@@ -391,7 +393,7 @@ impl<'de> VariantAccess<'de> for &mut Reader<'de> {
 }
 
 impl Error for Unread {
-    /// What a type says of the bytes may quote them, so it is dropped here.
+    /// Discards the type's error message, which may quote the payload.
     #[cold]
     fn custom<T: fmt::Display>(_: T) -> Self {
         Self

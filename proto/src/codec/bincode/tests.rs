@@ -1,5 +1,4 @@
-//! Holds this format equal to that of the crate `bincode`, for values of all kinds that serde
-//! knows.
+//! Differential tests against the `bincode` crate, covering the serde data model.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -12,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::append;
 use crate::codec::{Bincode, Codec, CodecFault};
 
-/// One of each kind.
+/// A test value with a variant for each kind of serde data.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 enum Value {
     Nothing,
@@ -38,7 +37,7 @@ struct Empty;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Newtype(Option<u64>);
 
-/// Returns a number of any size, often one at which the number of bytes changes.
+/// Returns a random number of any magnitude, often near a boundary where the encoded width changes.
 fn number(random: &mut Rng) -> u128 {
     let edge = random.choice([0, 125, 250, 1 << 15, 1 << 16, 1 << 31, 1 << 32, 1 << 63, 1 << 64]);
     match random.bool() {
@@ -113,7 +112,7 @@ fn other_bytes_are_the_same_value_or_none() {
         let own: Result<Value, _> = Bincode::decode(&bytes);
         match (own, theirs) {
             (Ok(own), Ok((theirs, _))) => {
-                // A number that is none differs from itself.
+                // Compare the `Debug` output, because NaN is not equal to itself.
                 assert_eq!(format!("{own:?}"), format!("{theirs:?}"), "seed {seed}");
                 read += 1;
             }

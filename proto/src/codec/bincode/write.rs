@@ -1,18 +1,18 @@
-//! Writes values as bincode 2 does in its standard configuration.
+//! Bincode serializer, compatible with bincode 2 in its standard configuration.
 //!
-//! | value | bytes |
+//! | Value | Encoding |
 //! |---|---|
-//! | `u8`, `i8`, `bool` | one |
-//! | other integers | one below 251; else 251, 252, 253 or 254, and 2, 4, 8 or 16 more |
-//! | signed ones | the same of 0, -1, 1, -2, 2, .. counted from 0 |
-//! | floating point | as in memory |
+//! | `u8`, `i8`, `bool` | A single byte |
+//! | Other unsigned integers | A byte below 251, or 251, 252, 253 or 254 and 2, 4, 8 or 16 bytes |
+//! | Other signed integers | Zigzag-encoded (0, -1, 1, -2, 2, …), then as unsigned |
+//! | Floats | The IEEE 754 bytes |
 //! | `char` | UTF-8 |
-//! | text, bytes, lists, maps | the length as `u64`, then what is in there |
-//! | `Option` | 0, or 1 and the value |
-//! | enum | the place of the variant as `u32`, then its fields |
-//! | struct, tuple | the fields |
+//! | Strings, bytes, lists, maps | The length as a `u64`, then the content |
+//! | `Option` | 0, or 1 followed by the value |
+//! | Enums | The variant index as a `u32`, then the fields |
+//! | Structs, tuples | The fields in order |
 //!
-//! All numbers are little endian.
+//! All numbers are little-endian.
 
 use std::fmt;
 
@@ -24,16 +24,17 @@ use serde::ser::{
 use super::{U16, U32, U64, U128};
 use crate::codec::CodecFault;
 
-/// Appends a value to a buffer, up to a length.
+/// A serializer that appends to a buffer, up to a size limit.
 pub(super) struct Writer<'a> {
     pub(super) out: &'a mut Vec<u8>,
-    /// Bytes that the value may take.
+    /// The number of bytes that may still be written.
     pub(super) room: usize,
-    /// The same at its beginning.
+    /// The size limit in bytes, which is the initial value of `room`.
     pub(super) limit: usize,
 }
 
-/// Why a value cannot be written, in one machine word: each of its parts reserves room for this.
+/// An encoding error. The error is boxed to fit a machine word, because the result of every field
+/// reserves space for the error.
 #[derive(Debug)]
 pub(super) struct Unwritten(pub(super) Box<CodecFault>);
 
@@ -85,7 +86,7 @@ fn unknown_length() -> Unwritten {
     )))
 }
 
-/// Counts 0, -1, 1, -2, 2, .. from 0.
+/// Zigzag-encodes an integer: 0, -1, 1, -2, 2, … become 0, 1, 2, 3, 4, …
 #[inline]
 fn folded(number: i64) -> u64 {
     ((number << 1) ^ (number >> (i64::BITS - 1))) as u64
@@ -276,7 +277,7 @@ impl Serializer for &mut Writer<'_> {
     }
 }
 
-/// Writes the parts of a value one behind the other.
+/// Implements serde's compound serializers, which write their elements consecutively.
 macro_rules! parts {
     ($($compound:ident: $part:ident,)*) => {$(
         impl $compound for &mut Writer<'_> {

@@ -1,35 +1,34 @@
-//! The place at which a decoding has ended, in words of the program: names of its types, fields and
-//! variants.
+//! Decode error locations, described only by the program's type, field and variant names.
 
 use std::any::type_name;
 
-/// What could not be decoded, and in what it is.
+/// The type that failed to decode, and the enclosing struct or enum.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Place {
-    /// The type, as the compiler names it.
+    /// The expected type, as reported by `type_name`.
     expected: Option<&'static str>,
-    /// The next struct or enum, with its fields or variants.
+    /// The name of the innermost enclosing struct or enum, with its field or variant names.
     within: Option<(&'static str, &'static [&'static str])>,
 }
 
 impl Place {
-    /// Returns the place of a value.
+    /// Returns the location of a value of type `T`.
     pub(super) fn of<T>() -> Self {
         Self { expected: Some(type_name::<T>()), within: None }
     }
 
-    /// Returns the place of something in a struct or an enum.
+    /// Returns a location inside the struct or enum `name`.
     pub(super) fn named(name: &'static str, parts: &'static [&'static str]) -> Self {
         Self { expected: None, within: Some((name, parts)) }
     }
 
-    /// Adds what is around it.
+    /// Fills in missing information from the enclosing location `outer`.
     pub(super) fn within(self, outer: Self) -> Self {
         Self { expected: self.expected.or(outer.expected), within: self.within.or(outer.within) }
     }
 
-    /// Says what was expected. Of the words of the type that has refused it, `said`, those are
-    /// taken that name one of its own fields.
+    /// Describes the expected value. `said` is the type's own error message, which is used only if
+    /// it reports a missing or duplicate field of the type.
     pub(super) fn words(self, said: &str) -> String {
         let expected = self.expected.unwrap_or("another message");
         let Some((name, parts)) = self.within else {
@@ -39,7 +38,7 @@ impl Place {
             return format!("{flaw} of {name}");
         }
         match short(expected) {
-            // What serde calls the names themselves.
+            // `__Field` is serde's generated type for field and variant identifiers.
             names if names.ends_with("__Field") => {
                 format!("expected one of `{}` in {name}", parts.join("`, `"))
             }
@@ -49,7 +48,8 @@ impl Place {
     }
 }
 
-/// Returns which field is missing or there twice, if that is what was said.
+/// Returns a description of the missing or duplicate field, if the error message `said` reports
+/// such an error for a field in `fields`.
 fn field_flaw(said: &str, fields: &[&'static str]) -> Option<String> {
     let flaws = ["missing field `", "duplicate field `"];
     let (flaw, rest) = flaws.iter().find_map(|flaw| Some((flaw, said.strip_prefix(flaw)?)))?;
@@ -57,7 +57,7 @@ fn field_flaw(said: &str, fields: &[&'static str]) -> Option<String> {
     Some(format!("{flaw}{field}`"))
 }
 
-/// Leaves the modules out of the name of a type.
+/// Removes the module paths from a type name.
 fn short(name: &str) -> String {
     let is_between = |letter: char| !letter.is_alphanumeric() && !matches!(letter, '_' | ':');
     let parts = name.split_inclusive(is_between);
