@@ -1,9 +1,9 @@
 //! Compatibility with released versions, which exchange diagnostics as text.
 
-/// Phrases that released command lines search for in a node's replies, to choose their exit code
-/// or their next step. Each phrase must stay in the replies that contain it, and must not change.
+/// Phrases that released command-line tools search for in a node's replies, to choose their exit
+/// code or their next step. The phrases must not change or be removed from the replies.
 pub mod phrase {
-    /// In an error: the queried node does not allow the caller to query it.
+    /// In an error: the queried node does not accept queries from the caller.
     pub const TAKES_NO_QUESTIONS: &str = "takes no questions";
     /// In an error, between the node and the reason: a command may or may not have run.
     pub const MAY_BE_TAKEN: &str = ": the order may have been taken; look at `tellwire members`: ";
@@ -13,7 +13,7 @@ pub mod phrase {
     pub const NODE_STOPPED: &str = "node stopped";
     /// In an error: the node cannot parse the query.
     pub const UNKNOWN_QUERY: &str = "does not know this question";
-    /// At the end of an error: a `join` command repeats the previous one.
+    /// At the end of an error: a `join` command repeats the previous command.
     pub const REPEATED_JOIN: &str = "through these seeds already";
     /// At the end of an error: a message to an entity kind has no key.
     pub const NO_ENTITY_KEY: &str = "does not say for which key it is";

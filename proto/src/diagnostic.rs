@@ -27,30 +27,30 @@ use crate::address::Address;
 use crate::event::brief;
 use crate::link_error::LinkError;
 
-/// A problem with one subject.
+/// A problem that affects a single subject.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Diagnostic {
-    /// What is wrong.
+    /// The kind of problem.
     pub code: Code,
-    /// What the problem is about.
+    /// The affected component.
     pub subject: Subject,
     /// The address of the node that hosts the subject, if the subject is not a node itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// The underlying problem, if it is known.
+    /// The underlying problem, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<Code>,
-    /// A description for people, without the subject. The message stays the same for as long as
-    /// the problem does.
+    /// A human-readable description, without the subject. The message does not change while the
+    /// problem lasts.
     pub message: String,
     /// Information that changes over time or depends on the reporting node, such as a count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
 }
 
-/// What a [`Diagnostic`] is about.
+/// The component that a [`Diagnostic`] concerns.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -75,7 +75,7 @@ pub enum SubjectKind {
     Node,
     /// A host whose nodes are not known by address.
     Host,
-    /// A client, named by the host from which it connects.
+    /// A client, named by its host.
     Client,
     /// An actor, named by its full path.
     Actor,
@@ -136,7 +136,7 @@ impl Diagnostic {
         self.address() == Some(address)
     }
 
-    /// Returns the address of the subject, or of the node that hosts it.
+    /// Returns the address of the subject, or of the subject's host node.
     fn address(&self) -> Option<&str> {
         if self.subject.kind == SubjectKind::Node {
             return Some(&self.subject.name);
@@ -151,7 +151,8 @@ impl AsRef<Self> for Diagnostic {
     }
 }
 
-/// One line: the subject, the message, and the detail in parentheses.
+/// Formats the diagnostic as a single line: the subject, the message, and the detail in
+/// parentheses.
 impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&group::line(&[self]))
@@ -195,5 +196,5 @@ impl From<&Address> for Subject {
     }
 }
 
-/// The size limit of a line. A line can list several long addresses before its remedy.
+/// The maximum length of a line in bytes. A line can list several long addresses before its remedy.
 pub(crate) const MAX_LINE_BYTES: usize = 4 * 1_024;

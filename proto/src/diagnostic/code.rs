@@ -1,4 +1,4 @@
-//! The stable codes of diagnostics. The troubleshooting page lists a cause and a remedy for each.
+//! Stable diagnostic codes. The troubleshooting page lists a cause and a remedy for each code.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 macro_rules! codes {
     ($($variant:ident $name:literal $title:literal,)+) => {
-        /// Identifies a kind of problem. A code keeps its name and its meaning in later releases.
+        /// Identifies a kind of problem. The name and meaning of a code are stable across releases.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
         pub enum Code {
@@ -20,7 +20,8 @@ macro_rules! codes {
             /// All codes, except [`Unknown`](Self::Unknown).
             pub const ALL: &[Self] = &[$(Self::$variant),+];
 
-            /// Returns the code as it appears in logs, JSON and metrics: `member.unreachable`.
+            /// Returns the code's name as used in logs, JSON and metrics, such as
+            /// `member.unreachable`.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self {
@@ -138,8 +139,8 @@ impl Code {
         )
     }
 
-    /// Returns whether the code reports that a node is absent. After a crash, members can report
-    /// different ones of these codes about the same node for a while.
+    /// Returns whether the code reports an absent node. For a while after a crash, different
+    /// members can report the same node with different absence codes.
     #[must_use]
     pub fn is_absence(self) -> bool {
         matches!(

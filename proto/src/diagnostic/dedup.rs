@@ -1,14 +1,16 @@
-//! Deduplication: one diagnostic for each problem, however many nodes and components report it.
+//! Deduplication of diagnostics: a single diagnostic per problem, regardless of how many nodes and
+//! components report the problem.
 
 use std::net::IpAddr;
 
 use super::{Code, Diagnostic, SubjectKind};
 use crate::address::Address;
 
-/// Removes the diagnostics that repeat another diagnostic, or follow from one.
+/// Removes the diagnostics that repeat another diagnostic or are a consequence of another
+/// diagnostic.
 ///
-/// Of two equivalent diagnostics, the one with the more specific cause remains, and otherwise the
-/// first. Messages are compared for equality only.
+/// Of two equivalent diagnostics, the diagnostic with the more specific cause is kept, and
+/// otherwise the first. Messages are compared only for equality.
 pub fn deduplicate<T: AsRef<Diagnostic>>(all: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut kept: Vec<T> = Vec::new();
     for next in all {
@@ -20,7 +22,7 @@ pub fn deduplicate<T: AsRef<Diagnostic>>(all: impl IntoIterator<Item = T>) -> Ve
     kept
 }
 
-/// Returns whether `other` adds nothing to `known`.
+/// Returns whether `known` makes `other` redundant.
 fn covers(known: &Diagnostic, other: &Diagnostic) -> bool {
     repeats(known, other)
         || is_reported_cause(known, other)
@@ -40,7 +42,7 @@ fn is_reported_cause(known: &Diagnostic, other: &Diagnostic) -> bool {
     other.cause == Some(known.code) && other.address().is_none_or(|node| known.is_about(node))
 }
 
-/// Returns whether both are about the same subject, or `known` is about the node or the cluster
+/// Returns whether both diagnostics have the same subject, or `known` concerns the node or cluster
 /// that contains the subject of `other`.
 fn shares_scope(known: &Diagnostic, other: &Diagnostic) -> bool {
     match known.subject.kind {
@@ -52,7 +54,7 @@ fn shares_scope(known: &Diagnostic, other: &Diagnostic) -> bool {
     }
 }
 
-/// The table of the codes that make other codes redundant within their scope.
+/// Returns whether the code of `known` makes the code of `other` redundant within the same scope.
 fn suppresses(known: &Diagnostic, other: &Diagnostic) -> bool {
     use Code::{
         ActorUnresponsive, ClusterKeptApart, ClusterSeparate, ClusterTieUnresolved,
@@ -63,10 +65,10 @@ fn suppresses(known: &Diagnostic, other: &Diagnostic) -> bool {
     let has_credentials =
         |diagnostic: &Diagnostic| diagnostic.cause.is_some_and(Code::is_authentication);
     match (known.code, other.code) {
-        // A node that is running, but is kept out, is not absent.
+        // A running node that is prevented from joining is not absent.
         (NodeNotJoined | MemberJoinRefused | HandshakeRefused, code) if code.is_absence() => true,
         (NodeNotJoined, MemberJoinRefused) => true,
-        // The two sides of a link can each find a different fault with the other.
+        // Each side of a link can report a different reason for refusing the other side.
         (HandshakeRefused, HandshakeRefused) => true,
         (ClusterSeparate | ClusterKeptApart, SeedUnreachable) => true,
         (SeedUnreachable, code) if code != SeedUnreachable => false,
@@ -87,7 +89,7 @@ fn suppresses(known: &Diagnostic, other: &Diagnostic) -> bool {
 }
 
 /// Returns whether `known` reports the cause of a refused handshake for a node that may be the
-/// refused peer. A peer that fails before it has sent its address is known only by its host.
+/// refused peer. A peer that fails before sending its address is known only by its host.
 fn explains_refusal(known: &Diagnostic, refusal: &Diagnostic) -> bool {
     if refusal.code != Code::HandshakeRefused || known.subject.kind != SubjectKind::Node {
         return false;
@@ -125,7 +127,7 @@ mod tests {
         about(Code::HandshakeRefused, Subject::new(SubjectKind::Host, host)).caused_by(cause)
     }
 
-    /// Asserts that only `winner` remains, whichever of the two is reported first.
+    /// Asserts that only `winner` remains, regardless of the input order.
     #[track_caller]
     fn assert_wins(winner: &Diagnostic, loser: &Diagnostic) {
         assert_eq!(deduplicate([winner, loser]), [winner]);

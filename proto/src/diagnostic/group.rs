@@ -1,11 +1,12 @@
-//! Display: diagnostics that differ only in their subject and detail share one line.
+//! Grouping of diagnostics for display. Diagnostics that differ only in subject and detail share a
+//! line.
 
 use std::fmt::Write;
 
 use super::{Code, Diagnostic, MAX_LINE_BYTES, SubjectKind};
 use crate::event::brief;
 
-/// Diagnostics that are displayed as one line.
+/// A group of diagnostics, displayed as a single line.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct Group {
@@ -18,8 +19,10 @@ pub struct Group {
     pub first: usize,
 }
 
-/// Groups the diagnostics that have the same code and message, in the order of their first
-/// occurrence. A final [`Code::Truncated`] group counts any that exceed 16 lines for their code.
+/// Groups diagnostics by code, subject kind and message, in order of first occurrence.
+///
+/// Each code gets at most 16 groups. A final [`Code::Truncated`] group counts the diagnostics
+/// beyond this limit.
 pub fn group<T: AsRef<Diagnostic>>(all: &[T]) -> Vec<Group> {
     let mut groups: Vec<(usize, Vec<&Diagnostic>)> = Vec::new();
     let mut omitted = 0;
@@ -56,7 +59,7 @@ pub fn lines<T: AsRef<Diagnostic>>(all: &[T]) -> Vec<String> {
     group(all).into_iter().map(|group| group.text).collect()
 }
 
-/// Formats diagnostics that share their message.
+/// Formats diagnostics with a common message as a single line.
 pub(super) fn line(members: &[&Diagnostic]) -> String {
     let Some(first) = members.first() else { return String::new() };
     let mut line = match first.subject.kind {
@@ -70,7 +73,7 @@ pub(super) fn line(members: &[&Diagnostic]) -> String {
     brief(line, MAX_LINE_BYTES)
 }
 
-/// Returns the shared detail, or else each detail with the subjects that it applies to.
+/// Returns the shared detail, or else each distinct detail labelled with its subjects.
 fn details(members: &[&Diagnostic]) -> String {
     let mut distinct: Vec<(&str, Vec<&Diagnostic>)> = Vec::new();
     for member in members {
