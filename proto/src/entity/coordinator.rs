@@ -1,7 +1,8 @@
-//! The machine of a coordinator: places the shards of one kind on hosts, gives and takes them.
+//! Shard coordinator state machine: assigns the shards of an entity kind to hosts, and rebalances
+//! the shards.
 //!
-//! It remembers nothing from before its run: it asks all members, plans by their answers, and asks
-//! anew whenever something has gone otherwise than planned.
+//! The coordinator keeps no state from earlier runs. The coordinator queries all members for their
+//! shards, plans from the answers, and queries again whenever the outcome differs from the plan.
 //!
 //! ```text
 //!            ┌── a host has gone with shards, or is new; an order was refused; a second after a round ──┐
@@ -22,38 +23,42 @@ use super::pdu::{EntityAnswer, Holdings, Order};
 use super::view::{Duty, View};
 use crate::address::UniqueAddress;
 
-/// Coordinator of a kind of entities, for one run.
+/// The shard coordinator of an entity kind, for a single run of the coordinator singleton.
 #[derive(Debug)]
 pub struct Coordinator {
-    /// The time that a host which was removed may need to notice it.
+    /// The safety margin: the time that a removed host may need to detect its removal.
     margin: Duration,
     view: View,
     absent: Absent,
-    /// How long it leaves shards to another cluster that has taken them, and until when.
+    /// The current backoff during which shards taken by another cluster are left to that cluster.
+    /// The backoff ends at `yields_until`.
     yields_for: Duration,
     yields_until: Instant,
-    /// The number of the last question.
+    /// The number of the latest `Report` query.
     question: u64,
-    /// The highest number that it has heard of.
+    /// The highest epoch or query number seen so far.
     highest: u64,
-    /// When all members are asked anew.
+    /// The time of the next query to all members, if scheduled.
     ask_at: Option<Instant>,
-    /// When they were asked last.
+    /// The time of the latest query.
     asked_at: Instant,
-    /// When the last shards of a round have moved, if nobody was asked since.
+    /// The time at which the latest handoff completed, or `None` if none has completed since the
+    /// latest query.
     moved_at: Option<Instant>,
-    /// When a host last joined, began to leave, or was removed.
+    /// The time at which a host last joined, began to leave, or was removed.
     hosts_changed_at: Instant,
-    /// Since when shards have no home, for no reason that it knows.
+    /// The time since which shards have had no owner without a known reason.
     amiss_since: Option<Instant>,
     seats: BTreeMap<UniqueAddress, Seat>,
-    /// Orders without an answer. No shard is in two of them.
+    /// The unanswered commands. A shard appears in at most one command.
     orders: Vec<Pending>,
-    /// Hosts, and others to which their shards could not go: another program may run there.
+    /// The source and target hosts of refused handoffs. The target may be running a different
+    /// program.
     balked: BTreeSet<(UniqueAddress, UniqueAddress)>,
 }
 
-/// Seat of a member: what it has, once all orders are carried out.
+/// The coordinator's record of a member, with the shards that the member will own once all pending
+/// commands have completed.
 #[derive(Debug)]
 struct Seat {
     duty: Duty,
@@ -67,9 +72,9 @@ struct Answer {
     is_leaving: bool,
     shards: BTreeMap<u16, u64>,
     active: BTreeMap<u16, u32>,
-    /// What it has not got rid of yet.
+    /// The shards that the member is still handing off.
     giving: BTreeSet<u16>,
-    /// What cannot move for now.
+    /// The shards that cannot move at present.
     staying: BTreeSet<u16>,
 }
 
@@ -78,22 +83,24 @@ struct Pending {
     to: UniqueAddress,
     order: Order,
     again_at: Instant,
-    /// Whether it only waits for slow entities, so that the next one need not wait for it.
+    /// Whether the command is only waiting for slow entities. A stalled command does not block the
+    /// next command to the same host.
     is_stalled: bool,
 }
 
-/// Order that a [`Coordinator`] wants to be sent, with the number of its run. The answer goes to
-/// [`Coordinator::answered`]; if there is none, the order comes again.
+/// A command for the driver to send, together with the fencing token of the [`Coordinator`]'s run.
+///
+/// Pass the answer to [`Coordinator::answered`]. The coordinator repeats an unanswered command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ask {
-    /// The member.
+    /// The recipient.
     pub to: UniqueAddress,
-    /// The order.
+    /// The command to send.
     pub order: Order,
 }
 
 impl Coordinator {
-    /// Begins a run. `margin` is `detection_time`.
+    /// Creates the coordinator for a new run. `margin` is the cluster's `detection_time`.
     #[must_use]
     pub fn new(now: Instant, margin: Duration) -> Self {
         Self {
@@ -115,17 +122,22 @@ impl Coordinator {
         }
     }
 
-    /// Opens elsewhere what a host has that cannot be reached for so long, without its answer or
-    /// its removal, as long as this node reaches more than half of the members. The old home may
-    /// still run it: only where a store refuses its writes.
+    /// Enables early takeover: the shards of a host that has been unreachable for `time` are
+    /// reassigned without waiting for the host's answer or removal.
+    ///
+    /// A takeover requires this node to reach more than half of the members. The previous owner may
+    /// still be running the entities, so enable takeover only if a store rejects the previous
+    /// owner's writes.
     #[must_use]
     pub fn taking_over_after(mut self, time: Duration) -> Self {
         self.absent.patience = Some(time);
         self
     }
 
-    /// Looks at the cluster as it is; `clock` is a number that grows with the time, also from one
-    /// coordinator to the next.
+    /// Advances the state machine with the current cluster view, and appends the commands to send
+    /// to `asks`.
+    ///
+    /// `clock` must increase with time, also from one coordinator run to the next.
     pub fn look(&mut self, now: Instant, clock: u64, view: View, asks: &mut Vec<Ask>) {
         let before = std::mem::replace(&mut self.view, view);
         if !before.hosts().eq(self.view.hosts()) {
@@ -156,7 +168,8 @@ impl Coordinator {
         self.send(now, asks);
     }
 
-    /// Returns whether a host has gone with shards, or has become one or ceased to be.
+    /// Returns whether all members must be queried again, because a member's duty has changed or a
+    /// member that may own shards is gone.
     fn is_news(&self, given_up: &[UniqueAddress]) -> bool {
         self.seats.iter().any(|(member, seat)| match self.view.members.get(member) {
             Some(standing) if !given_up.contains(member) => standing.duty != seat.duty,
@@ -168,8 +181,8 @@ impl Coordinator {
         })
     }
 
-    /// Returns whether a member that publishes itself as a host has answered that it takes no
-    /// shards. Its duty may have changed and changed back, too quickly for the view to show it.
+    /// Returns whether a member that advertises itself as a host has answered that it is leaving.
+    /// The member's duty may have changed and changed back too quickly to appear in the view.
     fn has_outdated_answer(&self) -> bool {
         self.seats.iter().any(|(member, seat)| {
             let standing = self.view.members.get(member);
@@ -178,8 +191,8 @@ impl Coordinator {
         })
     }
 
-    /// Leaves what another cluster has taken to it for a while, each time for longer: else the two
-    /// would take it from each other all day.
+    /// Backs off from shards that another cluster has taken, doubling the backoff each time.
+    /// Without the backoff, the two clusters would take the shards from each other indefinitely.
     fn give_way(&mut self, now: Instant) {
         if now >= self.yields_until {
             self.yields_for = (2 * self.yields_for).clamp(SHORTEST_TRUCE, LONGEST_TRUCE);
@@ -188,7 +201,8 @@ impl Coordinator {
         self.ask_by(self.yields_until);
     }
 
-    /// Begins a question to all. Orders from before are void once it is answered.
+    /// Starts a new query to all members. Once a member has answered the query, earlier commands to
+    /// the member are void.
     fn ask(&mut self, now: Instant, clock: u64) {
         self.asked_at = now;
         let overtaken = self.view.overtaken.values().copied().max().unwrap_or_default();
@@ -199,8 +213,10 @@ impl Coordinator {
         self.orders.clear();
     }
 
-    /// Notes whether some shards have no home, by what hosts say. If that lasts while nothing is
-    /// under way, all are asked again: a host that feared to be declared dead has ended its own.
+    /// Records whether any shards have no owner, according to the hosts' published state.
+    ///
+    /// If shards remain unowned while no command or query is pending, all members are queried
+    /// again, because a host that expected to be downed may have stopped its shards.
     pub fn note_homeless(&mut self, now: Instant, are_some: bool) {
         let is_idle = self.orders.is_empty() && self.waits_for().next().is_none();
         let is_amiss = are_some && is_idle && !self.view.is_early(now, self.margin);
@@ -214,7 +230,7 @@ impl Coordinator {
         self.ask_at = Some(self.ask_at.map_or(at, |before| before.min(at)));
     }
 
-    /// Sends what is new, and again what has not been answered for a while.
+    /// Emits new queries and commands, and retries any that have been unanswered for `AGAIN_AFTER`.
     fn send(&mut self, now: Instant, asks: &mut Vec<Ask>) {
         let order = Order::Report { number: self.question };
         let missing = self.seats.iter_mut().filter(|(_, seat)| seat.answer.is_none());
@@ -228,7 +244,7 @@ impl Coordinator {
         }
     }
 
-    /// Takes the answer of a member to an order.
+    /// Handles a member's answer to a command.
     pub fn answered(
         &mut self,
         now: Instant,
@@ -280,7 +296,8 @@ impl Coordinator {
         self.forget_earlier_stays();
     }
 
-    /// Forgets what members say they have, and others have by now: who was away hears of it later.
+    /// Discards reported shards that another member owns with a higher epoch. After an early
+    /// takeover, a host that was unreachable learns of the new owner only later.
     fn forget_earlier_stays(&mut self) {
         if self.absent.patience.is_none() || self.waits_for().next().is_some() {
             return;
@@ -296,17 +313,19 @@ impl Coordinator {
         }
     }
 
-    /// Returns the members whose answers to the last question it waits for.
+    /// Returns the members whose answers to the latest query are still awaited.
     pub fn waits_for(&self) -> impl Iterator<Item = &UniqueAddress> {
         let missing = self.seats.iter().filter(|(_, seat)| seat.answer.is_none());
         missing.map(|(member, _)| member).filter(|member| !self.absent.is_given_up(member))
     }
 }
 
-/// The time before a member is asked again, and before the next round.
+/// The retry interval for queries and commands, and the delay before the next rebalancing round.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// Time in which a coordinator has heard what hosts say of the shards that it gave them.
+/// The time within which the hosts' published state is expected to reflect the coordinator's
+/// assignments.
 const AMISS_FOR: Duration = Duration::from_secs(3);
-/// How long shards are left to another cluster at first, and at last.
+/// The initial backoff after another cluster has taken shards. The backoff doubles up to
+/// `LONGEST_TRUCE`.
 const SHORTEST_TRUCE: Duration = Duration::from_secs(10);
 const LONGEST_TRUCE: Duration = Duration::from_secs(600);
