@@ -1,4 +1,4 @@
-//! Brings the names that nearly every user needs.
+//! The prelude: re-exports the items that most programs need.
 
 pub use crate::address::Address;
 pub use crate::codec::{Bincode, RemoteMessage};

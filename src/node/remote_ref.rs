@@ -1,4 +1,4 @@
-//! Is the handle to an actor by its path: tell, send, ask.
+//! Actor references: tell, send and ask by actor path.
 
 #[cfg(feature = "entities")]
 mod prepared;
@@ -76,11 +76,11 @@ pub struct RemoteRef {
     core: Arc<Core>,
     peer: Arc<Peer>,
     path: ActorPath,
-    /// The path's dictionary id once it is known; 0 until then.
+    /// The dictionary id of the path, or 0 while the id is unknown.
     id: AtomicU16,
-    /// The local path of the actor in whose name all is sent.
+    /// The local path of the actor that is named as the sender of all messages.
     sender: Option<Arc<str>>,
-    /// The key of the entity that it leads to.
+    /// The entity key, if the target is an entity.
     #[cfg(feature = "entities")]
     key: Option<Arc<str>>,
 }
@@ -98,7 +98,8 @@ impl RemoteRef {
         }
     }
 
-    /// Returns a handle to the entity with this key, if it leads to a kind of entities.
+    /// Returns a reference to the entity with this key. The path must be the path of an entity
+    /// kind.
     #[cfg(feature = "entities")]
     pub(crate) fn with_key(self, key: Arc<str>) -> Self {
         Self { key: Some(key), ..self }
@@ -115,72 +116,80 @@ impl RemoteRef {
         None
     }
 
-    /// Returns the way to a service of another node, which learns that the same one here speaks to
-    /// it.
+    /// Returns a reference to the service at `path` on another node. Messages name the same service
+    /// on this node as their sender.
     pub(crate) fn to_service(core: &Arc<Core>, path: &str, node: &Address) -> Option<Self> {
         let own: ActorPath = path.parse().ok()?;
         let (there, peer) = core.locate(own.at(node).ok()?).ok()?;
         Some(Self::new(Arc::clone(core), peer, there).sent_by(&own))
     }
 
-    /// Returns the node, for its services.
+    /// Returns the core of the node, for use by services.
     pub(crate) fn core(&self) -> &Arc<Core> {
         &self.core
     }
 
-    /// Returns the whole path, address included.
+    /// Returns the actor's full path, including the address.
     #[must_use]
     pub fn path(&self) -> &ActorPath {
         &self.path
     }
 
-    /// Returns a handle whose messages all name `sender`, an actor of this node: so a reply to a
-    /// tell, and whoever looks who has asked, finds it.
+    /// Returns a reference whose messages name the local actor `sender` as their sender.
+    ///
+    /// The receiver can see the sender's path, and a reply to a tell goes to that path.
     #[must_use]
     pub fn sent_by(&self, sender: &ActorPath) -> Self {
         self.clone().sent_by_local(sender.local().into())
     }
 
-    /// The same for a local path.
+    /// Like `sent_by`, but takes the local part of the path.
     pub(crate) fn sent_by_local(self, sender: Arc<str>) -> Self {
         Self { sender: Some(sender), ..self }
     }
 
-    /// Returns whether the actor's node was away all that time, and so has got nothing.
+    /// Returns whether there was no link to the actor's node for all of the last `time`, in which
+    /// case the node has received nothing.
     #[cfg(feature = "entities")]
     pub(crate) fn was_away_for(&self, time: Duration) -> bool {
         self.peer.was_away_for(time)
     }
 
-    /// Returns a handle whose messages name no sender.
+    /// Returns a reference whose messages name no sender.
     #[cfg(feature = "entities")]
     pub(crate) fn sent_by_nobody(self) -> Self {
         Self { sender: None, ..self }
     }
 
-    /// Returns whether the actor's node cannot be reached at the moment, or never again.
+    /// Returns whether the actor's node is unreachable, temporarily or permanently.
     pub(crate) fn is_away(&self) -> bool {
         self.peer.is_away.load(Ordering::Relaxed)
     }
 
-    /// Waits for room in the outbox, or for credit; to be made before what may find none.
+    /// Returns a future that completes when the outbox has capacity or credit arrives. Create the
+    /// future before the send attempt, so that no notification is missed.
     pub(crate) fn room(&self) -> Notified<'_> {
         self.peer.outbox.room()
     }
 
-    /// Sends a message and never waits.
+    /// Sends a message without waiting.
+    ///
+    /// `Ok` means that the message is queued in the outbox. A queued message is either delivered or
+    /// becomes exactly one dead letter with a reason.
     ///
     /// # Errors
-    /// [`TellError`]: nothing was sent. `Ok` means that the message waits in the outbox; from there it is
-    /// delivered, or ends as one dead letter with a reason.
+    ///
+    /// Returns `TellError` if the message could not be queued, for example because the outbox is
+    /// full. Nothing was sent.
     pub fn tell<M: RemoteMessage>(&self, message: &M) -> Result<(), TellError> {
         self.tell_as(self.sender.as_deref(), message)
     }
 
-    /// Sends a message that names `sender`, an actor of this node, and never waits.
+    /// Sends a message without waiting, and names the local actor `sender` as the sender.
     ///
     /// # Errors
-    /// As for [`tell`](Self::tell).
+    ///
+    /// Returns the same errors as [`tell`](Self::tell).
     pub fn tell_from<M: RemoteMessage>(
         &self,
         sender: &ActorPath,
@@ -189,11 +198,16 @@ impl RemoteRef {
         self.tell_as(Some(sender.local()), message)
     }
 
-    /// Sends a message, waiting for room in the outbox, and for the actor if it is slow. Cancel
-    /// safe: nothing is sent if it is dropped.
+    /// Sends a message, waiting for capacity in the outbox. A slow actor makes this method wait too
+    /// (backpressure).
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped before it completes, nothing is sent.
     ///
     /// # Errors
-    /// As for [`tell`](Self::tell), except [`TellError::Full`].
+    ///
+    /// Returns the same errors as [`tell`](Self::tell), except [`TellError::Full`].
     pub async fn send<M: RemoteMessage>(&self, message: &M) -> Result<(), TellError> {
         if send_budget::is_turn_over() {
             let_others_run().await;
@@ -205,14 +219,21 @@ impl RemoteRef {
         }
     }
 
-    /// Sends a message and waits for its reply until `wait` is over; the time covers dial, queue
-    /// and reply. A large reply whose decoding has begun by then may end later. It takes the
-    /// runtime that the node was started on to end in time, whatever runtime awaits it.
+    /// Sends a message and waits for the reply, with the timeout `wait`.
     ///
-    /// Cancel safe: a caller that gives up leaves nothing behind, but the ask may be processed.
+    /// The timeout covers dialing, queueing and the reply. If a large reply is already being
+    /// decoded at the timeout, the call may return later. The timeout is driven by the runtime on
+    /// which the node was started, regardless of which runtime awaits the future.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future releases the pending ask, but the actor may
+    /// still process the message.
     ///
     /// # Errors
-    /// [`AskError`]; its variants say whether the ask may have been processed.
+    ///
+    /// Returns [`AskError`] if the ask fails or times out. The variant indicates whether the actor
+    /// may have processed the message.
     pub async fn ask<M, R>(&self, message: &M, wait: Duration) -> Result<R, AskError>
     where
         M: RemoteMessage,
@@ -227,7 +248,7 @@ impl RemoteRef {
         let offered = match self.offer_first(message, ask, &mut unsent) {
             Err(Unsent::Full) => {
                 let offered = Box::pin(self.offer_again(message, ask, unsent));
-                // Biased: what is late is not sent any more.
+                // Biased, so that an ask that has timed out is not sent.
                 tokio::select! { biased;
                     ended = slot.recv() => return ended.map_err(|why| self.ended(why)),
                     offered = offered => offered,
@@ -235,23 +256,26 @@ impl RemoteRef {
             }
             other => other,
         };
-        // A task whose asks are always answered by then, or refused, must let others run all the
-        // same.
+        // A task must yield even if its asks are always refused or answered immediately.
         tokio::task::consume_budget().await;
         offered.map_err(TellError::from)?;
         let answer = slot.recv().await;
-        // Answered, so nothing is left to be forgotten.
+        // The completed ask has already been removed from the table, so the guard has nothing to
+        // do.
         std::mem::forget(open);
         answer.map_err(|why| self.ended(why))
     }
 
-    /// Asks as [`ask`](Self::ask) does, but fails with [`AskError::Unreached`] as soon as the peer
-    /// is known to be away, instead of waiting for it to come back. Of one that stands still that
-    /// is known after the [time for a
-    /// handshake](crate::settings::AssociationSettings::handshake_timeout).
+    /// Like [`ask`](Self::ask), but fails as soon as the peer is known to be unreachable, instead
+    /// of waiting for the peer to return.
+    ///
+    /// A peer whose process is paused is detected after the [handshake
+    /// timeout](crate::settings::AssociationSettings::handshake_timeout).
     ///
     /// # Errors
-    /// As for [`ask`](Self::ask).
+    ///
+    /// Returns [`AskError::Unreached`] if the peer is unreachable, and otherwise the same errors as
+    /// [`ask`](Self::ask).
     pub async fn ask_if_up<M, R>(&self, message: &M, wait: Duration) -> Result<R, AskError>
     where
         M: RemoteMessage,
@@ -260,7 +284,7 @@ impl RemoteRef {
         self.unless_away(self.ask(message, wait)).await
     }
 
-    /// Ends an ask as soon as the peer is known to be away.
+    /// Awaits an ask, but fails as soon as the peer is known to be unreachable.
     pub(crate) async fn unless_away<R>(
         &self,
         asking: impl Future<Output = Result<R, AskError>>,
@@ -275,7 +299,8 @@ impl RemoteRef {
         }
     }
 
-    /// Returns why an ask has ended: a peer that was never up while it waited has not got it.
+    /// Converts a timeout into `Unreached` if there was no link for the whole wait, because the
+    /// peer cannot have received the ask.
     #[cold]
     pub(super) fn ended(&self, why: AskError) -> AskError {
         match why {
@@ -289,7 +314,7 @@ impl RemoteRef {
         AskError::Unreached { why: why.unwrap_or_else(|| "there is no answer yet".to_owned()) }
     }
 
-    /// Hands on an ask that has come to this node: the reply will go through it. Never waits.
+    /// Forwards an incoming ask without waiting. The reply returns through this node.
     pub(crate) fn relay<M: RemoteMessage>(
         &self,
         sender: &str,
@@ -322,8 +347,8 @@ impl RemoteRef {
         Ok(self.offer(sender, message, None, false)?)
     }
 
-    /// Tells as [`tell_as`](Self::tell_as) does, unless the message would be held back because the
-    /// actor is slow.
+    /// Like [`tell_as`](Self::tell_as), but returns `Full` if flow control would hold the message
+    /// back.
     pub(crate) fn tell_if_ready<M: RemoteMessage>(
         &self,
         sender: Option<&str>,
@@ -332,7 +357,7 @@ impl RemoteRef {
         Ok(self.offer(sender, message, None, true)?)
     }
 
-    /// Tells as [`tell_as`](Self::tell_as) does, waiting for room.
+    /// Like [`tell_as`](Self::tell_as), but waits for capacity in the outbox.
     pub(crate) async fn send_as<M: RemoteMessage>(
         &self,
         sender: Option<&str>,
@@ -362,14 +387,17 @@ impl RemoteRef {
         Ok(OpenAsk { peer: &self.peer, correlation: opened.correlation })
     }
 
-    /// Returns whether the caller is a handler of the actor that this handle refers to.
+    /// Returns whether the caller is a handler of the target actor.
     #[inline]
     pub(super) fn is_own_actor(&self) -> bool {
         self.peer.inputs.is_none() && self.core.directory.is_run_by_caller(self.path.local())
     }
 
-    /// Offers a message once, which may find no room: then it comes back encoded in `unsent`.
-    /// Waiting is prepared only after that, for it costs more than the tell.
+    /// Makes the first attempt to queue a message. If the outbox is full, stores the encoded
+    /// message in `unsent`.
+    ///
+    /// The caller prepares to wait only after this attempt has failed, because the preparation
+    /// costs more than the tell.
     #[inline]
     fn offer_first<M: RemoteMessage>(
         &self,
@@ -399,9 +427,11 @@ impl RemoteRef {
         })
     }
 
-    /// Offers a message until there is room. Encoding a large one takes longer than anything else
-    /// that its sender does, so it is not done again unless the peer has come to take another form.
-    /// To be boxed: most sends never need the room for it, which would be moved with them.
+    /// Retries queueing a message until the outbox has capacity.
+    ///
+    /// Encoding is the most expensive part of sending a large message, so the bytes are reused
+    /// unless the negotiated version or format has changed. Callers box this future: most sends
+    /// never need it, and its size would otherwise be added to every send future.
     async fn offer_again<M: RemoteMessage>(
         &self,
         message: &M,
@@ -443,7 +473,8 @@ impl RemoteRef {
                 }
             }
             unsent = Some(EncodedMessage { by, bytes });
-            // Others may always be faster: what has waited once may be held.
+            // Other senders may always win the new credit, so flow control may hold a message that
+            // has already waited once.
             can_wait = false;
         }
     }
@@ -471,7 +502,8 @@ impl RemoteRef {
         })
     }
 
-    /// Offers a message in all of its forms, since the peer may come to take any of them.
+    /// Queues a message in all of its versions and formats, because the peer's choice is not yet
+    /// known.
     #[cold]
     fn offer_undecided<M: RemoteMessage>(
         &self,
@@ -506,7 +538,7 @@ impl RemoteRef {
         };
         let offered = self.peer.outbox.offer_undecided(&tell, forms);
         offered.map_err(|why| Unsent::of(why, payload.len()))?;
-        // It may have become known meanwhile.
+        // The negotiation may have completed in the meantime.
         self.peer.decide_forms();
         Ok(())
     }
@@ -546,7 +578,8 @@ impl RemoteRef {
         Ok(())
     }
 
-    /// Offers what may be a service's own message, wherever to.
+    /// Queues a message that may belong to a built-in service, whatever its target path is.
+    /// Services retransmit their messages, so the loss of such a message is not a dead letter.
     #[cold]
     fn offer_for_service(&self, tell: &Outgoing<'_>) -> Result<Option<Position>, OfferError> {
         let WireName { codec, manifest, .. } = tell.manifest;
@@ -557,18 +590,18 @@ impl RemoteRef {
     }
 }
 
-/// What messages without a type need, in `untyped.rs`.
+/// Support for the untyped messages in `untyped.rs`.
 impl RemoteRef {
     pub(crate) fn peer(&self) -> &Peer {
         &self.peer
     }
 
-    /// Returns the local path of the actor in whose name all is sent.
+    /// Returns the local path of the actor that is named as the sender of all messages.
     pub(super) fn sender(&self) -> Option<&str> {
         self.sender.as_deref()
     }
 
-    /// Offers a message that is encoded already.
+    /// Tries to queue an already encoded message.
     pub(super) fn offer_untyped(
         &self,
         sender: Option<&str>,
@@ -584,8 +617,11 @@ impl RemoteRef {
     }
 }
 
-/// Returns false for the manifests of users and of plain types, so that their way asks nothing
-/// about services. Those of plain types begin alike, and but for `String` go on in lower case.
+/// Returns `false` for the manifests of application types and plain types, so that their send path
+/// skips the service lookup.
+///
+/// Plain types have the same prefix as service messages, but continue in lower case, except for
+/// `String`.
 const fn may_be_of_service(manifest: &str) -> bool {
     match manifest.as_bytes() {
         b"tellwire.v1.String" => false,
@@ -596,13 +632,13 @@ const fn may_be_of_service(manifest: &str) -> bool {
     }
 }
 
-/// A message that found no room, encoded.
+/// An encoded message that has not been queued yet.
 struct EncodedMessage {
     by: WireName,
     bytes: Vec<u8>,
 }
 
-/// Forgets the ask when its caller is done with it or gives up.
+/// A guard that removes a pending ask when the caller finishes or is cancelled.
 pub(super) struct OpenAsk<'a> {
     peer: &'a Peer,
     correlation: u64,
@@ -634,15 +670,17 @@ impl Clone for RemoteRef {
     }
 }
 
-/// The whole path.
+/// Formats the actor's full path.
 impl fmt::Display for RemoteRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.path.fmt(f)
     }
 }
 
-/// Refs are equal when their paths are, so they can be keys of a map; clippy's `mutable_key_type`
-/// warns there without cause, since neither equality nor hash look at anything that changes.
+/// References are equal if their paths are equal, so references can be map keys.
+///
+/// Clippy's `mutable_key_type` warning is a false positive for such maps, because neither equality
+/// nor hashing uses a mutable field.
 impl PartialEq for RemoteRef {
     fn eq(&self, other: &Self) -> bool {
         self.path == other.path
@@ -659,10 +697,11 @@ impl Hash for RemoteRef {
 
 debug_by!(RemoteRef, |it| it.path.to_string());
 
-/// How long an ask that is handed on waits if its asker did not say.
+/// The timeout of a forwarded ask whose caller did not specify a timeout.
 const RELAY_WAIT: Duration = Duration::from_secs(60);
-/// How long it waits at most: it takes a place among the asks of this node.
+/// The maximum timeout of a forwarded ask, which counts against this node's limit on pending asks.
 const LONGEST_RELAY: Duration = Duration::from_secs(3_600);
 
-/// A wait for as good as ever, a century, that can be added to any time.
+/// The cap on ask timeouts: a century, which is effectively infinite but cannot overflow an
+/// `Instant`.
 const LONGEST_WAIT: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);

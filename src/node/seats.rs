@@ -1,8 +1,11 @@
-//! The connections that a node listens to before it knows whose they are: [`Seats`].
+//! Connection admission: [`Seats`] limits the accepted connections whose peers are not yet
+//! identified.
 //!
-//! Each takes a seat. Once all are taken, the one that has been silent for longest gives way:
-//! silence costs its sender nothing, and would keep everybody else out. If one host has most of
-//! them, it is one of these, or a host that dials fast enough would leave nobody the time to speak.
+//! Each connection takes a slot (a *seat*). When all slots are taken, the connection that has been
+//! silent longest is evicted, because silent connections cost their sender nothing and would lock
+//! out all other peers. If one host holds most of the silent connections, the victim is chosen
+//! among the connections of that host. Otherwise, a host that dials fast enough would evict other
+//! connections before they could send anything.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -14,13 +17,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::logging::Throttle;
 
-/// A bounded number of seats.
+/// A bounded pool of connection slots.
 #[derive(Debug)]
 pub(crate) struct Seats {
-    /// What they are for, for the log.
+    /// The purpose of the connections, for the log.
     of: &'static str,
     most: usize,
-    /// What bounds the number, for the log.
+    /// The name of the limit that determines `most`, for the log.
     limit: &'static str,
     taken: Mutex<Taken>,
     hasher: RandomState,
@@ -29,26 +32,26 @@ pub(crate) struct Seats {
 
 #[derive(Debug, Default)]
 struct Taken {
-    /// The silent ones, in the order in which they fell silent.
+    /// The silent connections, in the order in which they became silent.
     silent: LiteMap<u64, Silent>,
     busy: usize,
-    /// The number that was given last.
+    /// The most recently assigned sequence number.
     last: u64,
 }
 
-/// A connection that may have to give way.
+/// A silent connection, which may be evicted.
 #[derive(Debug)]
 struct Silent {
-    /// The hash of the host that it comes from.
+    /// The hash of the remote host.
     host: u64,
     lost: CancellationToken,
 }
 
-/// The seat of one connection, which is free again when this is dropped.
+/// The slot of one connection. Dropping the value frees the slot.
 #[derive(Debug)]
 pub(crate) struct Seat {
     seats: Arc<Seats>,
-    /// Its number among the silent ones; [`BUSY`] if it is none of them.
+    /// The connection's key in `Taken::silent`, or [`BUSY`] if the connection is not silent.
     number: AtomicU64,
     #[cfg(feature = "page")]
     host: u64,
@@ -56,7 +59,8 @@ pub(crate) struct Seat {
 }
 
 impl Seats {
-    /// Makes them for a node that logs so many lines of one kind per second.
+    /// Creates a pool of `most` slots. A full pool logs at most one warning per minute, and no
+    /// warnings if `log_lines` is zero.
     pub(crate) fn new(
         of: &'static str,
         most: usize,
@@ -67,13 +71,14 @@ impl Seats {
         Arc::new(Self { of, most, limit, taken: Mutex::default(), hasher: RandomState::new(), log })
     }
 
-    /// Takes a seat for a connection from a host that has said nothing yet; none if all others are
-    /// busy.
+    /// Takes a slot for a new, still silent connection from `host`. Returns `None` if all slots
+    /// belong to busy connections.
     pub(crate) fn take(self: &Arc<Self>, host: &str) -> Option<Seat> {
         self.take_until(self.hasher.hash_one(host), CancellationToken::new())
     }
 
-    /// Takes one for a connection that has a seat elsewhere too, and loses both at once.
+    /// Takes a slot for a connection that also has a slot in another pool. An eviction from either
+    /// pool signals the loss of both slots.
     #[cfg(feature = "page")]
     pub(crate) fn take_beside(self: &Arc<Self>, other: &Seat) -> Option<Seat> {
         self.take_until(other.host, other.lost.clone())
@@ -117,11 +122,12 @@ impl Taken {
         self.last
     }
 
-    /// Frees the seat of the one that has been silent for longest, of the host that has more than
-    /// half of them if there is one.
+    /// Evicts the connection that has been silent longest. If one host has more than half of the
+    /// silent connections, only the connections of that host are considered.
     fn give_way(&mut self) -> Option<Silent> {
         let silent = self.silent.as_slice();
-        // Where each of another host cancels one of this, only a host with more than half is left.
+        // Boyer-Moore majority vote: a host with more than half of the entries remains as the
+        // candidate.
         let (mut host, mut lead) = (0, 0_usize);
         for (_, it) in silent {
             host = if lead == 0 { it.host } else { host };
@@ -134,22 +140,22 @@ impl Taken {
 }
 
 impl Seat {
-    /// Waits until the connection has to give way.
+    /// Waits until the connection is evicted.
     pub(crate) async fn lost(&self) {
         self.lost.cancelled().await;
     }
 
-    /// Keeps the seat from now on, whoever wants one.
+    /// Marks the connection as busy, which protects the connection from eviction.
     pub(crate) fn keep(&self) {
         let mut taken = self.seats.taken.lock();
-        // One that has given way is among neither.
+        // An evicted connection counts as neither silent nor busy.
         if taken.silent.remove(&self.number.load(Ordering::Relaxed)).is_some() {
             taken.busy += 1;
             self.number.store(BUSY, Ordering::Relaxed);
         }
     }
 
-    /// Gives way to others again, as the last of the silent ones.
+    /// Makes a busy connection evictable again, as the newest silent connection.
     #[cfg(feature = "page")]
     pub(crate) fn fall_silent(&self) {
         let mut taken = self.seats.taken.lock();
@@ -170,7 +176,7 @@ impl Drop for Seat {
     }
 }
 
-/// The number of a seat that is kept.
+/// The sequence number that marks a busy connection.
 const BUSY: u64 = 0;
 
 #[cfg(test)]
@@ -186,7 +192,7 @@ mod tests {
         let fourth = take().unwrap();
         let lost = [&first, &second, &third, &fourth].map(|seat| seat.lost.is_cancelled());
         assert_eq!(lost, [false, true, false, false]);
-        // Who has given way has nothing left to keep or to free.
+        // An evicted connection has no slot to keep or to free.
         second.keep();
         drop(second);
         third.keep();

@@ -1,5 +1,7 @@
-//! The shutdown of a node. In this order, it takes nothing new, lets its actors finish, flushes,
-//! says goodbye, and ends every task and socket.
+//! Graceful shutdown of a node.
+//!
+//! The node stops accepting new messages, lets its actors finish, flushes its outboxes, says
+//! goodbye to its peers, and finally ends every task and socket.
 //!
 //! ```text
 //! begin ── actors work ──────────────────▶ 3/4 ── flush, goodbye ──▶ deadline
@@ -19,34 +21,41 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::event::Reason;
 use crate::node::core::Core;
 
-/// The result of a shutdown: what it left undone.
+/// The outcome of a shutdown, including any work that was left unfinished.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShutdownReport {
-    /// The number of messages that actors did not handle, or not to the end; each is a dead letter,
-    /// and its sender was told, unless it was in the mailbox of another framework. Not among them
-    /// is what an actor has that blocks its thread, which nobody can stop.
+    /// The number of messages that actors did not handle, or did not finish handling.
+    ///
+    /// Each such message is a dead letter. Its sender was notified, unless the message was in the
+    /// mailbox of another framework. The count excludes the messages of an actor that blocks its
+    /// thread, because such an actor cannot be stopped.
     pub unhandled: u64,
-    /// The number of tells and replies that were not flushed, or may not have arrived; each is a
-    /// dead letter. Not among them are asks, whose callers are told.
+    /// The number of tells and replies that were not flushed, or may not have arrived.
+    ///
+    /// Each such message is a dead letter. Asks are not counted, because their callers receive an
+    /// error.
     pub unflushed: u64,
-    /// Whether every association, and every actor, ended in order before the deadline, and services
-    /// have handed over what this node alone had.
+    /// Whether all associations and actors ended cleanly before the deadline, and services handed
+    /// off everything that only this node held.
     pub in_time: bool,
-    /// Whether no cluster counts on this node any more, as far as it knows: it was in none, or
-    /// a member that stays has heard that it is gone. If not, they may have to find that out.
+    /// Whether the node is known to have left its cluster.
+    ///
+    /// The value is `true` if the node was not in a cluster, or if a remaining member has learned
+    /// of the departure. Otherwise, the other members may have to detect the departure as a
+    /// failure.
     pub has_left: bool,
 }
 
 impl ShutdownReport {
-    /// Returns whether nothing was left undone.
+    /// Returns `true` if the shutdown was clean and left no work unfinished.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.unhandled == 0 && self.unflushed == 0 && self.in_time && self.has_left
     }
 }
 
-/// For `main` to return: the exit code is 0 if nothing was left undone, else 1.
+/// Lets `main` return the report. The exit code is 0 after a clean shutdown, and 1 otherwise.
 impl Termination for ShutdownReport {
     fn report(self) -> ExitCode {
         if self.is_whole() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -81,43 +90,44 @@ impl fmt::Display for ShutdownReport {
     }
 }
 
-/// A shutdown under way.
+/// A shutdown in progress.
 #[derive(Debug)]
 pub(crate) struct Shutdown {
     begun: Instant,
     deadline: Duration,
-    /// The task that asked for it, which may be an actor's.
+    /// The task that requested the shutdown, which may be an actor's task.
     asking: Option<task::Id>,
     unhandled_before: u64,
-    /// Whether a service of the user has handed over all that it had to.
+    /// Whether the handoff hooks of all services finished in time.
     is_handed_over: AtomicBool,
     ending: Arc<Ending>,
 }
 
-/// What the shutdowns of one node have in common: several may be under way, and each reports what
-/// all of them have left undone.
+/// The state shared by all shutdowns of one node. Several shutdowns may run concurrently, and each
+/// reports the work left unfinished by all of them.
 #[derive(Debug, Default)]
 struct Ending {
-    /// The counts when the first one began.
+    /// The baseline counts, recorded by the first shutdown.
     unhandled: OnceLock<u64>,
     unsent: OnceLock<u64>,
-    /// The report of the first one that is over.
+    /// The report of the first shutdown to finish.
     report: watch::Sender<Option<ShutdownReport>>,
 }
 
-/// Starts a shutdown in the background that leaves the actors no time: others may do their work
-/// already.
+/// Starts a shutdown in the background without giving the actors time to finish, because other
+/// nodes may already have taken over their work.
 pub(crate) fn begin(core: &Arc<Core>, has_left: bool) {
     let shutdown = Shutdown::new(core, core.settings.association.drain_timeout);
     let shared = Arc::clone(core);
-    // Not one of the node's tracked tasks: the shutdown waits for those, and would wait for itself.
+    // The task is untracked, because the shutdown waits for tracked tasks and would wait for
+    // itself.
     core.tasks.spawn_detached(async move {
         let report = shutdown.run(&shared, has_left).await;
         tracing::info!(?report, "the node has shut down");
     });
 }
 
-/// Waits until the node has ended, for whatever reason, and returns what was left undone.
+/// Waits until the node has stopped for any reason, and returns the shutdown report.
 #[cfg(feature = "signal")]
 pub(crate) async fn reported(core: &Core) -> ShutdownReport {
     let mut reports = ending(core).report.subscribe();
@@ -125,13 +135,13 @@ pub(crate) async fn reported(core: &Core) -> ShutdownReport {
     report.ok().flatten().unwrap_or_default()
 }
 
-/// Returns what was left undone, if the node has ended already.
+/// Returns the shutdown report, if the node has already stopped.
 pub(crate) fn last_report(core: &Core) -> Option<ShutdownReport> {
     ending(core).report.borrow().clone()
 }
 
 impl Core {
-    /// Returns whether a shutdown has begun, or the node ends without one.
+    /// Returns whether a shutdown has begun, or the node is stopping without a shutdown.
     pub(crate) fn is_stopping(&self) -> bool {
         self.slots.get::<Ending>().is_some_and(|it| it.unhandled.get().is_some())
             || self.directory.is_closing()
@@ -154,7 +164,7 @@ impl Ending {
 }
 
 impl Shutdown {
-    /// Begins a shutdown for the task that calls this.
+    /// Begins a shutdown on behalf of the calling task.
     pub(crate) fn new(core: &Core, deadline: Duration) -> Self {
         let (begun, asking, ending) = (Instant::now(), task::try_id(), ending(core));
         let unhandled_before = *ending.unhandled.get_or_init(|| unhandled(core));
@@ -163,30 +173,31 @@ impl Shutdown {
         Self { begun, deadline, asking, unhandled_before, is_handed_over, ending }
     }
 
-    /// Has services hand over what this node alone has. They get most of the time, as what they do
-    /// not hand over is lost.
+    /// Lets the services hand off what only this node holds. The services get most of the deadline,
+    /// because anything that is not handed off is lost.
     pub(crate) async fn hand_over(&self, core: &Core) {
         let is_whole = core.directory.services().hand_over(self.deadline / 8 * 5).await;
         self.is_handed_over.store(is_whole, Ordering::Relaxed);
     }
 
-    /// Returns how much time is left to leave the cluster.
+    /// Returns the time that remains for leaving the cluster.
     pub(crate) fn time_to_leave(&self) -> Duration {
         (self.deadline / 4 * 3).saturating_sub(self.begun.elapsed())
     }
 
-    /// Returns when leaving is over, however far it has come: the rest of the time is for saying
-    /// what was left undone.
+    /// Returns the time at which leaving the cluster is abandoned, regardless of progress. The rest
+    /// of the deadline is reserved for reporting unfinished work.
     pub(crate) fn left_by(&self) -> Instant {
         self.begun + self.deadline / 16 * 15
     }
 
-    /// Refuses what peers send from now on, and waits until the actors have handled what they have,
-    /// and no peer waits for a reply.
+    /// Refuses further messages from peers, and waits until the actors have drained their mailboxes
+    /// and no peer is waiting for a reply.
     pub(crate) async fn finish_work(&self, core: &Core) {
         core.directory.close_to_peers();
         let until = self.begun + self.deadline / 4 * 3;
-        // Twice in a row: at the first look a message may have been on its way between two actors.
+        // Two consecutive checks must succeed, because a message may have been in transit between
+        // two actors during the first check.
         let mut quiet_looks = 0;
         while quiet_looks < 2 && Instant::now() < until {
             quiet_looks = if self.is_quiet(core) { quiet_looks + 1 } else { 0 };
@@ -194,10 +205,10 @@ impl Shutdown {
         }
         let callers = self.callers(core);
         core.unregister_all();
-        // Some may have been unregistered before, with messages left.
+        // Actors that were unregistered earlier may still have queued messages.
         while core.tasks.actors.len() > callers && Instant::now() < until {
             sleep(POLL_INTERVAL).await;
-            // One may have been registered at that very moment.
+            // An actor may have been registered concurrently with the previous call.
             core.unregister_all();
         }
     }
@@ -208,14 +219,14 @@ impl Shutdown {
             && core.peers.unanswered() <= self.callers(core)
     }
 
-    /// Returns how many actors wait for this shutdown, and may owe a reply that long, once all the
-    /// others are idle: one or none.
+    /// Returns 1 if an actor is waiting for this shutdown and may owe a reply until the end, and 0
+    /// otherwise. The result is valid once all other actors are idle.
     fn callers(&self, core: &Core) -> usize {
         usize::from(self.asking.is_some() && !core.directory.is_idle(None))
     }
 
-    /// Shuts down everything but the membership, which the caller has ended before, and knows
-    /// whether the others know.
+    /// Shuts down everything except the membership, which the caller has already ended. `has_left`
+    /// states whether the other members know of the departure.
     pub(crate) async fn run(self, core: &Arc<Core>, has_left: bool) -> ShutdownReport {
         let until = self.begun + self.deadline;
         let unsent_before = *self.ending.unsent.get_or_init(|| unsent(core));
@@ -223,7 +234,8 @@ impl Shutdown {
         core.unregister_all();
         core.tasks.interrupt();
         core.tasks.actors.close();
-        // One that blocks its thread ends when that does, perhaps in time.
+        // An actor that blocks its thread ends only when the blocking call returns, which may still
+        // happen in time.
         let half = Instant::now() + until.saturating_duration_since(Instant::now()) / 2;
         let is_over =
             timeout_at(half.max(Instant::now() + SHORT), core.tasks.actors.wait()).await.is_ok();
@@ -246,7 +258,8 @@ impl Shutdown {
                 .await,
         );
         core.tasks.cancel.cancel();
-        // A link whose peer takes nothing more goes on trying for a second, without this.
+        // A link whose peer has stopped reading keeps trying for a second. The shutdown need not
+        // wait for that link.
         drop(timeout_at(until.max(Instant::now() + SHORT), core.tasks.ended()).await);
         let report = ShutdownReport {
             unhandled: unhandled(core) - self.unhandled_before,
@@ -262,7 +275,7 @@ impl Shutdown {
     }
 }
 
-/// Returns how many messages actors have left behind.
+/// Returns the number of messages that stopped actors have left unhandled.
 fn unhandled(core: &Core) -> u64 {
     let counts = core.observers.counts();
     counts.iter().find(|(reason, _)| *reason == Reason::ActorStopped).map_or(0, |(_, count)| *count)
@@ -272,13 +285,13 @@ fn unsent(core: &Core) -> u64 {
     core.observers.counters.unsent.load(Ordering::Relaxed)
 }
 
-/// A time for as good as ever, a year, that can be added to any other.
+/// The cap on deadlines: a year, which is effectively infinite but cannot overflow an `Instant`.
 pub(crate) const LONGEST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// How often a shutdown checks for remaining work. A notification would add a cost to each message.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How long a store may take for the last writes. Without them, a lease runs out by itself.
+/// The timeout for the final writes to a store. If the writes fail, a lease simply expires.
 const LAST_WRITES: Duration = Duration::from_secs(2);
-/// What tasks that were told to end get for it.
+/// The minimum time that cancelled tasks get to finish.
 const SHORT: Duration = Duration::from_millis(100);
 
 #[cfg(test)]

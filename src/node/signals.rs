@@ -1,8 +1,8 @@
-//! The end of a program that runs until it is told to stop.
+//! Signal handling: graceful shutdown on SIGTERM or Ctrl-C.
 //!
-//! When tokio's runtime is dropped it waits for every thread that blocks, however long that takes,
-//! and the process waits with it. So once the process was told to end, a [`Guard`] on a thread of
-//! its own sees to it that it does:
+//! Dropping a tokio runtime waits indefinitely for blocked threads, which keeps the process alive.
+//! After a termination signal, a [`Guard`] on a dedicated thread therefore ensures that the process
+//! exits:
 //!
 //! ```text
 //! signal ─▶ the node shuts down ─▶ the call returns ─▶ main returns ─▶ no thread blocks ─▶ the end
@@ -24,12 +24,13 @@ use crate::node::core::Core;
 use crate::node::shutdown::{self, ShutdownReport};
 
 impl Node {
-    /// Waits until the process is told to end, by SIGTERM or ctrl-c, and then [shuts the node
-    /// down](Self::shutdown): for the last line of `main`. Returns early if the node ends for
-    /// another reason.
+    /// Waits for SIGTERM or Ctrl-C, and then [shuts the node down](Self::shutdown). Call this
+    /// method as the last line of `main`.
     ///
-    /// What was left undone is logged, or written to standard error in a program without a log. The
-    /// exit code tells it as well if `main` returns the report:
+    /// The method returns early if the node stops for another reason.
+    ///
+    /// Unfinished work is logged, or written to standard error if the program has no `tracing`
+    /// subscriber. If `main` returns the report, the exit code reflects the outcome too:
     ///
     /// ```no_run
     /// use std::time::Duration;
@@ -44,21 +45,24 @@ impl Node {
     /// }
     /// ```
     ///
-    /// Once told to end, the process does so by the deadline, even if threads block, for which
-    /// tokio's runtime would wait for ever: those of `spawn_blocking`, say. They are cut off, and
-    /// the exit code is 0 if the node has left nothing undone, else 1, whatever `main` has
-    /// returned. Only what `main` itself still awaits after this call may take longer. A second
-    /// signal ends the wait at once, and the process too: then the report has counted nothing.
+    /// After a signal, the process exits by the deadline even if threads are blocked, for example
+    /// in `spawn_blocking`, although tokio's runtime would wait for such threads forever. In that
+    /// case the threads are terminated, and the exit code is 0 after a clean shutdown and 1
+    /// otherwise, regardless of the value that `main` returned. Only work that `main` itself awaits
+    /// after this call can exceed the deadline.
+    ///
+    /// A second signal ends both the wait and the process immediately. The counts in the report are
+    /// then zero, because nothing was counted.
     pub async fn run_until_signal(&self, deadline: Duration) -> ShutdownReport {
         let mut signals = Signals::new();
         let guard = Guard::new(self.core(), deadline);
-        // Biased: a node that has ended needs no shutdown.
+        // Biased, because a node that has already stopped needs no shutdown.
         tokio::select! { biased;
             report = shutdown::reported(self.core()) => return report,
             () = signals.next() => tracing::info!("told to end"),
         }
         let for_the_rest = (deadline / 10).min(Duration::from_secs(1));
-        // Biased: an end in order beats a second signal.
+        // Biased, so that a completed shutdown takes precedence over a second signal.
         let (said, report) = tokio::select! { biased;
             report = self.shutdown(deadline - for_the_rest) => (report.to_string(), report),
             () = signals.next() => (AT_ONCE.to_owned(), ShutdownReport::default()),
@@ -69,31 +73,32 @@ impl Node {
     }
 }
 
-/// Writes a line to the log, or to standard error in a program without one.
+/// Writes a line to the log, or to standard error if the program has no `tracing` subscriber.
 fn say(what: &str, is_well: bool) {
     match tracing::dispatcher::has_been_set() {
         true if is_well => tracing::info!("{what}"),
         true => tracing::warn!("{what}"),
-        // A program may end though nobody reads what it writes.
+        // The program must be able to exit even if standard error is closed.
         false => drop(writeln!(io::stderr(), "{what}")),
     }
 }
 
-/// Ends the process after a signal if it does not end by itself. Dropped before, it does nothing.
+/// A watchdog that terminates the process if the process does not exit on its own after a signal.
+/// Dropping the guard before a signal disarms the watchdog.
 struct Guard(oneshot::Sender<bool>);
 
-/// What the thread of a guard goes by.
+/// The state of the watchdog thread.
 struct Watch {
     signals: Signals,
     deadline: Duration,
-    /// Whether the node has left nothing undone, once the call returns.
+    /// Receives whether the shutdown was clean, when `run_until_signal` returns.
     returned: oneshot::Receiver<bool>,
-    /// Fails when the runtime ends: from then on it only waits for threads that block.
+    /// Fails when the runtime shuts down. From then on, the runtime only waits for blocked threads.
     runtime: oneshot::Receiver<Infallible>,
 }
 
 impl Guard {
-    // Inline, like the run of its thread: only programs that wait for signals compile this.
+    // Inline, like `Watch::run`, so that only programs that wait for signals compile this code.
     #[inline]
     fn new(core: &Core, deadline: Duration) -> Self {
         let ((done, returned), (mut alive, runtime)) = (oneshot::channel(), oneshot::channel());
@@ -117,22 +122,23 @@ impl Guard {
 impl Watch {
     #[inline]
     fn run(self) {
-        // Another runtime than the program's, which may be blocked, or about to end.
+        // The watchdog needs its own runtime, because the program's runtime may be blocked or
+        // shutting down.
         let runtime = Builder::new_current_thread().enable_all().build();
         let code = match runtime {
             Ok(runtime) => runtime.block_on(self.exit_code()),
             Err(error) => return tracing::warn!(%error, "blocked threads may outlive the deadline"),
         };
         let Some(code) = code else { return };
-        // The log may be what blocks.
+        // Log from another thread, because the logger may be the blocked component.
         let last = || say("the process has to end, whatever its threads still do", false);
         drop(thread::Builder::new().spawn(last));
         thread::sleep(MOMENT);
         std::process::exit(code)
     }
 
-    /// Waits until the process has to be ended, and returns its exit code; none if it was not told
-    /// to end.
+    /// Waits until the process must be terminated, and returns the exit code. Returns `None` if the
+    /// guard is dropped before a signal arrives.
     async fn exit_code(self) -> Option<i32> {
         let Self { mut signals, deadline, mut returned, runtime } = self;
         tokio::select! { biased;
@@ -141,7 +147,7 @@ impl Watch {
         }
         let until = Instant::now() + deadline;
         let overdue = async {
-            // The node itself is late if a thread that it needs is blocked.
+            // The shutdown itself misses the deadline if a thread that the node needs is blocked.
             let Ok(is_whole) = timeout_at(until, returned).await else { return 1 };
             drop(runtime.await);
             sleep_until(until.max(Instant::now() + MOMENT)).await;
@@ -157,8 +163,8 @@ impl Watch {
     }
 }
 
-/// The signals that tell a process to end. From the first value on, they do not end it by
-/// themselves.
+/// A listener for termination signals. Once the first listener is created, the signals no longer
+/// terminate the process by default.
 struct Signals(Option<Sources>);
 
 impl Signals {
@@ -170,7 +176,7 @@ impl Signals {
         Self(sources.ok())
     }
 
-    /// Waits for the next one. Cancel safe.
+    /// Waits for the next signal. This method is cancel safe.
     async fn next(&mut self) {
         match &mut self.0 {
             Some(sources) => sources.next().await,
@@ -243,10 +249,11 @@ impl Sources {
     }
 }
 
-/// The shortest time in which a program can say how it has ended.
+/// The minimum deadline, which leaves the program time to report the outcome.
 const LEAST: Duration = Duration::from_secs(1);
-/// What a program gets to end by itself after a second signal, and a log for the last line.
+/// The grace period for the program to exit after a second signal, and for the logger to write the
+/// last line.
 const MOMENT: Duration = Duration::from_millis(100);
-/// What is said in place of a report after a second signal.
+/// The message that replaces the report after a second signal.
 const AT_ONCE: &str = "a second signal ends the node at once: what its actors and links still have \
     is lost and not counted, and its cluster may find it unreachable";

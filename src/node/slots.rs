@@ -1,11 +1,11 @@
-//! What services keep for one node, each a value of a type of its own: [`Slots`].
+//! Per-node service state: the type map [`Slots`].
 
 use std::any::{Any, TypeId};
 use std::sync::{Arc, OnceLock};
 
 use dashmap::DashMap;
 
-/// What services keep for one node, each a value of a type of its own.
+/// A map with one value per type, in which services store their per-node state.
 #[derive(Default)]
 pub(crate) struct Slots(DashMap<TypeId, Arc<OnceLock<Slot>>>);
 
@@ -21,16 +21,17 @@ impl Slots {
         slot.downcast().ok()
     }
 
-    /// Returns the value of a type, which `make` makes if there is none; others who ask meanwhile
-    /// wait.
+    /// Returns the value of type `T`, and creates the value with `make` if necessary. Concurrent
+    /// callers block until the value exists.
     pub(crate) fn get_or<T: Any + Send + Sync>(&self, make: impl FnOnce() -> Arc<T>) -> Arc<T> {
         let slot = Arc::clone(&self.0.entry(TypeId::of::<T>()).or_default());
-        // Not under the lock of the map: what is made may use other slots.
+        // The map's lock is released first, because `make` may use other slots.
         let value = Arc::clone(slot.get_or_init(|| make()));
         value.downcast().unwrap_or_else(|_| unreachable!("a slot holds a value of its own type"))
     }
 
-    /// Drops all: a value may hold a ref of its node, which holds the slots.
+    /// Drops all values to break reference cycles. A value may hold a reference to its node, which
+    /// owns the slots.
     pub(crate) fn clear(&self) {
         let slots: Vec<_> = self.0.iter().map(|slot| *slot.key()).collect();
         slots.iter().for_each(|slot| drop(self.0.remove(slot)));

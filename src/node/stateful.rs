@@ -1,19 +1,19 @@
-//! Is the actor made of a state and a closure.
+//! Stateful closure actors: an actor that consists of a state and a handler closure.
 
 use std::future::Future;
 
 use crate::node::actor::{Actor, Context, Outcome};
 
-/// Names the closures that are actors together with a state:
+/// A closure that handles messages `M` with a mutable state `S`:
 /// `FnMut(&mut S, M, &mut Context) -> Future`.
 pub trait StatefulFn<'a, S: 'a, M>: FnMut(&'a mut S, M, &'a mut Context) -> Self::Future {
-    /// What the closure's future gives.
+    /// The output of the closure's future.
     type Outcome: Outcome;
-    /// The closure's future.
+    /// The future that the closure returns.
     type Future: Future<Output = Self::Outcome> + Send + 'a;
 }
 
-/// A state, and the closure that handles messages with it.
+/// An actor that consists of a state and a handler closure.
 #[derive(Clone)]
 pub(crate) struct Stateful<S, F> {
     pub(crate) state: S,

@@ -1,4 +1,4 @@
-//! Shows what a node has counted.
+//! Node metrics: snapshots of the counters of a node and its associations.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,98 +14,105 @@ use crate::node::observers::RoundTrips;
 use crate::node::outbox::Queued;
 use crate::node::peer::Peer;
 
-/// Counts what a node has sent and received since its start.
+/// A snapshot of a node's traffic counters, accumulated since the node started.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Tells and asks that an outbox took, to this node's own actors included.
+    /// The number of tells and asks accepted by an outbox, including messages to local actors.
     pub tells_sent: u64,
-    /// Replies that an outbox took.
+    /// The number of replies accepted by an outbox.
     pub replies_sent: u64,
-    /// Tells and asks that came in.
+    /// The number of tells and asks received.
     pub tells_received: u64,
-    /// Replies that came in.
+    /// The number of replies received.
     pub replies_received: u64,
-    /// Tells and asks that a mailbox or the sink took. It goes down by a tell that its actor could
-    /// not decode, which becomes a dead letter only then.
+    /// The number of tells and asks accepted by a mailbox or the sink.
+    ///
+    /// The count decreases when an actor later fails to decode a tell, which becomes a dead letter
+    /// at that point.
     pub delivered: u64,
-    /// Gossip PDUs that came in.
+    /// The number of gossip messages (PDUs) received.
     pub gossip_received: u64,
-    /// Gossip PDUs among them for which this node's membership had no room.
+    /// The number of received gossip messages that were dropped because the membership queue was
+    /// full.
     pub gossip_dropped: u64,
-    /// Tells and replies that broken links may have swallowed; also among the dead letters.
+    /// The number of tells and replies that may have been lost on broken links. These messages also
+    /// count as dead letters.
     pub possibly_lost: u64,
-    /// Dead letters by reason, those that are not zero.
+    /// The number of dead letters by reason. Reasons with a count of zero are omitted.
     pub dead_letters: Vec<(Reason, u64)>,
-    /// Tells that peers said they could not deliver, by reason; they are dead letters there.
+    /// The number of tells that peers reported as undeliverable, by reason. These tells are dead
+    /// letters on the peers.
     pub refused_by_peers: Vec<(Reason, u64)>,
-    /// Asks of this node that have ended without a reply.
+    /// The counts of this node's asks that ended without a reply.
     pub unanswered_asks: UnansweredAsks,
-    /// Handshakes that this node or a peer refused.
+    /// The number of handshakes that this node or a peer refused.
     pub handshakes_refused: u64,
-    /// Frames of a kind this version does not know.
+    /// The number of received frames of a kind that this version does not know.
     pub unknown_frames: u64,
-    /// Links that went on after another had taken their place, and were cut off.
+    /// The number of links that were cut off because they remained active after being replaced.
     pub fenced_links: u64,
-    /// Bytes read from links.
+    /// The number of bytes read from links.
     pub bytes_received: u64,
-    /// Bytes written to links.
+    /// The number of bytes written to links.
     pub bytes_sent: u64,
-    /// How long the Pings of this node took to come back.
+    /// The round-trip times of this node's pings.
     pub round_trips: RoundTrips,
 }
 
-/// Shows the association with one peer.
+/// A snapshot of the association with one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AssociationSnapshot {
     /// The peer's address.
     pub address: Address,
-    /// The peer's incarnation, as last seen.
+    /// The last known incarnation of the peer.
     pub peer: Option<UniqueAddress>,
-    /// The names in the peer's certificate, none if its link has no certificates.
+    /// The names in the peer's certificate. Empty if the link does not use certificates.
     pub peer_names: Vec<String>,
     /// The state of the association.
     pub state: AssociationState,
-    /// Since when its link is up.
+    /// The time at which the current link came up, or `None` without a link.
     pub up_since: Option<Instant>,
-    /// How often a link came up.
+    /// The number of times that a link has come up.
     pub activations: u64,
-    /// Tells and replies told to the peer since it is known.
+    /// The number of tells and replies queued for the peer since the peer became known.
     pub sent: u64,
-    /// Tells and replies received from the peer's present incarnation.
+    /// The number of tells and replies received from the peer's current incarnation.
     pub received: u64,
-    /// Tells that the peer says it has refused.
+    /// The number of tells that the peer reported as refused.
     pub refused: u64,
-    /// Tells and replies that broken links may have swallowed.
+    /// The number of tells and replies that may have been lost on broken links.
     pub lost: u64,
-    /// Tells and replies that wait to be written, in all lanes, and those that are held back.
+    /// The number of tells and replies waiting to be written, in all lanes, including messages held
+    /// back by flow control.
     pub queued_frames: usize,
-    /// Bytes that wait to be written, in all lanes, and those that are held back.
+    /// The number of bytes waiting to be written, in all lanes, including messages held back by
+    /// flow control.
     pub queued_bytes: usize,
-    /// What of that is held back because its actor is slow.
+    /// The queued messages that flow control is holding back because their target actor is slow.
     pub held: Queued,
     /// The queued replies that exceed the limits of their lanes, because the peer reads more slowly
     /// than actors reply; see `outbox.max_reply_bytes`.
     pub reply_overflow: Queued,
-    /// Asks that wait for their reply.
+    /// The number of asks that are waiting for a reply.
     pub waiting_asks: usize,
-    /// The latest round trip of a Ping.
+    /// The most recent round-trip time of a ping.
     pub round_trip: Option<Duration>,
-    /// What went wrong last, in words.
+    /// A description of the most recent failure.
     pub last_failure: Option<String>,
-    /// What waits in each lane, in the order of [`Lane::ALL`].
+    /// The queued messages of each lane, in the order of [`Lane::ALL`].
     lanes: [Queued; 3],
 }
 
 impl Stats {
-    /// Adds all dead letters up.
+    /// Returns the total number of dead letters.
     #[must_use]
     pub fn dead_letters_total(&self) -> u64 {
         self.dead_letters.iter().map(|(_, count)| count).sum()
     }
 
-    /// Returns the dead letters of one reason.
+    /// Returns the number of dead letters with the given reason.
     #[must_use]
     pub fn dead_letters_for(&self, reason: Reason) -> u64 {
         let found = self.dead_letters.iter().find(|(other, _)| *other == reason);
@@ -114,8 +121,8 @@ impl Stats {
 
     pub(crate) fn of(core: &Core, cluster: &Cluster) -> Self {
         let counters = &core.observers.counters;
-        // Before what was delivered: a tell that turns out not to be decodable is taken out of that
-        // first.
+        // Read the dead letters before `delivered`. An undecodable tell is subtracted from
+        // `delivered` first, so this order never counts the tell twice.
         let dead_letters = core.observers.counts();
         let mut stats = Self {
             tells_received: counters.tells_in.load(Ordering::Relaxed),
@@ -152,7 +159,7 @@ impl Stats {
 }
 
 impl AssociationSnapshot {
-    /// Counts what waits in one lane.
+    /// Returns the messages and bytes queued in one lane.
     #[must_use]
     pub fn queued(&self, lane: Lane) -> Queued {
         let [control, ordinary, bulk] = self.lanes;

@@ -1,4 +1,4 @@
-//! The tasks of a node, and the signals that end them.
+//! Task tracking: the tasks of a node, and the cancellation tokens that end them.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -11,22 +11,24 @@ use tokio_util::task::TaskTracker;
 
 use crate::node::mailbox::deferred::{Decoders, Decoding};
 
-/// A boxed task. One type for all tasks keeps the runtime's generic code out of each caller.
+/// A boxed task. Using one type for all tasks avoids instantiating the runtime's generic code for
+/// each caller.
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// All that runs for a node.
+/// The owner of all tasks of a node.
 pub(crate) struct Tasks {
-    /// The signal of the first step of a shutdown: it ends the listener and lets no new peer in.
+    /// Cancelled in the first step of a shutdown. Stops the listener and the admission of new
+    /// peers.
     pub(crate) closing: CancellationToken,
-    /// The signal that ends the actors, even in the middle of a message.
+    /// Cancelled to stop the actors, even in the middle of a message.
     pub(crate) interrupted: CancellationToken,
-    /// The same for an actor that never waits.
+    /// Mirrors `interrupted`, for actors that never wait.
     is_interrupted: AtomicBool,
-    /// The signal of the last step of a shutdown: it ends every task.
+    /// Cancelled in the last step of a shutdown. Ends every task.
     pub(crate) cancel: CancellationToken,
     pub(crate) actors: TaskTracker,
     pub(crate) drivers: TaskTracker,
-    /// What has something to write once the node closes, such as a lease that it gives back.
+    /// Tracks the final writes that are due when the node closes, such as the release of a lease.
     pub(crate) last_writes: TaskTracker,
     others: TaskTracker,
     decoders: Arc<Decoders>,
@@ -50,32 +52,32 @@ impl Tasks {
         }
     }
 
-    /// Runs a task until the node ends.
+    /// Spawns a task that is cancelled when the node stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.start_until_cancelled(Box::pin(task));
     }
 
-    /// Runs the task of an actor, which ends when its registration does, or is interrupted.
+    /// Spawns the task of an actor, which ends with the actor's registration or on an interrupt.
     pub(crate) fn spawn_actor(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.start(Box::pin(self.actors.track_future(task)));
     }
 
-    /// Runs the task that drives the association with a peer.
+    /// Spawns the task that drives the association with a peer.
     pub(crate) fn spawn_driver(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.start(Box::pin(self.drivers.track_future(task)));
     }
 
-    /// Runs a task that watches for the end of the node itself; it is not cancelled from outside.
+    /// Spawns a tracked task that is not cancelled, and must detect the node's shutdown itself.
     pub(crate) fn spawn_uncancelled(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.start(Box::pin(self.others.track_future(task)));
     }
 
-    /// Runs a task that outlives the node's others; it must end by itself.
+    /// Spawns an untracked task, which may outlive the node's other tasks and must end on its own.
     pub(crate) fn spawn_detached(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.start(Box::pin(task));
     }
 
-    /// Runs a decoding on a thread that may block; the end of the node waits for it.
+    /// Decodes a message on a blocking thread. A shutdown waits for the decoding.
     pub(crate) fn decode(&self, decoding: Decoding) {
         if self.decoders.add(decoding) {
             let decoders = Arc::clone(&self.decoders);
@@ -83,7 +85,7 @@ impl Tasks {
         }
     }
 
-    /// Runs what waits for a disk on a thread that may block; none if it has panicked.
+    /// Runs disk I/O on a blocking thread. Returns `None` if `work` panics.
     #[cfg(feature = "store")]
     pub(crate) async fn block<T>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T>
     where
@@ -92,7 +94,7 @@ impl Tasks {
         self.others.spawn_blocking_on(work, &self.runtime).await.ok()
     }
 
-    /// Ends the actors, whatever they do.
+    /// Stops all actors, even in the middle of a message.
     pub(crate) fn interrupt(&self) {
         self.is_interrupted.store(true, Ordering::Release);
         self.interrupted.cancel();
@@ -110,7 +112,8 @@ impl Tasks {
         }
     }
 
-    // Not in `spawn`: inside a generic function this would be another future for each task.
+    // Separate from `spawn`, because a generic function would instantiate this future for each task
+    // type.
     fn start_until_cancelled(&self, task: Task) {
         let cancel = self.cancel.clone();
         let until_cancelled = async move {

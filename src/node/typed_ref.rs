@@ -1,4 +1,4 @@
-//! Handles that know what their actor takes: a wrong message is a compile error.
+//! Typed actor references, with which sending an unsupported message is a compile error.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -8,8 +8,9 @@ use crate::node::error::{AskError, TellError};
 use crate::node::remote_ref::RemoteRef;
 use crate::path::ActorPath;
 
-/// Says that actors of a kind take messages `M`. The kind is the actor's own type, or any other
-/// that stands for it.
+/// Declares that an actor type accepts messages of type `M`.
+///
+/// Implement this trait for the actor's own type, or for any marker type that represents the actor.
 ///
 /// ```standalone_crate
 /// use std::time::Duration;
@@ -42,11 +43,11 @@ use crate::path::ActorPath;
     note = "say `impl Takes<{M}> for {Self}` if it does"
 )]
 pub trait Takes<M: RemoteMessage> {
-    /// What an ask gets; `()` if it is only told.
+    /// The reply to an ask. Use `()` for a message that is only sent as a tell.
     type Reply: RemoteMessage;
 }
 
-/// Reaches an actor of kind `A`: as [`RemoteRef`], with the messages that it [takes](Takes) alone.
+/// A [`RemoteRef`] that can send only the messages that the actor type `A` [accepts](Takes).
 pub struct TypedRef<A> {
     untyped: RemoteRef,
     kind: PhantomData<fn(A)>,
@@ -57,22 +58,23 @@ impl<A> TypedRef<A> {
         Self { untyped, kind: PhantomData }
     }
 
-    /// Returns the handle that takes anything.
+    /// Returns the underlying reference, which can send messages of any type.
     #[must_use]
     pub fn untyped(&self) -> &RemoteRef {
         &self.untyped
     }
 
-    /// Returns the whole path, address included.
+    /// Returns the actor's full path, including the address.
     #[must_use]
     pub fn path(&self) -> &ActorPath {
         self.untyped.path()
     }
 
-    /// Sends a message and never waits.
+    /// Sends a message without waiting.
     ///
     /// # Errors
-    /// As for [`RemoteRef::tell`].
+    ///
+    /// Returns the same errors as [`RemoteRef::tell`].
     pub fn tell<M: RemoteMessage>(&self, message: &M) -> Result<(), TellError>
     where
         A: Takes<M>,
@@ -80,10 +82,11 @@ impl<A> TypedRef<A> {
         self.untyped.tell(message)
     }
 
-    /// Sends a message, waiting for room.
+    /// Sends a message, waiting for capacity in the outbox.
     ///
     /// # Errors
-    /// As for [`RemoteRef::send`].
+    ///
+    /// Returns the same errors as [`RemoteRef::send`].
     pub async fn send<M: RemoteMessage>(&self, message: &M) -> Result<(), TellError>
     where
         A: Takes<M>,
@@ -91,10 +94,11 @@ impl<A> TypedRef<A> {
         self.untyped.send(message).await
     }
 
-    /// Sends a message and waits for its reply.
+    /// Sends a message and waits for the reply, with the timeout `wait`.
     ///
     /// # Errors
-    /// As for [`RemoteRef::ask`].
+    ///
+    /// Returns the same errors as [`RemoteRef::ask`].
     pub async fn ask<M: RemoteMessage>(
         &self,
         message: &M,

@@ -1,5 +1,4 @@
-//! Tells and asks without the type of the message, by its wire name and bytes: for gateways, and
-//! for the command line.
+//! Untyped messaging: tells and asks by wire name and payload, for gateways and the command line.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,28 +19,33 @@ use crate::node::peer::encode::encode_within;
 use crate::node::peer::wire_names::name_for;
 use crate::node::remote_ref::RemoteRef;
 
-/// A message as it travels.
+/// An encoded message with its wire name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Encoded {
-    /// The format and the manifest, as in `json:shop.v1.AddItem`.
+    /// The format and the manifest, such as `json:shop.v1.AddItem`.
     pub wire_name: String,
-    /// The message in that format.
+    /// The message, encoded in the format that `wire_name` specifies.
     pub payload: Vec<u8>,
 }
 
 impl RemoteRef {
-    /// Sends a message that is encoded already, under its wire name: `json:shop.v1.AddItem`, say,
-    /// or `json:Option<shop.v1.AddItem>`. This program needs no type for it.
+    /// Sends an already encoded message without waiting. The program needs no Rust type for the
+    /// message.
+    ///
+    /// `wire_name` consists of the format and the manifest, such as `json:shop.v1.AddItem` or
+    /// `json:Option<shop.v1.AddItem>`. Before the first link to the peer, the node cannot check
+    /// whether the peer accepts the message. If the peer does not, the message becomes a dead
+    /// letter.
     ///
     /// # Errors
-    /// [`TellError`]: nothing was sent. A peer to which there was no link yet may take no such message;
-    /// then it becomes a dead letter.
+    ///
+    /// Returns `TellError` if the message could not be queued. Nothing was sent.
     pub fn tell_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), TellError> {
         self.tell_encoded_as(self.sender(), (wire_name, payload), false)
     }
 
-    /// Tells as [`tell_encoded`](Self::tell_encoded) does, in the name of `sender`; with
-    /// `if_ready`, only if the message would not be held back because the actor is slow.
+    /// Like [`tell_encoded`](Self::tell_encoded), but names `sender` as the sender. With
+    /// `if_ready`, returns `Full` if flow control would hold the message back.
     pub(crate) fn tell_encoded_as(
         &self,
         sender: Option<&str>,
@@ -52,28 +56,38 @@ impl RemoteRef {
         Ok(self.offer_untyped(sender, (name, payload), None, if_ready)?)
     }
 
-    /// Sends such a message, waiting for room in the outbox, and for the actor if it is slow.
-    /// Cancel safe: nothing is sent if it is dropped.
+    /// Sends an already encoded message, waiting for capacity in the outbox. A slow actor makes
+    /// this method wait too (backpressure).
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped before it completes, nothing is sent.
     ///
     /// # Errors
-    /// As for [`tell_encoded`](Self::tell_encoded), except [`TellError::Full`].
+    ///
+    /// Returns the same errors as [`tell_encoded`](Self::tell_encoded), except [`TellError::Full`].
     pub async fn send_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), TellError> {
         let name = name_for(self.peer(), wire_name)?;
         Ok(self.offer_with_room(name, payload, None).await?)
     }
 
-    /// Asks with a message that is encoded already, and returns the reply as it came. Cancel safe,
-    /// as [`ask`](Self::ask) is.
+    /// Sends an already encoded message as an ask, and returns the reply without decoding it.
     ///
-    /// The reply has the format that its type has first, of those that this node accepts, or the
-    /// first of all. A type that this program lacks needs [`NodeBuilder::replies_in_json`] or
-    /// [`NodeBuilder::replies_in_any_format`].
+    /// The reply uses the first format of its type that this node accepts, or otherwise the type's
+    /// first format. To receive a reply whose type this program lacks, use
+    /// [`NodeBuilder::replies_in_json`] or [`NodeBuilder::replies_in_any_format`].
     ///
     /// [`NodeBuilder::replies_in_json`]: crate::node::NodeBuilder::replies_in_json
     /// [`NodeBuilder::replies_in_any_format`]: crate::node::NodeBuilder::replies_in_any_format
     ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe in the same way as [`ask`](Self::ask).
+    ///
     /// # Errors
-    /// [`AskError`]; its variants say whether the ask may have been processed.
+    ///
+    /// Returns [`AskError`] if the ask fails or times out. The variant indicates whether the actor
+    /// may have processed the message.
     pub async fn ask_encoded(
         &self,
         wire_name: &str,
@@ -88,14 +102,14 @@ impl RemoteRef {
         let done = Mutex::new(Some(done));
         let completion = move |answer: Answer<'_>| {
             let done = done.lock().take();
-            // Nobody waits any more if it fails.
+            // Sending fails only if the caller has stopped waiting.
             done.into_iter().for_each(|done| drop(done.send(taken(answer, wait))));
         };
         let open = self.open_ask(Arc::new(completion), wait)?;
         let ask = Some(open.header(wait));
         let sending = self.offer_with_room(name, payload, ask);
         let mut answer = pin!(answer);
-        // Biased: what is late is not sent any more.
+        // Biased, so that an ask that has timed out is not sent.
         let answered = tokio::select! { biased;
             answered = answer.as_mut() => answered,
             sent = sending => {
@@ -107,7 +121,8 @@ impl RemoteRef {
         answered.unwrap_or(over).map_err(|why| self.ended(why))
     }
 
-    /// Encodes a value as the peer takes it, which a service sends inside of a message of its own.
+    /// Encodes a value in a version and format that the peer accepts, so that a service can embed
+    /// the value in its own message.
     #[cfg(feature = "entities")]
     pub(crate) fn encode_value<M: RemoteMessage>(&self, value: &M) -> Result<Encoded, TellError> {
         let chosen = self.peer().negotiation.choose::<M>()?;
@@ -129,7 +144,8 @@ impl RemoteRef {
                 Err(Unsent::Full) => room.await,
                 offered => return offered,
             }
-            // Others may always be faster: what has waited once may be held.
+            // Other senders may always win the new credit, so flow control may hold a message that
+            // has already waited once.
             can_wait = false;
         }
     }

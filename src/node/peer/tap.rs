@@ -1,4 +1,4 @@
-//! The tap of an association: whoever records what it carries hears each frame, of both ways.
+//! Traffic capture: a tap passes every frame of an association, in both directions, to a listener.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,27 +7,27 @@ use parking_lot::Mutex;
 
 use crate::wire::{self, RawFrame, TextId};
 
-/// The place where somebody can listen; nobody does, mostly.
+/// The attachment point for a listener. Most associations never have a listener.
 #[derive(Default)]
 pub(crate) struct Tap {
-    /// All that a read and a write look at while nobody listens.
+    /// Whether a listener is attached. Without a listener, reads and writes check only this flag.
     is_open: AtomicBool,
     listener: Mutex<Option<Arc<dyn Listener>>>,
 }
 
-/// A frame that passes.
+/// A captured frame.
 #[derive(Clone, Copy)]
 pub(crate) struct Heard<'a> {
-    /// Whether it goes to the peer.
+    /// Whether the frame is outbound.
     pub(crate) is_sent: bool,
     pub(crate) frame: RawFrame<'a>,
-    /// Returns the text that an id in it stands for.
+    /// Resolves a dictionary id in the frame to its text.
     pub(crate) text: &'a dyn Fn(TextId) -> Option<String>,
 }
 
-/// Somebody who records.
+/// A recorder of captured frames.
 pub(crate) trait Listener: Send + Sync {
-    /// Takes a frame. Returns false to hear no more.
+    /// Receives a frame. Returns `false` to detach the listener.
     fn hear(&self, heard: Heard<'_>) -> bool;
 }
 
@@ -36,7 +36,7 @@ impl Tap {
         self.is_open.load(Ordering::Relaxed)
     }
 
-    /// Lets somebody listen, in place of who has before.
+    /// Attaches a listener, replacing any previous listener.
     pub(crate) fn open(&self, listener: Arc<dyn Listener>) {
         *self.listener.lock() = Some(listener);
         self.is_open.store(true, Ordering::Relaxed);
@@ -50,7 +50,7 @@ impl Tap {
         }
     }
 
-    /// Passes frames on that are about to be written.
+    /// Passes the frames that are about to be written to the listener.
     pub(crate) fn pass_written(&self, mut bytes: &[u8], text: &dyn Fn(TextId) -> Option<String>) {
         while let Some((frame, rest)) = wire::split_frame(bytes) {
             self.pass(Heard { is_sent: true, frame, text });

@@ -1,7 +1,7 @@
-//! The turn of a persistent entity: the handling of one message, and the commit of its state.
+//! Entity turns: the handling of one message by a persistent entity, and the commit of its state.
 //!
-//! An effect that reveals the new state, such as a reply, is staged in the turn. It runs when the
-//! outcome of the commit is known, or at once if the turn has ended already.
+//! An effect that reveals the new state, such as a reply, is staged in the turn. The effect runs
+//! when the outcome of the commit is known, or immediately if the turn has already ended.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 
 use crate::event::Reason;
 
-/// The effects that wait for one commit.
+/// The effects that are waiting for one commit.
 pub(crate) struct Turn(Mutex<TurnState>);
 
-/// Why a turn was not committed.
+/// The reason why a turn was not committed.
 #[derive(Debug, Clone)]
 pub(crate) enum TurnError {
     /// The handler returned, but the state could not be written.
@@ -42,7 +42,7 @@ impl Turn {
         CURRENT.scope(turn, handler)
     }
 
-    /// Returns the turn of the handler that calls this function, if there is one.
+    /// Returns the turn of the calling handler, if any.
     pub(crate) fn current() -> Option<Arc<Self>> {
         CURRENT.try_with(Option::clone).ok().flatten()
     }

@@ -1,11 +1,13 @@
-//! The receive window of one target, shared among its senders: how much they may have on its way at
-//! once.
+//! Flow control: divides the receive window of a target actor among its senders.
 //!
-//! Everything beyond the initial window of each sender comes from one window per target. A sender
-//! alone gets all of it; one of several gets an equal share, and at most half of what the others
-//! have left. A grant cannot be taken back, so a sender that is granted much and falls silent keeps
-//! it; but it never has so much that nothing is left for later ones. What an actor that keeps up is
-//! granted beyond its share is not counted here (`recv_window.rs`).
+//! The window limits how much the senders may have in flight. All credit beyond a sender's initial
+//! window comes from one window per target. A sole sender gets the whole window. With several
+//! senders, each sender gets an equal share, but at most half of what the other senders have left
+//! over. Credit cannot be revoked, so a sender that goes idle keeps its grant; the limit of one
+//! half ensures that some credit remains for later senders.
+//!
+//! The extra credit that is granted while the actor keeps up is not counted here (see
+//! `recv_window.rs`).
 
 use std::sync::Arc;
 
@@ -13,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::association::control::Amount;
 
-/// The window that the senders to one target share.
+/// The receive window that all senders to one target share.
 #[derive(Debug)]
 pub(crate) struct TargetWindow {
     total: Amount,
@@ -26,7 +28,7 @@ struct Shares {
     outstanding: Amount,
 }
 
-/// One sender's share of a target's window, until it is dropped.
+/// One sender's share of a target's window. Dropping the value releases the share.
 #[derive(Debug)]
 pub(crate) struct WindowShare {
     window: Arc<TargetWindow>,
@@ -40,7 +42,7 @@ impl TargetWindow {
 }
 
 impl WindowShare {
-    /// Adds a sender that already has `outstanding` on its way.
+    /// Adds a sender that already has `outstanding` in flight.
     pub(crate) fn new(window: &Arc<TargetWindow>, outstanding: Amount) -> Self {
         let mut shared = window.shared.lock();
         shared.senders += 1;
@@ -49,12 +51,12 @@ impl WindowShare {
         Self { window: Arc::clone(window), outstanding }
     }
 
-    /// Returns true if this is a share of that window.
+    /// Returns `true` if this share belongs to `window`.
     pub(crate) fn is_of(&self, window: &Arc<TargetWindow>) -> bool {
         Arc::ptr_eq(&self.window, window)
     }
 
-    /// Returns how much the sender may have on its way.
+    /// Returns how much the sender may have in flight.
     pub(crate) fn size(&self) -> Amount {
         let shared = self.window.shared.lock();
         let left = self.window.total.minus(shared.outstanding.minus(self.outstanding));
@@ -67,7 +69,7 @@ impl WindowShare {
         self.window.shared.lock().senders.max(1)
     }
 
-    /// Records how much the sender may have on its way by what it was granted.
+    /// Records how much the sender may have in flight with the credit granted so far.
     pub(crate) fn set(&mut self, outstanding: Amount) {
         let mut shared = self.window.shared.lock();
         shared.outstanding = shared.outstanding.minus(self.outstanding).plus(outstanding);

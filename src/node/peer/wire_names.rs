@@ -1,4 +1,4 @@
-//! The names of messages that are sent without a type.
+//! Wire names of untyped messages: validation and interning.
 
 use std::any::TypeId;
 use std::collections::HashMap;
@@ -10,7 +10,8 @@ use crate::node::error::TellError;
 use crate::node::outbox::WireName;
 use crate::node::peer::Peer;
 
-/// Finds the name for the dictionary, unless the peer is known to take no such message.
+/// Validates and interns the wire name of an untyped message. Fails if the peer is known not to
+/// accept the message.
 pub(crate) fn name_for(peer: &Peer, wire_name: &str) -> Result<WireName, TellError> {
     if !is_wire_name(wire_name) {
         if let Some(made) = spelled(wire_name) {
@@ -24,7 +25,8 @@ pub(crate) fn name_for(peer: &Peer, wire_name: &str) -> Result<WireName, TellErr
     Ok(name)
 }
 
-/// Does the same for a reply.
+/// Like `name_for`, but also allows any name in a format in which the peer accepts replies of all
+/// types.
 pub(crate) fn name_for_reply(peer: &Peer, wire_name: &str) -> Result<WireName, TellError> {
     let codec = wire_name.split(':').next().unwrap_or_default();
     match name_for(peer, wire_name) {
@@ -37,8 +39,8 @@ pub(crate) fn name_for_reply(peer: &Peer, wire_name: &str) -> Result<WireName, T
     }
 }
 
-/// Returns the one name of a text. The names of types live as long as the program, so these do too,
-/// and there is a bound to them.
+/// Interns a wire name. The names of typed messages are `'static`, so interned names are leaked,
+/// and their number is limited.
 pub(crate) fn name_of(wire_name: &str) -> Result<WireName, TellError> {
     static NAMES: Mutex<Option<HashMap<&'static str, u16>>> = Mutex::new(None);
     let mut names = NAMES.lock();
@@ -57,10 +59,10 @@ pub(crate) fn name_of(wire_name: &str) -> Result<WireName, TellError> {
     Ok(WireName { type_id: TypeId::of::<Untyped>(), form, codec, manifest })
 }
 
-/// What stands for the type of all these messages.
+/// The placeholder that supplies the `TypeId` of all untyped messages.
 enum Untyped {}
 
-/// Names that are kept: 1 MiB if all are as long as can be.
+/// The maximum number of interned names, which take 1 MiB if all have the maximum length.
 const MOST_NAMES: u16 = 4_096;
-/// Letters of a wrong name that its error shows.
+/// The maximum number of characters of an invalid name that an error includes.
 const LONGEST_SHOWN: usize = 80;

@@ -1,4 +1,4 @@
-//! Messages that are encoded now and sent later, after the commit of a persistent entity.
+//! Deferred sends: messages that are encoded now, and sent after a persistent entity's commit.
 
 use tracing::Span;
 
@@ -17,13 +17,14 @@ pub(crate) struct Prepared {
     sender: String,
     manifest: &'static str,
     body: Body,
-    /// The span in which the message was prepared, so that the message continues that trace.
+    /// The span in which the message was prepared, so that the message continues the same trace.
     span: Span,
 }
 
 enum Body {
     Decided(EncodedMessage),
-    /// The message in all of its forms, because the peer has not said yet which it accepts.
+    /// The message in all of its versions and formats, because the peer has not yet announced what
+    /// it accepts.
     Undecided(Vec<(Form, Vec<u8>)>),
 }
 
@@ -55,7 +56,8 @@ impl RemoteRef {
 }
 
 impl Prepared {
-    /// Sends the message as a tell. No caller can take an error, so a refusal is a dead letter.
+    /// Sends the message as a tell. There is no caller to return an error to, so a refused message
+    /// becomes a dead letter.
     pub(crate) fn tell(self) {
         if let Err(error) = self.offer(None) {
             let error = TellError::from(error);
@@ -71,7 +73,7 @@ impl Prepared {
         }
     }
 
-    /// Sends the message as an ask whose reply goes to `asker`, who also learns of a refusal.
+    /// Sends the message as an ask. The reply or a refusal goes to `asker`.
     pub(crate) fn relay(self, asker: ReplyTo) {
         if self.to.relay_by(asker, |ask| self.offer(Some(ask))).is_err() {
             tracing::debug!(to = %self.to, manifest = self.manifest, "an ask was not forwarded");

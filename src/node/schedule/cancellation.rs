@@ -1,4 +1,5 @@
-//! Waiting for a cancellation token in a task that is woken often for other reasons.
+//! Cancellation: a cheap wait on a cancellation token, for tasks that are often woken for other
+//! reasons.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -8,8 +9,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Waits until `token` is cancelled.
 ///
-/// [`CancellationToken::cancelled`] registers the waker again on every poll. This function does so
-/// only when the waker has changed, which makes the other polls cheaper.
+/// [`CancellationToken::cancelled`] registers the waker again on every poll. This function
+/// registers the waker only when the waker has changed, which makes the other polls cheaper.
 pub(crate) async fn cancelled(token: &CancellationToken) {
     let mut cancelled = pin!(token.cancelled());
     let mut registered: Option<Waker> = None;

@@ -1,8 +1,9 @@
-//! The coop budget of an actor: how long it may handle messages before it yields.
+//! Cooperative scheduling: the budget that limits how long an actor handles messages without
+//! yielding.
 //!
-//! Yielding is not free: on a multi-thread runtime, a task that yields with no other task ready
-//! makes tokio wake another thread in vain. A task that had to wait has let others run already, so
-//! it gets a new budget.
+//! Yielding has a cost. On a multi-thread runtime, a task that yields while no other task is ready
+//! makes tokio wake another thread needlessly. A task that had to wait has already let other tasks
+//! run, and therefore gets a new budget.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -11,14 +12,15 @@ use std::time::{Duration, Instant};
 
 use crate::node::clock::now;
 
-/// The messages that an actor has handled since it last yielded or waited. tokio's own coop budget
-/// would do, at several times the price. An actor with a smaller budget than the reader of a link
-/// falls behind it, and a message that waits in front of a full mailbox costs more than twice as
-/// much.
+/// Counts the messages that an actor has handled since the actor last yielded or waited.
+///
+/// tokio's own coop budget would work too, but costs several times as much. An actor with a smaller
+/// budget than a link's reader falls behind the reader, and a message that has to wait in front of
+/// a full mailbox costs more than twice as much.
 #[derive(Default)]
 pub(crate) struct CoopBudget {
-    /// When the first message had been handled, rather than when it began, so that a budget of one
-    /// message reads the clock once.
+    /// The time at which the first message was finished. Using the end instead of the start means
+    /// that a single message needs only one clock read.
     begun: Option<Instant>,
     handled: u32,
     /// The number of handled messages at which the clock is read next.
@@ -26,17 +28,19 @@ pub(crate) struct CoopBudget {
 }
 
 impl CoopBudget {
-    /// The most messages between two yields. After 1 024 messages the mailbox fills, and a message
-    /// that waits in front of a full one costs 300 ns.
+    /// The maximum number of messages between two yields. With a budget of 1,024 messages the
+    /// mailbox fills up, and each message that waits in front of a full mailbox costs 300 ns.
     const MOST: u32 = 4096;
-    /// The time after which a task yields even if it has handled few messages: 200 µs.
+    /// The time after which a task yields, regardless of the number of messages.
     const LONGEST: Duration = Duration::from_micros(200);
-    /// The most messages between two readings of the clock. It is read after 1, 2, 4 messages and
-    /// so on, so that with slow messages a task overruns `LONGEST` by one message, or to about
-    /// twice the time. If messages become slow only later, it may overrun by this many.
+    /// The maximum number of messages between two clock reads.
+    ///
+    /// The clock is read after 1, 2, 4 messages and so on. With slow messages, a task therefore
+    /// exceeds `LONGEST` by one message, or runs for about twice that time. If messages become slow
+    /// only later, the task may overrun by this many messages.
     const MOST_BETWEEN_LOOKS: u32 = 128;
 
-    /// Counts a handled message, and returns true if the task is to yield.
+    /// Counts a handled message, and returns `true` if the task should yield.
     pub(crate) fn is_over(&mut self) -> bool {
         self.handled += 1;
         if self.handled < self.next_look {
@@ -48,7 +52,7 @@ impl CoopBudget {
     }
 }
 
-/// Awaits a future, and also returns whether it was ever pending.
+/// Awaits a future, and also returns whether the future was ever pending.
 pub(crate) async fn noting_wait<T>(future: impl Future<Output = T>) -> (bool, T) {
     let (mut future, mut has_waited) = (pin!(future), false);
     let output = poll_fn(|cx| {
@@ -60,8 +64,10 @@ pub(crate) async fn noting_wait<T>(future: impl Future<Output = T>) -> (bool, T)
     (has_waited, output)
 }
 
-/// Lets the tasks run that are ready. tokio's `yield_now` also looks for input, which costs as much
-/// as a hundred tells; the runtime does that often enough by itself.
+/// Yields to the tasks that are ready.
+///
+/// tokio's `yield_now` also polls for I/O, which costs as much as a hundred tells. The runtime
+/// polls for I/O often enough without that.
 pub(crate) async fn let_others_run() {
     let mut has_yielded = false;
     poll_fn(|cx| {
@@ -78,7 +84,7 @@ pub(crate) async fn let_others_run() {
 mod tests {
     use super::*;
 
-    /// Returns how many messages are left of a budget.
+    /// Returns the number of messages left in a budget.
     fn length(mut budget: CoopBudget) -> Option<u32> {
         (1..=5000).find(|_| budget.is_over())
     }

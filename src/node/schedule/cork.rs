@@ -1,12 +1,14 @@
-//! The cork of a link's writer: what wakes it, and how long it then waits for more to send, so that
-//! it goes out in one write.
+//! Write coalescing (corking): wakes a link's writer, and decides whether the writer waits for more
+//! frames to batch into one write.
 //!
-//! tokio runs a woken task before those that were ready already. Where many tasks send one message
-//! each, the writer would write frame by frame. So it yields once before it writes, which lets them
-//! send. Where one task sends and waits, a yield brings nothing and may cost a change of threads:
-//! the writer yields as long as that brings frames, and after a yield in vain it skips some
-//! wake-ups before it tries again. When several asks were answered at once, their askers are about
-//! to ask more, so it tries then in any case.
+//! tokio runs a newly woken task before the tasks that were already ready. If many tasks send one
+//! message each, the writer would therefore write each frame separately. To let those tasks send
+//! first, the writer yields once before writing.
+//!
+//! If a single task sends and then waits, the yield gains nothing and may cost a thread switch. The
+//! writer therefore keeps yielding only while yields produce more frames, and skips some wake-ups
+//! after an unproductive yield. After several asks were answered at once, their callers are about
+//! to send more asks, so the writer tries a yield regardless of the backoff.
 //!
 //! ```text
 //! reader   dispatch ─ 64 replies ─ expect_asks
@@ -21,13 +23,13 @@ use std::task::Poll;
 
 use tokio::sync::Notify;
 
-/// The wake-up of a writer.
+/// The wake-up signal of a link's writer.
 #[derive(Debug, Default)]
 pub(crate) struct Cork {
     notify: Notify,
     /// Several asks were answered, so more asks are likely to follow.
     is_expecting: AtomicBool,
-    /// The reader, which runs in the writer's task, has left something to write.
+    /// The reader, which runs in the same task as the writer, has queued data to write.
     is_to_follow: AtomicBool,
 }
 
@@ -37,18 +39,20 @@ impl Cork {
         self.notify.notify_one();
     }
 
-    /// Records that several askers are about to run.
+    /// Records that the callers of several asks are about to run.
     pub(crate) fn expect_asks(&self) {
         self.is_expecting.store(true, Ordering::Relaxed);
     }
 
-    /// Has the writer go on when the reader pauses. The reader alone may call this: the two are one
-    /// task, which is not woken for it.
+    /// Makes the writer run when the reader next pauses.
+    ///
+    /// Only the reader may call this method. No waker is notified, which works only because the
+    /// reader and the writer share a task.
     pub(crate) fn follow_reader(&self) {
         self.is_to_follow.store(true, Ordering::Relaxed);
     }
 
-    /// Waits until the writer is woken, or is to follow the reader.
+    /// Waits for a call to `wake` or `follow_reader`.
     pub(crate) async fn woken(&self) {
         let mut notified = pin!(self.notify.notified());
         poll_fn(|cx| {
@@ -61,18 +65,18 @@ impl Cork {
     }
 }
 
-/// The back-off that decides whether a woken writer yields before it writes.
+/// The backoff that decides whether a woken writer yields before writing.
 #[derive(Debug, Default)]
 pub(crate) struct Courtesy {
-    /// Wake-ups to skip before the next yield.
+    /// The number of wake-ups to skip before the next yield.
     pause: u8,
-    /// Wake-ups to skip after the next yield in vain; doubles each time.
+    /// The number of wake-ups to skip after the next unproductive yield. Doubles each time.
     next_pause: u8,
 }
 
 impl Courtesy {
-    /// Yields once, unless there is `enough` for a write or yielding was in vain lately. `queued`
-    /// returns how many bytes wait.
+    /// Yields once, unless `enough` bytes are queued or a recent yield was unproductive. `queued`
+    /// returns the number of queued bytes.
     pub(crate) async fn let_others_send(
         &mut self,
         cork: &Cork,
@@ -100,7 +104,8 @@ impl Courtesy {
     }
 }
 
-/// The most wake-ups to skip: yields in vain then cost a single sender a few per cent.
+/// The maximum number of wake-ups to skip. At this rate, unproductive yields cost a single sender a
+/// few percent.
 const LONGEST_PAUSE: u8 = 31;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The scheduling rules of a node: when tasks yield, and what timers share a wake-up.
+//! Task scheduling: when the tasks of a node yield, and which timers share a wake-up.
 
 pub(crate) mod cancellation;
 pub(crate) mod coop_budget;

@@ -1,9 +1,9 @@
-//! The timer slack of a node: timers of idle links are rounded up to common points in time, so that
-//! one wake-up serves many.
+//! Timer coalescing: rounds the timers of idle links up to common instants, so that one wake-up
+//! serves many links.
 //!
-//! A node with thousands of idle links pings some hundred peers a second. Each Ping alone would
-//! wake a thread, and both sides of its link twice; rounded up, many come due at once and share the
-//! wake-ups. A Ping may be an eighth of its interval late without harm.
+//! A node with thousands of idle links pings a few hundred peers per second. Each separate Ping
+//! would wake a thread, and wake both sides of its link twice. After rounding, many Pings are due
+//! at once and share those wake-ups. A Ping can safely be late by an eighth of its interval.
 //!
 //! ```text
 //! due       |  . .   |    .   |        |.  . .  |
@@ -20,13 +20,12 @@ pub(crate) struct TimerSlack {
 }
 
 impl TimerSlack {
-    /// Creates the rule; its `length` is an eighth of the time that an idle link waits before a
-    /// Ping.
+    /// Creates a rule whose `length` is an eighth of the ping interval of an idle link.
     pub(crate) fn new(begin: Instant, ping_interval: Duration) -> Self {
         Self { begin, length: ping_interval / STEPS_IN_AN_INTERVAL }
     }
 
-    /// Returns the first common point in time that is not before `due`.
+    /// Returns the first common instant at or after `due`.
     pub(crate) fn round_up(&self, due: Instant) -> Instant {
         let length = self.length.as_nanos();
         let since = due.saturating_duration_since(self.begin).as_nanos();
@@ -36,8 +35,8 @@ impl TimerSlack {
     }
 }
 
-/// The number of steps in a Ping interval. The two sides of an idle link ping in turns, a quarter
-/// of an interval apart; that is two steps, so they still do.
+/// The number of steps in a ping interval. The two sides of an idle link ping alternately, a
+/// quarter of an interval apart. A quarter is two steps, so rounding preserves the alternation.
 const STEPS_IN_AN_INTERVAL: u32 = 8;
 
 #[cfg(test)]
