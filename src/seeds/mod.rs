@@ -1,5 +1,5 @@
-//! Where other nodes are, as something says that knows them: a name server, or the registry of a
-//! platform.
+//! Seed discovery: finds other nodes through an external source, such as DNS or a platform's
+//! service registry.
 //!
 //! ```no_run
 //! # #[cfg(feature = "dns")]
@@ -17,7 +17,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Floor 3.
+//! Layer 3.
 
 #[cfg(feature = "dns")]
 mod srv;
@@ -29,24 +29,28 @@ use async_trait::async_trait;
 #[cfg(feature = "dns")]
 pub use self::srv::Srv;
 
-/// Where other nodes are, asked again in each round while a node looks for its cluster.
+/// A source of seed addresses. A node queries the source in each round of the search for its
+/// cluster.
 #[async_trait]
 pub trait Seeds: fmt::Debug + Send + Sync + 'static {
-    /// Returns them as text, as [`NodeBuilder::seeds`](crate::NodeBuilder::seeds) takes them, in an
-    /// order that is the same for all nodes. None is no error.
+    /// Returns the seed addresses, in the syntax that
+    /// [`NodeBuilder::seeds`](crate::NodeBuilder::seeds) accepts.
+    ///
+    /// The order must be the same on all nodes. An empty list is not an error.
     ///
     /// # Errors
-    /// [`SeedsError`]: the last answer stands.
+    ///
+    /// Returns `SeedsError` if the lookup fails. The node then keeps the previous result.
     async fn find(&self) -> Result<Vec<String>, SeedsError>;
 
-    /// Names this source in the explanation of a node that has no seeds, as in "the SRV records of
+    /// Describes this source for the diagnostics of a node without seeds, as in "the SRV records of
     /// `shop.service.consul`". The text must not contain secrets.
     fn describe(&self) -> String {
         "the source given to `seeds_from`".to_owned()
     }
 }
 
-/// Why nobody knows where other nodes are.
+/// The error returned when a seed lookup fails.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct SeedsError {
@@ -54,7 +58,7 @@ pub struct SeedsError {
 }
 
 impl SeedsError {
-    /// Makes one from what was asked, and what has come of that.
+    /// Creates an error. The message should state what was queried and how the query failed.
     pub fn new(why: impl Into<String>) -> Self {
         Self { why: why.into() }
     }

@@ -1,4 +1,4 @@
-//! Seeds from DNS SRV records, which carry a port as well as a host.
+//! DNS seed discovery through SRV records, which carry a port as well as a host.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -157,7 +157,7 @@ async fn search(
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest UDP answer that the query accepts: about 64 records with their addresses.
 const MAX_UDP_BYTES: u16 = 4_096;
-/// The most seeds that a node accepts.
+/// The maximum number of seeds that a node accepts.
 const MAX_SEEDS: usize = 64;
 
 #[cfg(test)]
