@@ -1,5 +1,5 @@
-//! The run of a coordinator: asks what its machine wants to know and have done, until the singleton
-//! that it belongs to ends here.
+//! Shard coordinator task: drives the `Coordinator` state machine and sends its queries and
+//! commands to the members. The task runs while the kind's coordinator singleton is on this node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +22,15 @@ use crate::service::group::service::OF_SERVICES;
 use crate::service::group::topic::Selector;
 use crate::service::singleton::{Run, Singleton, SingletonError};
 
-/// The actor of the singleton, which is told nothing: as long as it is there, the coordinator runs.
+/// The actor of the coordinator singleton. The actor receives no messages, and the coordinator runs
+/// for as long as the actor exists.
 struct Presence(#[expect(dead_code, reason = "it ends the run when it is dropped")] DropGuard);
 
 impl Actor<()> for Presence {
     async fn receive(&mut self, (): (), _: &mut Context) {}
 }
 
-/// Has this node stand by to coordinate a kind.
+/// Registers this node as a candidate for the coordinator singleton of a kind.
 pub(super) fn stand_by(
     node: &Node,
     kinds: &Arc<Kinds>,
@@ -97,8 +98,8 @@ async fn coordinate(
     }
 }
 
-/// Leaves out the members of other data centres that cannot answer, and are no hosts: nobody may
-/// ever declare them dead.
+/// Removes the unreachable members of other data centres from the view, unless they are hosts. Such
+/// members might never be downed, so the coordinator must not wait for them.
 fn leave_out_far(view: &mut View, state: &ClusterState, centre: &str) {
     view.members.retain(|node, standing| {
         let Some(place) = state.member(node).map(|it| it.profile().data_centre()) else {
@@ -109,8 +110,10 @@ fn leave_out_far(view: &mut View, state: &ClusterState, centre: &str) {
     });
 }
 
-/// Returns a number for the stays that begin now: later ones have higher ones, and those of another
-/// cluster, which may use the same store by mistake, have other ones.
+/// Returns the epoch for shard assignments that begin now.
+///
+/// The time in the upper bits makes later epochs higher. The UID in the lower bits distinguishes
+/// the epochs from those of another cluster that uses the same store by mistake.
 fn first_number(core: &Core) -> u64 {
     const BITS: u32 = 16;
     core.clock.ms() << BITS | core.local().uid().get() & ((1 << BITS) - 1)
@@ -128,7 +131,7 @@ async fn send(
     let pdu = EntityPdu { kind, body: Body::Order { run, order: order.clone() } };
     let answer = match service.ask(&pdu, ANSWER_WITHIN).await {
         Ok(answer) => Some(answer),
-        // A node of an earlier version has no entities.
+        // A node of an earlier release does not support entities, and therefore has no shards.
         Err(
             AskError::Tell(TellError::UnknownToPeer { .. })
             | AskError::Failed(Reason::UnknownManifest | Reason::UnknownPath),
@@ -140,5 +143,6 @@ async fn send(
 
 /// The period of the tick that drives the timeouts of the coordinator and removes stale entries.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a member may take to answer; a hand-off is answered at its end.
+/// The timeout for a member's answer. A handoff command is answered only when the handoff has
+/// finished.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);

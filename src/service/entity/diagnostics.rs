@@ -1,4 +1,4 @@
-//! Diagnostics for a kind of entities: why shards are not served, or why a host runs none.
+//! Entity diagnostics: why shards of a kind are not served, or why a host runs no entities.
 
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
@@ -23,7 +23,7 @@ pub(super) fn report(core: &Core, kind: &str, code: Code, message: &str, detail:
 }
 
 impl Kind {
-    /// Says that states are left on this node, which is about to run none any more.
+    /// Reports the in-memory states that remain on this node when the node stops hosting the kind.
     pub(super) fn note_left(&self, core: &Core, is_in_time: bool) {
         let Some(running) = self.running() else { return };
         let goes_on = self.homes.read().goes_on_without(core.address());
@@ -34,11 +34,13 @@ impl Kind {
                 "they were not given away in time; what is on its way may still arrive"
             }
         };
-        // With its last host a kind ends as a cluster does: that is no fault of the shutdown.
+        // A kind ends with its last host, as a cluster ends with its last member. That loss does
+        // not make the shutdown incomplete.
         self.note_lost(core, (running.states(), why), goes_on);
     }
 
-    /// Says that so many states end, and with `is_undone` that a shutdown has not done all.
+    /// Logs the number of lost states, if any. With `is_undone`, a loss also marks the shutdown
+    /// report as incomplete.
     pub(super) fn note_lost(&self, core: &Core, (states, why): (usize, &str), is_undone: bool) {
         if states > 0 {
             tracing::warn!(kind = %self.name, states, why, "states of entities end on this node");
@@ -132,7 +134,7 @@ impl Kind {
             None => homes.database.is_some() && lacks_store,
         };
         if homes.has_homeless() && (homes.has_hosts() || is_host) {
-            // A missing store is reported itself, and a new kind has no shards for a moment.
+            // A missing store has its own diagnostic, and a new kind briefly has no shards.
             let vague = (!misses_store && total > 0)
                 .then(|| self.problem(Code::EntityShardsUnassigned, UNASSIGNED));
             obstacle.or(vague).into_iter().for_each(|problem| add(problem, unassigned));
@@ -140,7 +142,8 @@ impl Kind {
         all
     }
 
-    /// Returns what unassigned shards are waiting for, if this node knows.
+    /// Returns the condition that unassigned shards are waiting for, if this node knows the
+    /// condition.
     pub(super) fn assignment_obstacle(
         &self,
         core: &Core,
@@ -159,7 +162,7 @@ impl Kind {
             )));
         }
         let is_host = |it: &&Member| match *it.node() == own {
-            // One that is joining may not have heard of the others.
+            // A joining node may not know about the other hosts yet.
             true => self.running().is_some() && it.status() != MemberStatus::Joining,
             false => {
                 self.homes.read().duty(it.node()) == Duty::Host
@@ -175,7 +178,7 @@ impl Kind {
             return Some(waiting(reason).caused_by(Code::MemberNotUp));
         }
         if !cluster.view().borrow().takes_part() {
-            // Others may know better, if it reaches any.
+            // Other members, if any are reachable, may have more accurate information.
             let why =
                 if state.self_member().is_some() { "may have to go" } else { "is in no cluster" };
             return Some(
@@ -196,11 +199,11 @@ impl Kind {
     }
 }
 
-/// What is said of states in a file, if another store counts.
+/// Describes the states in a local file when the cluster uses a different store.
 pub(super) const UNUSED: &str = "are not used: the entities have begun with another store. To go \
     back to them, stop all nodes, and have only that one keep them";
 const UNASSIGNED: &str = "shards run nowhere";
 
-/// Describes a node that has restarted with another store than the file that the cluster uses.
+/// Describes a node that has restarted with a store other than the file that the cluster uses.
 pub(super) const REPLACED: &str = "has restarted without the file that holds their states; restart \
     it with that file, or stop all members to start with empty states";

@@ -1,6 +1,6 @@
-//! The failover log: when shards become unavailable, are taken over, and are served again.
+//! Failover log: records when shards become unavailable, are taken over, and are served again.
 //!
-//! Each node reports what it sees itself. A graceful handoff is not a failover, and is not logged.
+//! Each node reports its own observations. A graceful handoff is not a failover, and is not logged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -11,13 +11,13 @@ use crate::diagnostic::Code;
 use crate::membership::explain::list;
 use crate::node::clock::now;
 
-/// Follows the shards of one kind whose owners have become unreachable.
+/// Tracks the shards of one kind whose owners have become unreachable.
 #[derive(Debug, Default)]
 pub(super) struct FailoverLog {
     outage: Option<Outage>,
 }
 
-/// Lasts until all shards that became unavailable are served again.
+/// An outage, which lasts until all shards that became unavailable are served again.
 #[derive(Debug)]
 struct Outage {
     since: Instant,
@@ -27,7 +27,7 @@ struct Outage {
 }
 
 impl FailoverLog {
-    /// Compares the current shard owners with the earlier ones, and logs what has changed.
+    /// Compares the current shard owners with the earlier owners, and logs the changes.
     pub(super) fn update(&mut self, kind: &str, homes: &Homes) {
         self.add_lost_shards(kind, homes);
         if self.outage.as_mut().is_some_and(|outage| outage.is_resolved(kind, homes)) {

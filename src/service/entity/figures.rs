@@ -1,4 +1,4 @@
-//! What an operator is told of entities: what a node has of each kind, and where a key is.
+//! Entity metrics and lookups for operators: per-kind counts on a node, and the location of a key.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,21 +12,21 @@ use crate::node::core::Core;
 use crate::service::routing::AnyError;
 use crate::service::state::service::States;
 
-/// A kind of entities in numbers, as one node has to do with it.
+/// The metrics of one entity kind on this node.
 pub(crate) struct Figures {
     pub(crate) kind: Arc<str>,
-    /// Entities that are here.
+    /// The number of entities in memory.
     pub(crate) here: usize,
-    /// Shards that are here, and those of them that are on their way to another node.
+    /// The number of local shards, including the `moving` shards that are being handed off.
     pub(crate) shards: usize,
     pub(crate) moving: usize,
-    /// All shards of the kind; 0 if this node knows of nobody who runs it.
+    /// The kind's total number of shards, or 0 if this node knows no host of the kind.
     pub(crate) all_shards: usize,
-    /// Tells that wait here until the home of their shard can be reached.
+    /// The number of tells buffered until the owner of their shard is reachable.
     pub(crate) waiting: usize,
 }
 
-/// Returns the figures of all kinds that a node runs or sends to, in the order of their names.
+/// Returns the metrics of all kinds that a node hosts or sends to, sorted by name.
 pub(crate) fn figures(node: &Node) -> Vec<Figures> {
     let kinds: Option<Arc<Kinds>> = node.core().slots.get();
     let all = kinds.map(|kinds| kinds.all()).unwrap_or_default();
@@ -35,8 +35,10 @@ pub(crate) fn figures(node: &Node) -> Vec<Figures> {
     figures
 }
 
-/// Looks which entity of each kind has let messages wait for longest: the path, its key, and since
-/// which look.
+/// Finds, for each kind, the entity whose queued messages have waited longest.
+///
+/// Returns the kind's path, the entity's key, and the time of the call that first observed the
+/// backlog.
 pub(crate) fn awaited(core: &Core) -> Vec<(String, Arc<str>, Instant)> {
     let all = core.slots.get::<Kinds>().map(|kinds| kinds.all()).unwrap_or_default();
     let look = |kind: &Arc<Kind>| {
@@ -46,12 +48,13 @@ pub(crate) fn awaited(core: &Core) -> Vec<(String, Arc<str>, Instant)> {
     all.iter().filter_map(look).collect()
 }
 
-/// Returns the node that has a key, or would begin it with its first message; none while its shard
-/// has no home.
+/// Returns the node that owns a key's shard, whether or not the entity has started. Returns `None`
+/// while the shard has no owner.
 pub(crate) fn home(node: &Node, kind: &str, key: &str) -> Result<Option<Address>, AnyError> {
     check_key(key)?;
     let core = node.core();
-    // A kind that is looked up stays in the table of this node, so somebody has to have run it.
+    // A lookup adds the kind to this node's table permanently, so look up only kinds that some node
+    // has hosted.
     let states: Option<Arc<States>> = core.slots.get();
     let of_hosts = states.map(|states| states.of_state(&format!("{PREFIX}{kind}")));
     let kinds: Option<Arc<Kinds>> = core.slots.get();

@@ -1,4 +1,5 @@
-//! Hand-offs, as a node carries them out: what its machine wants, and what comes of it.
+//! Shard handoff: executes the steps of the `Host` state machine, and reports the results back to
+//! the state machine.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,19 +22,21 @@ use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef, TellError};
 use crate::service::watch::Rest;
 
-/// Key, wire name and state of an entity.
+/// The key, wire name and encoded state of an entity.
 type State = (String, String, Bytes);
 
-/// Why a cargo was not answered.
+/// The reason why a shard transfer got no answer.
 enum Unanswered {
-    /// Its last part was not accepted, so the next owner has not opened the shards.
+    /// The last part was not accepted, so the next owner has not opened the shards.
     Incomplete,
     InDoubt,
 }
 
-/// Waits until leaving hosts have given their shards away, but no longer than `limit`. Returns
-/// whether that was enough. Shortly before the limit, running turns are cancelled, so that the
-/// other entities of their shards can still move.
+/// Waits up to `limit` until this node has handed off its shards of `kinds`. Returns whether the
+/// handoffs finished in time.
+///
+/// Shortly before the limit, running turns are cancelled, so that the other entities of their
+/// shards can still move.
 pub(super) async fn give_away(
     core: &Core,
     kinds: &[Arc<Kind>],
@@ -74,7 +77,7 @@ impl Kind {
         }
     }
 
-    /// Carries out one step. Whatever takes long has a task of its own.
+    /// Executes one step of the state machine. Slow work runs on a separate task.
     pub(super) fn carry_out(
         self: &Arc<Self>,
         core: &Arc<Core>,
@@ -94,7 +97,8 @@ impl Kind {
                 let tell = |member: &UniqueAddress| {
                     self.tell(core, (SERVICE_PATH, member), Body::Hold(shards.clone()))
                 };
-                // Who is of a version without entities has told them nothing.
+                // A member whose release does not support entities cannot have sent messages to
+                // these shards.
                 let is_without = |member: &UniqueAddress| {
                     matches!(tell(member), Err(TellError::UnknownToPeer { .. }))
                 };
@@ -123,7 +127,8 @@ impl Kind {
                 ));
             }
             HostStep::Carry { to, mut shards } => {
-                // Large ones may take longer than the machine expects.
+                // A large transfer may outlast the state machine's retry interval, so skip the
+                // shards that are already being sent.
                 shards.retain(|stay| hosting.carried.insert(*stay));
                 if !shards.is_empty() {
                     let carry = Arc::clone(self).carry(Arc::clone(core), running, to, shards);
@@ -133,8 +138,8 @@ impl Kind {
         }
     }
 
-    /// Waits until all has come that others have sent here for shards that are gone by now: the
-    /// hand-offs of a host that leaves do not wait for long, and what comes late is passed on.
+    /// Waits until all messages that peers sent to this node's former shards have arrived. A
+    /// leaving host waits only briefly for senders during a handoff, and forwards late messages.
     pub(super) async fn hear_out(&self, core: &Arc<Core>) {
         if !self.shards().is_empty() {
             return;
@@ -147,7 +152,8 @@ impl Kind {
         }
     }
 
-    /// Tells a member something about this kind, unless there is no room: it is said again.
+    /// Sends a protocol message about this kind to a member. If the outbox is full, the message is
+    /// dropped, and the protocol retries later.
     pub(super) fn tell(
         &self,
         core: &Arc<Core>,
@@ -160,7 +166,7 @@ impl Kind {
         })
     }
 
-    /// Reports shards to the machine as they reach a stage of their handoff.
+    /// Reports shards to the state machine as they reach a stage of their handoff.
     async fn advance(
         self: Arc<Self>,
         core: Arc<Core>,
@@ -170,7 +176,8 @@ impl Kind {
     ) {
         loop {
             let changed = running.progress();
-            // Under the lock of the machine, which may reopen the shards at any time.
+            // Poll under the state machine's lock, because the state machine may reopen the shards
+            // at any time.
             let deadline = self.act(&core, |host, now, steps| {
                 let progress = running.poll(stage, &mut shards);
                 match stage {
@@ -190,7 +197,7 @@ impl Kind {
         }
     }
 
-    /// Lets the entities that are still here work through their queues, and stops their actors.
+    /// Lets the remaining local entities drain their queues, and stops their actors.
     pub(super) async fn drain(&self) {
         let Some(running) = self.running() else { return };
         let mut shards: Vec<u16> = self.shards().into_iter().map(|(shard, _)| shard).collect();
@@ -205,7 +212,7 @@ impl Kind {
         }
     }
 
-    /// Sends the states of shards to their new home.
+    /// Transfers the states of shards to their new owner.
     async fn carry(
         self: Arc<Self>,
         core: Arc<Core>,
@@ -248,7 +255,7 @@ impl Kind {
         self.carried(&all);
     }
 
-    /// Sends the states in parts; returns the answer to the last one, if all have arrived.
+    /// Sends the states in parts. Returns the answer to the last part if all parts have arrived.
     async fn send(
         &self,
         to: &RemoteRef,
@@ -262,7 +269,7 @@ impl Kind {
             let cargo = Cargo { shards: shards.clone(), part, parts: count, states };
             let pdu = EntityPdu { kind: self.name.to_string(), body: Body::Cargo(cargo) };
             answer = Ok(to.ask(&pdu, ANSWER_WITHIN).await.map_err(|error| {
-                // A host answers every cargo that it opens.
+                // A host always answers a transfer whose shards it opens.
                 let is_ignored = error == AskError::Failed(Reason::NoReply);
                 let may_have_opened = part + 1 == count && error.may_have_run() && !is_ignored;
                 if may_have_opened { Unanswered::InDoubt } else { Unanswered::Incomplete }
@@ -272,7 +279,7 @@ impl Kind {
     }
 }
 
-/// Splits states into parts that each fit into a message. There is always one.
+/// Splits states into parts that each fit into a message. Always returns at least one part.
 fn parts(states: Vec<State>) -> Vec<Vec<State>> {
     let (mut parts, mut bytes) = (vec![Vec::new()], 0);
     for state in states {
@@ -288,11 +295,11 @@ fn parts(states: Vec<State>) -> Vec<Vec<State>> {
     parts
 }
 
-/// Bytes after which no state is added to a message.
+/// The size in bytes above which no further state is added to a part.
 const PART: usize = 1024 * 1024;
-/// The last part of a leaving host's time, in which running turns are cancelled.
+/// The final portion of a leaving host's time limit, during which running turns are cancelled.
 const URGENT_FOR: Duration = Duration::from_secs(2);
-/// How often a leaving host checks whether its shards have gone, and all senders have finished.
+/// How often a leaving host checks whether its shards have moved and all senders have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How long the new home may take for one part.
+/// The timeout for the new owner's answer to one part.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);

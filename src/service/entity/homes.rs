@@ -1,7 +1,7 @@
-//! Where the shards of one kind are, as far as this node knows.
+//! Shard routing table: this node's view of which host owns each shard of a kind.
 //!
-//! Each host says in the shared states what it has, and answers for that alone. Of two that name a
-//! shard, the one with the higher number has it.
+//! Each host publishes its own shards in the shared state table, and is the authority only for that
+//! entry. If two hosts claim a shard, the host with the higher epoch is the owner.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -17,57 +17,59 @@ use crate::node::RemoteRef;
 use crate::node::core::Core;
 use crate::service::state::pdu::{Content, Entry};
 
-/// The homes of the shards of one kind.
+/// The shard owners of one kind.
 #[derive(Debug, Default)]
 pub(super) struct Homes {
-    /// One for each shard; none as long as no host has any.
+    /// One row per shard. Empty until some host owns a shard.
     rows: Vec<Row>,
     hosts: HashMap<Address, Host>,
-    /// Who has the states in a file of its own, if it is like that: nobody else can run any, even
-    /// while that node is away.
+    /// The file store that holds the kind's states, if any. Only the node with the file can run
+    /// entities, even while that node is down.
     pub(super) file: Option<OwnFile>,
-    /// The database that has them, if it is like that: nobody runs any without it.
+    /// The database that holds the kind's states, if any. A node without this database runs no
+    /// entities.
     pub(super) database: Option<Database>,
-    /// The last number of each shard in the clusters that this node was in before.
+    /// The last epoch of each shard in the clusters that this node belonged to earlier.
     former: Vec<u64>,
 }
 
-/// The highest number of a cluster that has given itself up for this one, and had later stays.
+/// The highest epoch of a cluster that merged into this cluster and had later epochs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct FormerHighest(pub(super) u64);
 
-/// The id of the database that has the states of a kind.
+/// The id of the database that holds the states of a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Database(pub(super) u128);
 
-/// The file that has the states of a kind.
+/// The file store that holds the states of a kind.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct OwnFile {
     pub(super) store: u128,
-    /// The node that has it.
+    /// The node that has the file.
     pub(super) node: Address,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Row {
-    /// The number of the last stay that was heard of.
+    /// The latest known epoch of the shard.
     number: u64,
-    /// None while the shard moves.
+    /// The owner, or `None` while the shard is moving.
     home: Option<Arc<Home>>,
 }
 
-/// A host, as this node reaches it.
+/// The route from this node to a host.
 #[derive(Debug)]
 pub(super) struct Home {
     pub(super) node: UniqueAddress,
-    /// Leads to all entities of the kind there.
+    /// The reference to the kind's path on the host, which serves all entities there.
     pub(super) way: RemoteRef,
-    /// Whether this node cannot reach it, though there still is a link.
+    /// Whether the host is considered unreachable, even if a link still exists.
     is_lost: AtomicBool,
 }
 
 impl Home {
-    /// Returns whether messages had better wait until it is there, or somebody else has its shards.
+    /// Returns whether messages should be buffered until the host is reachable or its shards have a
+    /// new owner.
     pub(super) fn is_away(&self) -> bool {
         self.way.is_away() || self.is_lost()
     }
@@ -81,52 +83,55 @@ impl Home {
 struct Host {
     home: Arc<Home>,
     said: Said,
-    /// The version of the entry that it was read from.
+    /// The version of the shared state entry that `said` was read from.
     version: u64,
 }
 
-/// What a host says of itself.
+/// The status that a host publishes in the shared state table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Said {
-    /// The incarnation of its node.
+    /// The incarnation of the host's node.
     pub(super) uid: u64,
-    /// How many shards the kind has there.
+    /// The kind's total number of shards, as configured on the host.
     pub(super) of: u16,
-    /// Which store has the kept states.
+    /// The id of the store that holds the persistent states.
     pub(super) store: u128,
     pub(super) is_leaving: bool,
-    /// The shards that are open there, by the numbers of their stays.
+    /// The shards that are open on the host, grouped by epoch.
     pub(super) shards: Vec<(u64, Vec<u16>)>,
-    /// Shards that it has lost to later stays which no member has told of, with their numbers.
-    /// Hardly ever there, and unknown to earlier versions: so it goes beside the rest.
+    /// The shards that the host has lost to later epochs that no member has announced, with those
+    /// epochs.
+    ///
+    /// The list is almost always empty and unknown to earlier releases, so the list is encoded
+    /// separately from the other fields.
     #[serde(skip)]
     overtaken: Vec<(u16, u64)>,
 }
 
 impl Homes {
-    /// Returns the home of a key, if its shard has one at the moment.
+    /// Returns the current owner of a key's shard, if any.
     pub(super) fn home(&self, key: &str) -> Option<&Arc<Home>> {
         let of = u16::try_from(self.rows.len()).ok().filter(|of| *of > 0)?;
         self.rows.get(usize::from(shard_of(key, of)))?.home.as_ref()
     }
 
-    /// Returns a host.
+    /// Returns the host at an address.
     pub(super) fn host(&self, node: &Address) -> Option<&Arc<Home>> {
         self.hosts.get(node).map(|host| &host.home)
     }
 
-    /// Returns whether there is a host that may have a key, now or soon.
+    /// Returns whether any host can own shards, now or soon.
     pub(super) fn has_hosts(&self) -> bool {
         !self.hosts.is_empty() || self.file.is_some()
     }
 
-    /// Notes which hosts this node cannot reach.
+    /// Records which hosts are unreachable from this node.
     pub(super) fn note_lost(&self, is_lost: impl Fn(&UniqueAddress) -> bool) {
         let homes = self.hosts.values().map(|host| &host.home);
         homes.for_each(|home| home.is_lost.store(is_lost(&home.node), Ordering::Relaxed));
     }
 
-    /// Returns the shards whose owner is unreachable, each with that owner.
+    /// Returns the shards whose owner is unreachable, each with its owner.
     pub(super) fn lost_shards(&self) -> impl Iterator<Item = (usize, &UniqueAddress)> {
         let has_lost_host = self.hosts.values().any(|host| host.home.is_lost());
         let rows = if has_lost_host { &self.rows[..] } else { &[] };
@@ -135,13 +140,14 @@ impl Homes {
         })
     }
 
-    /// Returns the owner of a shard, unless the shard has none or its owner is unreachable.
+    /// Returns the owner of a shard, if the shard has a reachable owner.
     pub(super) fn reachable_owner(&self, shard: usize) -> Option<&UniqueAddress> {
         let home = self.rows.get(shard)?.home.as_ref()?;
         (!home.is_lost()).then_some(&home.node)
     }
 
-    /// Returns the other hosts that could have what this one has.
+    /// Returns the hosts that can take over this node's shards: hosts that are not leaving and have
+    /// the same shard count and store.
     pub(super) fn heirs(&self, own: &Address) -> impl Iterator<Item = &UniqueAddress> {
         let own_offer = self.hosts.get(own).map(|it| it.said.offer());
         self.others(own)
@@ -149,7 +155,8 @@ impl Homes {
             .map(|it| &it.home.node)
     }
 
-    /// Returns whether the kind goes on elsewhere, with what this host has or without.
+    /// Returns whether another host continues to run the kind, even if that host cannot take over
+    /// this node's shards.
     pub(super) fn goes_on_without(&self, own: &Address) -> bool {
         self.others(own).next().is_some()
     }
@@ -158,25 +165,26 @@ impl Homes {
         self.hosts.values().filter(move |it| it.home.node.address() != own && !it.said.is_leaving)
     }
 
-    /// Returns how many shards have no home, and how many there are.
+    /// Returns the number of unassigned shards and the total number of shards.
     pub(super) fn homeless(&self) -> (usize, usize) {
         (self.rows.iter().filter(|row| row.home.is_none()).count(), self.rows.len())
     }
 
-    /// Returns whether shards have no home, other than those that another cluster has.
+    /// Returns whether any shards are unassigned, not counting the shards that another cluster
+    /// owns.
     pub(super) fn has_homeless(&self) -> bool {
         self.rows.is_empty() || self.homeless().0 > self.overtaken().len()
     }
 
-    /// Returns the shards that another cluster has taken by the store of this one, with the numbers
-    /// of their stays there.
+    /// Returns the shards that another cluster has claimed in this cluster's store, with the other
+    /// cluster's epochs.
     pub(super) fn overtaken(&self) -> BTreeMap<u16, u64> {
         let last = |shard: u16| self.rows.get(usize::from(shard)).map_or(0, |row| row.number);
         let lost = self.hosts.values().flat_map(|it| &it.said.overtaken).copied();
         lost.filter(|(shard, number)| last(*shard) < *number).collect()
     }
 
-    /// Returns how many shards are on hosts that this node cannot reach, and which these are.
+    /// Returns the number of shards on unreachable hosts, and the addresses of those hosts.
     pub(super) fn out_of_reach(&self) -> (usize, BTreeSet<&Address>) {
         let homes = self.rows.iter().filter_map(|row| row.home.as_ref());
         let away: Vec<_> = homes.filter(|home| home.is_away()).collect();
@@ -191,19 +199,20 @@ impl Homes {
         }
     }
 
-    /// Returns what those hosts offer that have shards; all alike.
+    /// Returns the configuration (shard count and store) that all hosts with shards have in common.
     pub(super) fn offer(&self) -> Option<Offer> {
         let mut hosts = self.hosts.values().filter(|it| !it.said.shards.is_empty());
         hosts.next().map(|it| it.said.offer())
     }
 
-    /// Returns the hosts that offer something else.
+    /// Returns the hosts whose configuration differs from `offer`.
     pub(super) fn misfits(&self, offer: Offer) -> impl Iterator<Item = (&Address, Offer)> {
         let offers = self.hosts.iter().map(|(node, it)| (node, it.said.offer()));
         offers.filter(move |(_, other)| *other != offer)
     }
 
-    /// Learns what a member says of itself; returns its shards if that is new.
+    /// Applies the status that a member has published. Returns the member's shards if the status is
+    /// new.
     pub(super) fn learn(
         &mut self,
         core: &Arc<Core>,
@@ -234,11 +243,11 @@ impl Homes {
     }
 
     fn note(&mut self, home: &Arc<Home>, of: u16, shards: &[(u16, u64)]) {
-        // Who counts otherwise has no shards, unless all others have none.
+        // A host with a different shard count gets shards only if no other host has any.
         if !shards.is_empty() && self.rows.len() != usize::from(of) {
             self.rows = vec![Row::default(); of.into()];
         }
-        // One that was forgotten may have the same stays as before.
+        // A host that was removed from the table may return with the same epochs as before.
         let is_new = !self.hosts.contains_key(home.node.address());
         let mut listed = vec![false; self.rows.len()];
         for (shard, number) in shards {
@@ -254,7 +263,8 @@ impl Homes {
         gone.for_each(|(row, _)| row.leave(home.node.address()));
     }
 
-    /// Keeps messages for shards that are about to leave a host, until they are open again.
+    /// Clears the owner of shards that are about to leave a host, so that their messages are
+    /// buffered until the shards reopen.
     pub(super) fn hold(&mut self, from: &Address, shards: &[(u16, u64)]) {
         for (shard, next) in shards {
             if let Some(row) = self.rows.get_mut(usize::from(*shard)) {
@@ -265,7 +275,7 @@ impl Homes {
         }
     }
 
-    /// Forgets the hosts that are no members.
+    /// Removes the hosts that are no longer members. Returns whether any host was removed.
     pub(super) fn retain(&mut self, is_member: impl Fn(&UniqueAddress) -> bool) -> bool {
         let gone: Vec<_> = self.hosts.values().filter(|it| !is_member(&it.home.node)).collect();
         let gone: Vec<_> = gone.iter().map(|it| it.home.node.address().clone()).collect();
@@ -273,7 +283,8 @@ impl Homes {
         !gone.is_empty()
     }
 
-    /// Begins anew, in another cluster: numbers of the former one say nothing of homes there.
+    /// Resets the table after a rejoin, because the epochs of the former cluster do not determine
+    /// ownership in another cluster. The last epochs are saved in `former`.
     pub(super) fn clear(&mut self) {
         let last = |(shard, row): (usize, &Row)| {
             row.number.max(self.former.get(shard).copied().unwrap_or_default())
@@ -285,7 +296,7 @@ impl Homes {
         *self = Self { former, ..Self::default() };
     }
 
-    /// Returns the highest former number of the shards that are open with a lower one.
+    /// Returns the highest former epoch among the shards that are now open with a lower epoch.
     pub(super) fn former_highest(&self) -> Option<FormerHighest> {
         let open = self.rows.iter().zip(&self.former).filter(|(row, _)| row.home.is_some());
         open.filter(|(row, former)| row.number < **former).map(|(_, it)| FormerHighest(*it)).max()
@@ -352,9 +363,9 @@ impl Said {
     }
 }
 
-/// What holds for a kind as a whole, for as long as the cluster lasts.
+/// A property of a whole kind, stored in the shared state table for the lifetime of the cluster.
 pub(super) trait Fact: Serialize + DeserializeOwned + 'static {
-    /// The key of its entry, where others have the addresses of hosts.
+    /// The key of the property's entry. All other entries of the kind are keyed by host address.
     const KEY: &'static str;
     const NAME: &'static str;
 
@@ -384,7 +395,7 @@ impl Fact for FormerHighest {
 
 /// The wire name of [`Said`].
 const SAID: &str = "bincode:tellwire.v1.Host";
-/// The same, with the shards that it has lost.
+/// The wire name of a host status that includes the list of overtaken shards.
 const SAID_OF_LOST: &str = "bincode:tellwire.v1.LosingHost";
 
 #[cfg(test)]

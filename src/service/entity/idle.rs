@@ -1,4 +1,4 @@
-//! Entities that rest, in the order in which they began to: which of them are to end.
+//! Passivation candidates: the idle entities, in the order in which they became idle.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,31 +7,31 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// An entity that rests: its shard, its key, and since when.
+/// An idle entity: its shard, its key, and the time at which the entity became idle.
 pub(super) type Rest = (u16, Arc<str>, Instant);
 
-/// How long entities may rest, and how many there may be.
+/// The passivation limits, and the list of idle entities.
 ///
-/// Each is listed once, as of the first time that it rested. Whoever takes it off looks what it has
-/// done since.
+/// Each entity is listed once, with the time at which the entity first became idle. The code that
+/// removes an entry must check whether the entity has been active since.
 #[derive(Debug, Default)]
 pub(super) struct Idle {
-    /// None for ever.
+    /// The idle timeout, or `None` for no timeout.
     pub(super) after: Option<Duration>,
-    /// None for any number.
+    /// The maximum number of entities in memory, or `None` for no limit.
     pub(super) at_most: Option<usize>,
     count: AtomicUsize,
     resting: Mutex<VecDeque<Rest>>,
 }
 
 impl Idle {
-    /// Ends them after this time, unless another one was set.
+    /// Sets the idle timeout, unless a timeout is already set.
     #[cfg(feature = "store")]
     pub(super) fn or_after(self, time: Duration) -> Self {
         Self { after: self.after.or(Some(time)), ..self }
     }
 
-    /// Returns whether any ever end because they rest.
+    /// Returns whether idle entities are ever passivated.
     pub(super) fn is_bounded(&self) -> bool {
         self.after.is_some() || self.at_most.is_some()
     }
@@ -40,7 +40,8 @@ impl Idle {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Returns whether no more are to begin by themselves.
+    /// Returns whether the entity limit is reached, so that no more remembered entities may be
+    /// activated.
     #[cfg(feature = "store")]
     pub(super) fn is_full(&self) -> bool {
         self.at_most.is_some_and(|most| self.count() >= most)
@@ -60,14 +61,14 @@ impl Idle {
         }
     }
 
-    /// Takes the first one off the list that has rested for too long.
+    /// Removes and returns the oldest entry if its idle timeout has expired.
     pub(super) fn first_due(&self, now: Instant) -> Option<Rest> {
         let (after, mut resting) = (self.after?, self.resting.lock());
         let (.., since) = resting.front()?;
         (now.saturating_duration_since(*since) >= after).then(|| resting.pop_front())?
     }
 
-    /// Takes the first one off the list, if there are too many.
+    /// Removes and returns the oldest entry if the entity limit is exceeded.
     pub(super) fn first_of_surplus(&self) -> Option<Rest> {
         (self.count() > self.at_most?).then(|| self.resting.lock().pop_front())?
     }

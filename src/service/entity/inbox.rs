@@ -1,4 +1,5 @@
-//! What comes in for the entities of a kind: to those that are here, or on to their home.
+//! Entity inbox: delivers incoming messages to local entities, or forwards the messages to the
+//! shard's owner.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Actor, Delivery, Envelope, Mailbox, Refused, TellError};
 use crate::service::routing::AnyError;
 
-/// Takes messages `M` for entities that handle `T`.
+/// The mailbox for messages `M` to entities that handle `T`.
 pub(super) struct Inbox<M, T, A> {
     pub(super) core: std::sync::Weak<Core>,
     pub(super) kind: Arc<Kind>,
@@ -35,7 +36,7 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Mailbox<M> for Inb
             refuse(envelope, Reason::NotAccepted, &why);
             return Ok(());
         };
-        // It would begin here, and not be reached once it has moved.
+        // An entity with an invalid key would start here, but be unreachable after a move.
         if let Err(why) = check_key(&key) {
             refuse(envelope, Reason::NotAccepted, &why.to_string());
             return Ok(());
@@ -48,7 +49,7 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Mailbox<M> for Inb
         match self.running.room(shard, &key, envelope.bytes) {
             Room::Some => {
                 envelope.key = None;
-                // One that another host has passed on has lost its sender.
+                // A forwarded message names the forwarding host instead of the original sender.
                 let is_passed = |from: &Arc<_>| self.is_passed(from);
                 envelope.sender.take_if(|from| is_passed(from));
                 let message = Delivery::new((self.wrap)(message), envelope);
@@ -76,22 +77,23 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
         from.local() == self.kind.path
     }
 
-    /// Returns whether tells of clients may still be on their way to a shard that has come here.
+    /// Returns whether earlier tells from clients may still be in transit to a shard that has since
+    /// moved to this node.
     fn would_overtake(&self, shard: u16, key: &Arc<str>) -> bool {
         let is_sent = |core: Arc<Core>| !core.peers.own().outbox.is_empty();
         self.kind.passed_for_clients.lock().contains(&shard)
             && (self.kind.pending.contains(key) || self.core.upgrade().is_some_and(is_sent))
     }
 
-    /// Sends a message on to the home of its key: whoever has sent it did not know that yet, or is
-    /// a client.
+    /// Forwards a message to the owner of its key. The sender either had outdated routing
+    /// information or is a client.
     fn pass_on(&self, key: Arc<str>, message: M, envelope: Envelope) -> Result<(), Refused<M>> {
         let is_passed = envelope.sender.as_ref().is_some_and(|from| self.is_passed(from));
         let Some(core) = self.core.upgrade() else {
             return Err(Refused::Gone(Delivery::new(message, envelope)));
         };
         if is_passed && envelope.reply.is_some() {
-            // Its asker asks again where it belongs by then.
+            // Do not forward an ask twice. The caller retries at the current owner.
             return Err(Refused::Gone(Delivery::new(message, envelope)));
         }
         if !self.kind.homes.read().has_hosts() && is_out(&core) {
@@ -117,7 +119,8 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
         core.tasks.spawn(async move {
             let _room = room;
             if is_passed {
-                // So that two hosts that each take the other one for its home are not kept busy.
+                // The delay prevents a busy loop between two hosts that each consider the other
+                // host the owner.
                 sleep(PAUSE).await;
             }
             entity.hand_on(&kind.path, &message, envelope).await;
@@ -126,13 +129,14 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
     }
 }
 
-/// Returns whether the node has left its cluster, or was declared dead: it knows no homes then.
+/// Returns whether the node has left its cluster or was downed. Such a node knows no shard owners.
 fn is_out(core: &Core) -> bool {
     let kinds: Option<Arc<Kinds>> = core.slots.get();
     kinds.is_some_and(|kinds| matches!(kinds.cluster.phase(), Phase::Stopped(_)))
 }
 
-/// Refuses a message. An asker gets the words, unless the reason tells it what to do.
+/// Refuses a message. An ask fails with the text `why` if the reason is `NotAccepted`, and
+/// otherwise with the reason, which the caller can act on.
 #[cold]
 fn refuse(mut envelope: Envelope, reason: Reason, why: &str) {
     match (envelope.reply.take(), envelope.source.take()) {
@@ -145,9 +149,9 @@ fn refuse(mut envelope: Envelope, reason: Reason, why: &str) {
     }
 }
 
-/// The time before a message is passed on once more.
+/// The delay before an already forwarded message is forwarded again.
 const PAUSE: Duration = Duration::from_millis(50);
-/// What a task takes that waits with a message, roughly.
+/// The approximate memory, in bytes, of a task that waits to forward a message.
 const TASK_BYTES: usize = 1_024;
 
 #[cfg(test)]

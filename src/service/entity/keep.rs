@@ -1,5 +1,5 @@
-//! States of entities that a store keeps: written after each message that has changed them, and
-//! read when the entity begins.
+//! Entity persistence: a state is read from the store on activation, and written after each message
+//! that changes the state.
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -29,14 +29,15 @@ pub(super) struct Stored {
     pub(super) version: Version,
 }
 
-/// Why a state is not read or kept.
+/// The reason why a state could not be read or written.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum NotKept {
-    /// The store failed, with a message for the asker. A write may have been committed anyway.
+    /// The store failed, with a message for the caller of the ask. A write may have been committed
+    /// anyway.
     Failed(String),
-    /// A later stay of the shard has begun somewhere, with this number.
+    /// The shard has been claimed with this later epoch.
     Overtaken(u64),
-    /// The stored state has changed since it was read. Nothing was written.
+    /// The stored state has changed since the last read. Nothing was written.
     Stale,
 }
 
@@ -87,12 +88,13 @@ impl Keep {
                 Ok(version) => return version.ok_or(NotKept::Stale),
                 Err(error) => error,
             };
-            // The write may still be on its way to the database. The next read has to claim again,
-            // and the store commits that claim only after this write has arrived or cannot arrive.
+            // The write may still be in transit to the database. The next read has to claim the
+            // epoch again, and the store commits that claim only after this write has arrived or
+            // can no longer arrive.
             self.claims.lock().remove(&shard);
             match error {
-                // A failover has lost the claim. It may have lost a later owner's claim too, so
-                // only the version check makes the second attempt safe.
+                // A database failover has lost the claim, and may have lost a later owner's claim
+                // too. Only the version check makes the second attempt safe.
                 StoreError::Refused { highest } if highest < entity.number => {
                     self.claim(shard, entity.number).await?;
                 }
@@ -102,7 +104,7 @@ impl Keep {
         Err(NotKept::Failed("the store keeps losing the epoch of the entity's shard".to_owned()))
     }
 
-    /// Checks whether this node can currently read and write entity states. Gives up after 3 s.
+    /// Checks whether this node can currently read and write entity states. Times out after 3 s.
     pub(super) async fn probe(&self) -> Result<(), NotKept> {
         self.store.probe_entities().await.map_err(NotKept::of)
     }
@@ -125,7 +127,7 @@ impl NotKept {
     }
 }
 
-/// Keys that are read at a time.
+/// The number of keys per page of a listing.
 const AT_A_TIME: usize = 1_000;
 
 #[cfg(all(test, feature = "testkit", feature = "tcp"))]

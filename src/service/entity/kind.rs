@@ -1,5 +1,5 @@
-//! What one node knows and has of a kind of entities: where its shards are, what waits for them,
-//! and the machine that says which are here.
+//! Per-node state of an entity kind: the shard routing table, the buffered messages, and the state
+//! machine that tracks the local shards.
 
 mod keeping;
 mod readiness;
@@ -34,69 +34,74 @@ use crate::service::routing::pending::PendingQueue;
 use crate::service::state::pdu::Content;
 use crate::service::state::service::States;
 
-/// A kind of entities, as one node has to do with it.
+/// The state of one entity kind on this node.
 pub(super) struct Kind {
     pub(super) name: Arc<str>,
-    /// Its path on each host.
+    /// The actor path of the kind, which is the same on every host.
     pub(super) path: String,
-    /// The shared state in which hosts say what they have.
+    /// The name of the shared state in which hosts publish their shards.
     pub(super) state: String,
     states: Arc<States>,
     pub(super) homes: RwLock<Homes>,
     pub(super) pending: PendingQueue<Arc<str>>,
-    /// The bytes that asks of others may take which wait here to be passed on.
+    /// The byte budget for messages from other nodes that are waiting to be forwarded.
     pub(super) passing: Arc<Semaphore>,
-    /// Shards for which this host has passed on tells of clients.
+    /// The shards for which this host has forwarded tells from clients.
     pub(super) passed_for_clients: Mutex<HashSet<u16>>,
-    /// Wakes who waits for a home.
+    /// Wakes the tasks that are waiting for a shard owner.
     pub(super) changes: watch::Sender<()>,
-    /// Whether somebody here wanted an entity of it, and there was no host.
+    /// Whether a local sender has addressed an entity while the kind had no host.
     pub(super) is_wanted: AtomicBool,
-    /// Where this node has said that they run, if not everywhere.
+    /// A description of the placement restriction configured on this node. Empty if there is no
+    /// restriction.
     pub(super) among: Mutex<String>,
-    /// Whether they have run with the file of this node, also in an earlier process.
+    /// Whether entities have run with this node's file store, in this process or an earlier
+    /// process.
     pub(super) has_used_file: AtomicBool,
-    /// The members whose answers the coordinator waits for, if it runs here.
+    /// The members whose answers the coordinator is waiting for, if the coordinator runs on this
+    /// node.
     pub(super) missing: Mutex<Vec<UniqueAddress>>,
-    /// Limits the checks of the store that run for other hosts.
+    /// Limits the concurrent store checks that run on behalf of other hosts.
     #[cfg_attr(not(feature = "store"), expect(dead_code, reason = "no kind has a store"))]
     store_checks: Arc<Semaphore>,
     pub(super) hosting: Mutex<Hosting>,
 }
 
-/// The part of this node in a kind.
+/// The state of this node as a host of a kind.
 pub(super) struct Hosting {
     pub(super) machine: Host,
     own: UniqueAddress,
     pub(super) hosted: Option<Hosted>,
-    /// Orders that are answered when the shards have moved.
+    /// The coordinator commands that will be answered when their shards have moved.
     orders: Vec<OpenOrder>,
-    /// Cargo of which parts are missing, by who sends it and its first shard with its number: a
-    /// member sends several at a time.
+    /// The partially received transfers. A member runs several transfers concurrently, so the key
+    /// is the sender plus the first shard and its epoch.
     arriving: HashMap<(Address, Option<(u16, u64)>), Arriving>,
-    /// Shards whose states are being sent, with their next numbers: one that was taken back may go
-    /// again before its first shipment has ended.
+    /// The shards that are being transferred, with their next epochs. A shard that was taken back
+    /// may be handed off again before its first transfer has ended.
     pub(super) carried: HashSet<(u16, u64)>,
-    /// What this node has said last.
+    /// The status that this node last published.
     said: Option<Said>,
-    /// Whether it says nothing of its shards any more, so that others keep what is for them.
+    /// Whether this node has stopped publishing its shards, so that other nodes buffer the messages
+    /// for them.
     is_closed: bool,
-    /// The incarnation that knows whose file has the states, if one has.
+    /// The UID of the incarnation that has synchronized the shared state, and thus knows whether a
+    /// file store is in use and on which node.
     informed: Arc<AtomicU64>,
-    /// Whether it is asking for that.
+    /// Whether a task is waiting for that synchronization.
     is_asking: Arc<AtomicBool>,
 }
 
-/// What nodes have said that are no members, by their addresses and the version of that, and since
-/// when it is known.
+/// The entries published by non-members, keyed by address and entry version, each with the time at
+/// which the entry was first seen.
 pub(super) type Stray = HashMap<(String, u64), Instant>;
 
-/// What makes this node a host.
+/// The configuration and runtime of a kind that this node hosts.
 pub(super) struct Hosted {
     pub(super) offer: Offer,
-    /// Whether the states are in a file that this node alone has.
+    /// Whether the states are in a file store that only this node has.
     pub(super) has_file: bool,
-    /// Whether that file has states, and another store was found to count.
+    /// Whether the local file has held states, but the cluster uses a different store.
     is_passed_over: bool,
     pub(super) is_leaving: bool,
     readiness: Readiness,
@@ -115,7 +120,7 @@ struct OpenOrder {
 struct Arriving {
     next: u32,
     states: Vec<(String, Encoded)>,
-    /// When the last part came.
+    /// The arrival time of the latest part.
     heard: Option<Instant>,
 }
 
@@ -153,7 +158,7 @@ impl Kind {
         }
     }
 
-    /// Makes this node a host; returns false if it is one.
+    /// Makes this node a host. Returns `false` if the node is already a host.
     pub(super) fn host(
         self: &Arc<Self>,
         core: &Arc<Core>,
@@ -182,7 +187,7 @@ impl Kind {
         true
     }
 
-    /// Makes it none, once it has no shards.
+    /// Stops hosting the kind, and ends any shards that have not been handed off.
     pub(super) fn host_no_more(self: &Arc<Self>, core: &Arc<Core>) {
         let own = core.local();
         let mut hosting = self.hosting.lock();
@@ -191,7 +196,7 @@ impl Kind {
         self.say(core, &mut hosting);
     }
 
-    /// Gives all shards away that this node has.
+    /// Starts handing off all local shards.
     pub(super) fn leave(self: &Arc<Self>, core: &Arc<Core>) {
         let mut hosting = self.hosting.lock();
         hosting.machine.leave();
@@ -199,23 +204,25 @@ impl Kind {
         self.say(core, &mut hosting);
     }
 
-    /// Returns what runs here, if this node is a host.
+    /// Returns the entity runtime, if this node is a host.
     pub(super) fn running(&self) -> Option<Arc<dyn Runs>> {
         self.hosting.lock().hosted.as_ref().map(|it| Arc::clone(&it.running))
     }
 
-    /// Returns whether this node would run some, if their states were not in a store that it lacks.
+    /// Returns whether this node has started the kind, but cannot host shards because the node
+    /// lacks the kind's store.
     pub(super) fn lacks_store(&self) -> bool {
         let hosting = self.hosting.lock();
         hosting.hosted.is_some() && !hosting.machine.is_host()
     }
 
-    /// Returns the shards that are here, with the numbers of their stays.
+    /// Returns the local shards with their epochs.
     pub(super) fn shards(&self) -> Vec<(u16, u64)> {
         self.hosting.lock().machine.stays().iter().map(|(shard, it)| (*shard, *it)).collect()
     }
 
-    /// Takes no messages any more for what is still here; returns whether there is something.
+    /// Stops publishing the remaining local shards, so that senders buffer their messages. Returns
+    /// whether any shards remain.
     pub(super) fn close(self: &Arc<Self>, core: &Arc<Core>) -> bool {
         let mut hosting = self.hosting.lock();
         hosting.is_closed = true;
@@ -223,15 +230,16 @@ impl Kind {
         !hosting.machine.stays().is_empty()
     }
 
-    /// Returns whether there are shards here that other hosts could have; or entities, and until
-    /// some moment a host may yet be heard of.
+    /// Returns whether local shards remain that another host can take over. Until `heard_by`, also
+    /// returns `true` if local entities remain, because a new host may still become known.
     pub(super) fn has_to_give(&self, core: &Core, heard_by: Instant) -> bool {
         let has_entities = || self.running().is_some_and(|running| running.here() > 0);
         let has_heirs = || self.homes.read().heirs(core.address()).next().is_some();
         !self.shards().is_empty() && (has_heirs() || now() < heard_by && has_entities())
     }
 
-    /// Returns this node, if it has the shard of a key and is about to give it away.
+    /// Returns the route to this node if a key's shard still accepts messages here, as a shard does
+    /// early in its handoff.
     pub(super) fn stays_here(&self, core: &Core, key: &str) -> Option<Arc<Home>> {
         let hosting = self.hosting.lock();
         let hosted = hosting.hosted.as_ref()?;
@@ -240,7 +248,8 @@ impl Kind {
         self.homes.read().host(core.address()).cloned()
     }
 
-    /// Looks at the cluster, and at what hosts say.
+    /// Updates the routing table and the state machine from the membership and the statuses that
+    /// hosts have published.
     pub(super) fn look(self: &Arc<Self>, core: &Arc<Core>, members: &View) {
         let (own, mut heard, mut there) = (core.local(), Vec::new(), None);
         let is_other = {
@@ -257,7 +266,8 @@ impl Kind {
                 }
                 let Ok(address) = entry.key.parse::<Address>() else { continue };
                 if address == *own.address() {
-                    // Others may have changed it, or have not known it when they came in.
+                    // Other members may have changed this node's entry, or may have lacked the
+                    // entry when they joined.
                     there = Said::read(&entry);
                 }
                 let node = members.members.keys().find(|node| *node.address() == address);
@@ -310,7 +320,8 @@ impl Kind {
         running.into_iter().for_each(|running| running.maintain());
     }
 
-    /// Returns the cluster as it stands to this kind.
+    /// Returns the membership view, extended with each member's duty and the epoch information of
+    /// this kind.
     pub(super) fn view(&self, members: &View) -> View {
         let former_highest = self.fact().map_or(0, |FormerHighest(number)| number);
         let (mut view, homes) = (View { former_highest, ..members.clone() }, self.homes.read());
@@ -324,11 +335,11 @@ impl Kind {
     }
 
     fn announce<F: Fact>(&self, core: &Arc<Core>, fact: &F) {
-        // Else at the next look.
+        // A failed write is retried at the next poll.
         drop(self.states.write(core, (&self.state, F::KEY), fact.content(), None));
     }
 
-    /// Has the machine do something, and carries out what it wants.
+    /// Calls `act` on the state machine, and executes the resulting steps.
     pub(super) fn act<T>(
         self: &Arc<Self>,
         core: &Arc<Core>,
@@ -359,7 +370,7 @@ impl Kind {
         }
     }
 
-    /// Takes an order of a coordinator.
+    /// Handles a command from a coordinator.
     pub(super) fn order(
         self: &Arc<Self>,
         core: &Arc<Core>,
@@ -368,13 +379,13 @@ impl Kind {
         asker: ReplyTo,
     ) {
         let hosting = &mut *self.hosting.lock();
-        // It has come again, since it takes long.
+        // The coordinator repeats a slow command. The repetition replaces the pending command.
         hosting.orders.retain(|it| it.from != from || it.order != order);
         hosting.orders.push(OpenOrder { from, order, asker });
         self.act_on(core, hosting, |_, _, _| {});
     }
 
-    /// Takes a part of the states that come with shards.
+    /// Handles one part of an incoming shard transfer.
     pub(super) fn receive(
         self: &Arc<Self>,
         core: &Arc<Core>,
@@ -389,7 +400,7 @@ impl Kind {
             *arriving = Arriving::default();
         }
         if cargo.part != arriving.next {
-            // Without an answer all of it comes again.
+            // Without an answer, the sender repeats the whole transfer.
             return None;
         }
         (arriving.next, arriving.heard) = (arriving.next + 1, Some(now()));
@@ -407,7 +418,8 @@ impl Kind {
         let shards = &cargo.shards;
         let answer =
             self.act_on(core, &mut hosting, |host, _, steps| host.receive(sender, shards, steps));
-        // The answer for a shard that has had a later epoch is `Done`, although it has not opened.
+        // A shard that has already had a later epoch is answered with `Done`, although the shard
+        // has not opened.
         let is_superseded =
             |(shard, epoch): &&(u16, u64)| hosting.machine.last_epoch(*shard) > *epoch;
         let superseded: Vec<_> =
@@ -416,12 +428,12 @@ impl Kind {
         Some(answer)
     }
 
-    /// Notes that the states of these shards are on their way no more.
+    /// Records that the transfer of these shards has ended.
     pub(super) fn carried(&self, shards: &[(u16, u64)]) {
         self.hosting.lock().carried.retain(|shard| !shards.contains(shard));
     }
 
-    /// Removes what nodes have said that are gone.
+    /// Removes the shared state entries of nodes that are no longer members.
     pub(super) fn sweep(&self, core: &Arc<Core>, view: &View, stray: &mut Stray) {
         let (now, known) = (now(), std::mem::take(stray));
         for entry in self.states.of_state(&self.state) {
@@ -435,7 +447,7 @@ impl Kind {
             {
                 continue;
             }
-            // One that joins at the moment may be known here sooner than its node.
+            // The entry of a joining node may arrive before this node sees the new member.
             let place = (entry.key.clone(), entry.version);
             let since = known.get(&place).copied().unwrap_or(now);
             if now.saturating_duration_since(since) < GRACE {
@@ -446,7 +458,7 @@ impl Kind {
         }
     }
 
-    /// Says in the shared states what is here, if that has changed.
+    /// Publishes this host's status and shards in the shared state table, if they have changed.
     fn say(&self, core: &Arc<Core>, hosting: &mut Hosting) {
         let hosted = hosting.hosted.as_ref().filter(|_| hosting.machine.is_host());
         let said = hosted.map(|it| {
@@ -466,7 +478,7 @@ impl Kind {
         }
     }
 
-    /// Tells what waits as soon as there is a home for it.
+    /// Spawns a task that sends the buffered tells as soon as their shards have reachable owners.
     pub(super) fn serve_waiting(self: &Arc<Self>, core: &Arc<Core>) {
         let serving = Serving { core: Arc::clone(core), kind: Arc::clone(self) };
         core.tasks.spawn(async move {
@@ -493,7 +505,7 @@ impl Kind {
                 let mut changes = kind.changes.subscribe();
                 tokio::select! {
                     _ = changes.changed() => {}
-                    // There may be room, or the link again.
+                    // The outbox may have capacity again, or the link may have recovered.
                     () = sleep(AGAIN_AFTER) => {}
                 }
             }
@@ -502,7 +514,7 @@ impl Kind {
 }
 
 impl Hosting {
-    /// Ends shards that this node does not own any more.
+    /// Ends shards that this node no longer owns.
     pub(super) fn end(&self, shards: impl IntoIterator<Item = u16>) {
         let with_last_epoch = |shard| (shard, self.machine.last_epoch(shard));
         if let Some(hosted) = &self.hosted {
@@ -510,14 +522,14 @@ impl Hosting {
         }
     }
 
-    /// Ends all shards, and starts over with a new machine.
+    /// Ends all shards, and replaces the state machine.
     fn reset(&mut self, own: UniqueAddress) {
         self.end(self.machine.stays().keys().copied());
         self.machine = Host::new(own).pausing_first();
         self.is_closed = false;
     }
 
-    /// Goes on as another incarnation, which has nothing yet.
+    /// Resets the hosting state for a new incarnation, which has no shards yet.
     fn begin_anew(&mut self, own: UniqueAddress) {
         self.reset(own.clone());
         self.own = own;
@@ -532,7 +544,7 @@ impl Hosting {
         }
     }
 
-    /// Answers the orders that are carried out by now.
+    /// Answers the coordinator commands that have completed.
     fn answer_orders(&mut self, steps: &mut Vec<HostStep>) {
         for OpenOrder { from, order, asker } in std::mem::take(&mut self.orders) {
             match self.machine.ordered(now(), (&from.0, from.1), &order, steps) {
@@ -548,7 +560,7 @@ impl Hosting {
     }
 }
 
-/// Ends what waits if the node ends first.
+/// A guard that turns the buffered tells into dead letters if the node stops first.
 struct Serving {
     core: Arc<Core>,
     kind: Arc<Kind>,
@@ -563,15 +575,16 @@ impl Drop for Serving {
     }
 }
 
-/// What the names of the states begin with in which hosts say what they have.
+/// The name prefix of the shared states in which hosts publish their shards.
 pub(super) const PREFIX: &str = "\0entity/";
-/// How long what a node has said stands that is no member.
+/// How long the entry of a non-member is retained.
 const GRACE: Duration = Duration::from_secs(30);
-/// The time before it is tried again to tell what waits.
+/// The retry interval for sending buffered tells.
 const AGAIN_AFTER: Duration = Duration::from_millis(10);
-/// Room for what is passed on: some 60 000 small asks, or four of the largest.
+/// The byte budget for forwarded messages: about 60,000 small asks, or four asks of the maximum
+/// size.
 const PASSING: usize = 65 << 20;
 const MAX_STORE_CHECKS: usize = 64;
-/// The time after which parts of a shipment are dropped if no more have come: their sender has
-/// long given up waiting for an answer, and begins anew.
+/// The time after its latest part at which an incomplete transfer is discarded. By then, the sender
+/// has long timed out and starts over.
 const ABANDONED: Duration = Duration::from_secs(30);

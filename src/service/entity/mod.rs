@@ -1,13 +1,16 @@
-//! Entities: actors known by a key, each running in one place.
+//! Entities (cluster sharding): actors that are identified by a key, and run on one member at a
+//! time.
 //!
 //! ```text
 //!  EntityRef ── key ─▶ shard ─▶ its home, from this node's own table ─▶ /entity/KIND there ─▶ the entity
 //!                                  ▲
 //!  coordinator (a singleton) ── orders ─▶ hosts ── what each has, in the shared states
 //! ```
-//! The keys of a kind fall into *shards*, and each shard has one *home* among the *hosts*: the
-//! members that run entities of the kind. The two machines in `tellwire_proto::entity` say which
-//! one, and how a shard goes from one to the other; here is what carries that out, and what runs.
+//!
+//! The keys of a kind are divided into *shards*. The members that run entities of the kind are its
+//! *hosts*, and each shard is owned by one host, the shard's *home*. The two state machines in
+//! `tellwire_proto::entity` assign the shards and define the handoff protocol. This module drives
+//! the state machines and runs the entities.
 
 mod coordinate;
 mod diagnostics;
@@ -69,16 +72,16 @@ use crate::service::journal::{Outflows, Store};
 use crate::service::singleton::{Singleton, SingletonError};
 
 tokio::task_local! {
-    /// The entity on whose task the caller runs.
+    /// The entity whose task is currently running.
     static HANDLING: Entity;
 }
 
-/// The part of this node in a kind of entities.
+/// A handle to an entity kind that was started on this node.
 #[derive(Clone)]
 pub struct Entities {
     node: crate::node::WeakNode,
     kind: Arc<Kind>,
-    /// None on a node that is to run none.
+    /// `None` if the placement restrictions exclude this node.
     running: Option<Arc<dyn Runs>>,
     coordinator: Singleton,
 }
@@ -111,40 +114,40 @@ pub struct EntitiesBuilder<T, A> {
 
 type Accept<T, A> = Box<dyn FnOnce(&Place<T, A>) -> Box<dyn Acceptor> + Send>;
 
-/// What the mailboxes of a kind lead to.
+/// The shared targets of all mailboxes of a kind.
 struct Place<T, A> {
     core: Arc<Core>,
     kind: Arc<Kind>,
     running: Arc<Running<T, A>>,
 }
 
-/// Why this node runs no entities of a kind. Nothing was started.
+/// The error returned when an entity kind cannot be started on this node. Nothing was started.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EntitiesError {
-    /// This node runs entities of that kind already; the caller's fault.
+    /// The kind has already been started on this node.
     #[error("this node runs entities of the kind `{kind}` already")]
     Taken {
-        /// The kind.
+        /// The name of the kind.
         kind: String,
     },
-    /// The kind cannot be the last part of a path; the caller's fault.
+    /// The name of the kind is not a valid path segment.
     #[error("the kind of the entities is no name of an actor: {0}")]
     Name(#[from] PathError),
-    /// A number of shards that is no power of two from 16 to 16 384; the caller's fault.
+    /// The shard count is not a power of two from 16 to 16,384.
     #[error("there cannot be {shards} shards: take a power of two from 16 to 16384")]
     Shards {
-        /// The number.
+        /// The requested shard count.
         shards: u16,
     },
-    /// They were to begin elsewhere or again with what no store [keeps](EntitiesBuilder::kept_in);
-    /// the caller's fault.
+    /// `remembered` or `takes_over_after` was used without [`kept_in`](EntitiesBuilder::kept_in).
+    /// Both options require a store.
     #[error("nothing of the entities of the kind `{kind}` is kept: call `kept_in` as well")]
     NotKept {
-        /// The kind.
+        /// The name of the kind.
         kind: String,
     },
-    /// This node takes no messages for them.
+    /// The kind's mailbox could not be registered on this node.
     #[error(transparent)]
     Register(RegisterError),
     /// This node has stopped.
@@ -155,9 +158,11 @@ pub enum EntitiesError {
 debug_in_words!(EntitiesError);
 
 impl Node {
-    /// Runs entities of a kind on this node: actors that are known by a key. Each is made of a
-    /// state and a closure, as for [`spawn_with`](Self::spawn_with), begins with its first message,
-    /// and runs on one member at a time. When members come and go it moves, with its state.
+    /// Returns a builder for a kind of entities (sharded actors) that consist of a state and a
+    /// closure, as in [`spawn_with`](Self::spawn_with).
+    ///
+    /// An entity is identified by a key, starts with its first message, and runs on one member at a
+    /// time. When members join or leave, entities move together with their states.
     ///
     /// ```standalone_crate
     /// # use std::time::Duration;
@@ -175,8 +180,8 @@ impl Node {
     /// # Ok(()) }
     /// ```
     ///
-    /// All nodes that are to run some call this. The state is in memory: it goes along when the
-    /// entity moves, and is lost if its node crashes.
+    /// Start the kind on every node that should host its entities. By default, the state is held in
+    /// memory, and is lost if the entity's node crashes.
     pub fn entities_with<S, M, F>(
         &self,
         kind: &str,
@@ -192,8 +197,10 @@ impl Node {
         EntitiesBuilder::new(self, kind, recipe)
     }
 
-    /// The same for an actor of yours, which a factory makes for each key. After a move it begins
-    /// anew.
+    /// Returns a builder for a kind of entities (sharded actors) with a custom actor type.
+    ///
+    /// `factory` creates the actor for each key. The actor's state does not move with its shard, so
+    /// the factory creates a new actor after a move.
     pub fn entities<M, A>(
         &self,
         kind: &str,
@@ -210,7 +217,9 @@ impl Node {
         )
     }
 
-    /// Returns a handle to an entity, wherever it runs. Keys are texts of 1 to 512 bytes.
+    /// Returns a reference to an entity, regardless of which node runs the entity.
+    ///
+    /// A key must be 1 to 512 bytes long.
     #[must_use]
     pub fn entity(&self, kind: &str, key: &str) -> EntityRef {
         find(self.core(), kind, key)
@@ -218,13 +227,14 @@ impl Node {
 }
 
 impl Context {
-    /// Returns a handle to an entity, as [`Node::entity`] does.
+    /// Returns a reference to an entity, like [`Node::entity`].
     #[must_use]
     pub fn resolve_entity(&self, kind: &str, key: &str) -> EntityRef {
         find(self.core(), kind, key)
     }
 
-    /// Ends a [watch](Self::watch) of an entity, as [`unwatch`](Self::unwatch) does of an actor.
+    /// Cancels a [watch](Self::watch) on an entity, as [`unwatch`](Self::unwatch) does for an
+    /// actor.
     pub fn unwatch_entity(&self, entity: &EntityRef) {
         watching::end(self, entity);
     }
@@ -243,8 +253,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         Self::of(node, kind, recipe).accept_wrapped(Message::own())
     }
 
-    /// The same for actors that are to end before the next one of their key begins. They accept
-    /// nothing yet.
+    /// Creates a builder for actors of other frameworks, which must finish stopping before the next
+    /// actor for the same key starts. The builder accepts no message types yet.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
     pub(crate) fn of_residents<F>(
         node: &Node,
@@ -285,20 +295,24 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         }
     }
 
-    /// Runs them on members with this role only; called twice, on those with both. All nodes may
-    /// start the kind alike then.
+    /// Restricts the entities to members with this role. After several calls, a member needs all of
+    /// the roles.
+    ///
+    /// Nodes without the role can start the kind with the same code, and host no entities.
     pub fn role(mut self, role: impl Into<String>) -> Self {
         self.selector.roles.push(role.into());
         self
     }
 
-    /// Runs them in this data centre only.
+    /// Restricts the entities to members in this data centre.
     pub fn data_centre(mut self, name: impl Into<String>) -> Self {
         self.selector.data_centre = Some(name.into());
         self
     }
 
-    /// Lets them take messages of another type, in one order with the others.
+    /// Makes the entities also accept messages of type `M`, which are converted into `T`.
+    ///
+    /// Messages of all accepted types share one queue, and keep their order.
     pub fn accept<M: RemoteMessage + Sync + Into<T>>(self) -> Self {
         self.accept_as(<M as Into<T>>::into)
     }
@@ -320,46 +334,59 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         self
     }
 
-    /// Sets into how many shards the keys fall, which move as a whole: a power of two from 16 to
-    /// 16 384, ten or more for each host. Default 1 024. All hosts of a kind have to agree, for
-    /// good.
+    /// Sets the number of shards. The default is 1,024.
+    ///
+    /// The keys are divided among the shards, and a shard always moves as a whole. The number must
+    /// be a power of two from 16 to 16,384, and should be at least ten times the number of hosts.
+    /// All hosts of a kind must use the same number, and the number cannot be changed later.
     pub fn shards(self, shards: u16) -> Self {
         Self { shards, ..self }
     }
 
-    /// Ends an entity that has had no message for so long. Its state is lost, so by default that
-    /// never happens.
+    /// Passivates an entity that has received no message for `time`.
+    ///
+    /// Passivation discards a state that is not persistent, so such entities have no idle timeout
+    /// by default.
     pub fn idle_after(mut self, time: Duration) -> Self {
         self.idle.after = Some(time);
         self
     }
 
-    /// Keeps this many on this node at most: those that have had no message for longest end, with
-    /// their states. Who has something to do stays.
+    /// Limits the number of entities in memory on this node.
+    ///
+    /// Above the limit, the entities that have been idle longest are passivated, which discards
+    /// states that are not persistent. An entity that has messages to handle is never passivated.
     pub fn at_most(mut self, count: usize) -> Self {
         self.idle.at_most = Some(count);
         self
     }
 
-    /// Keeps the states in a store: each is written after a message that has changed it, and the
-    /// reply leaves when that is durable. Entities that rest for two minutes end, unless
-    /// [told otherwise](Self::idle_after), and go on from there with their next message.
+    /// Persists the states of the entities in a store.
     ///
-    /// A database that all hosts share outlives them. A file is on one node, and so are all
-    /// entities then: another one takes no part.
+    /// A state is written after each message that changes the state, and the reply is sent once the
+    /// write is durable. An entity is passivated after two idle minutes, unless
+    /// [`idle_after`](Self::idle_after) sets another timeout. The next message reloads the state
+    /// from the store.
     ///
-    /// Of [actors of yours](Node::entities) the keys alone are kept, so that they can be
-    /// [remembered](Self::remembered).
+    /// With a database that all hosts share, the states outlive the hosts. A file store exists on
+    /// only one node, so all entities run on that node, and other nodes host no entities of the
+    /// kind.
+    ///
+    /// For [custom actor types](Node::entities), only the keys are stored, so that the entities can
+    /// be [remembered](Self::remembered).
     #[cfg(feature = "store")]
     pub fn kept_in(mut self, store: &Store) -> Self {
         self.store = Some(store.clone());
         self
     }
 
-    /// Begins all entities again that are kept, without a message: wherever their shards open,
-    /// after a move, a crash, or a restart of everything. 1 000 begin in a second on each node; one
-    /// that gets a message does so at once. They do not end because they rest, unless
-    /// [told otherwise](Self::idle_after), but by [`forget`](Context::forget).
+    /// Starts all stored entities without a message whenever their shard opens: after a move, a
+    /// crash, or a full cluster restart.
+    ///
+    /// Each node starts 1,000 entities per second, but an entity that receives a message starts
+    /// immediately. Remembered entities are not passivated when idle, unless
+    /// [`idle_after`](Self::idle_after) is set. To end an entity permanently, call
+    /// [`forget`](Context::forget).
     ///
     /// The key of an entity is stored before its first message is handled. An entity that panics,
     /// stops or fails to start is restarted, with a backoff from 1 s to 30 s.
@@ -368,37 +395,46 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         Self { is_remembered: true, ..self }
     }
 
-    /// Lets others have the entities of a node that cannot be reached for so long, with their kept
-    /// states, in place of waiting until it is removed: five seconds are enough for most networks.
-    /// By default nobody takes over.
+    /// Enables early failover: other hosts take over the entities of a node that has been
+    /// unreachable for `time`, and continue from the persistent states.
     ///
-    /// The old node may still run them, as it may only be cut off. It can write no states any more:
-    /// who would change one gets an error, and who only reads may get an old answer. What its
-    /// entities do outside of the store they may do twice.
-    /// Nobody takes over without more than half of the members, so there have to be three. All
-    /// hosts should say the same.
+    /// By default, the entities wait until the node is removed from the cluster. Five seconds are
+    /// enough for most networks.
+    ///
+    /// The old owner may only be partitioned, and may still be running the entities. The store
+    /// rejects the old owner's writes, so a message that changes a state fails there, but a
+    /// read-only message may get a stale reply. Side effects outside the store may happen twice.
+    ///
+    /// A takeover requires more than half of the members, so the cluster needs at least three
+    /// members. All hosts should use the same value.
     #[cfg(feature = "store")]
     pub fn takes_over_after(self, time: Duration) -> Self {
         Self { takes_over_after: Some(time), ..self }
     }
 
-    /// Sets how many messages may wait for one entity. Default 65 536; also 16 MiB at most. More
-    /// are refused, so that a slow entity holds up no other.
+    /// Sets the maximum number of queued messages per entity. The default is 65,536.
+    ///
+    /// A queue is also limited to 16 MiB. Further messages are refused, so that a slow entity does
+    /// not delay other entities.
     pub fn queue(self, messages: usize) -> Self {
         Self { queue: messages, ..self }
     }
 
-    /// Refuses the messages of all other peers: each node that was let in may send to them
-    /// otherwise. All hosts should do the same, and let members in, who pass on what comes to the
-    /// wrong host.
+    /// Accepts messages only from `peers`. By default, every admitted node may send to the
+    /// entities.
+    ///
+    /// All hosts should use the same setting. The setting should admit the members, because hosts
+    /// forward misrouted messages.
     pub fn only_from(self, peers: Peers) -> Self {
         Self { from: Some(peers), ..self }
     }
 
-    /// Has this node run its part of them.
+    /// Starts the kind on this node.
     ///
     /// # Errors
-    /// [`EntitiesError`]: nothing was started.
+    ///
+    /// Returns `EntitiesError` if the name or the options are invalid, the kind has already been
+    /// started, or the node has stopped. Nothing was started.
     pub fn start(self) -> Result<Entities, EntitiesError> {
         let path = "/entity".parse::<ActorPath>()?.child(&self.kind)?;
         if !self.shards.is_power_of_two() || !(16..=MOST_SHARDS).contains(&self.shards) {
@@ -423,7 +459,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
             SingletonError::Taken { .. } => EntitiesError::Taken { kind: kind.name.to_string() },
             _ => EntitiesError::Stopped,
         })?;
-        // So that this node knows at once that there is a host.
+        // Update the routing table now, so that this node immediately knows that the kind has a
+        // host.
         kinds.look_at(&core, &kind);
         Ok(Entities { node: node.downgrade(), kind, running, coordinator })
     }
@@ -444,7 +481,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         #[cfg(feature = "store")]
         let (keep, store, idle) = match self.store {
             Some(store) => {
-                // Its troubles are those of this node.
+                // Register the store, so that its errors are reported as problems of this node.
                 Outflows::of(&core).add_store(&store);
                 let is_state_kept = self.recipe.travel.is_some();
                 let rests = is_state_kept && !self.is_remembered;
@@ -498,21 +535,23 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
 }
 
 impl Entities {
-    /// Returns how many entities are here at the moment.
+    /// Returns the number of entities currently in memory on this node.
     #[must_use]
     pub fn here(&self) -> usize {
         self.running.as_ref().map_or(0, |running| running.here())
     }
 
-    /// Returns the shards that are here, each with the number of its stay.
+    /// Returns the shards that this node owns, each with its epoch.
     #[must_use]
     pub fn shards(&self) -> Vec<(u16, u64)> {
         self.kind.shards()
     }
 
-    /// Has this node run none of them any more: gives those that are here to other hosts, and waits
-    /// for that, but not for longer than `wait`. What is left then ends: the log says how many
-    /// states, and the report of a later shutdown is not whole.
+    /// Stops hosting the kind on this node, and waits up to `wait` while the local shards are
+    /// handed off to other hosts.
+    ///
+    /// Entities that remain after the timeout are stopped. The number of lost states is logged, and
+    /// the report of a later shutdown is marked as incomplete.
     pub async fn stop(self, wait: Duration) {
         let Some(node) = self.node.upgrade() else { return };
         let core = node.core();
@@ -524,7 +563,7 @@ impl Entities {
             let left = || wait.saturating_sub(now() - begun);
             let kinds = std::slice::from_ref(&self.kind);
             let is_in_time = hand_off::give_away(core, kinds, heard_by, wait).await;
-            // Without another host, the entities work through their queues here.
+            // Without another host, the entities drain their queues on this node.
             if self.kind.close(core) {
                 drop(tokio::time::timeout(left(), self.kind.drain()).await);
             }
@@ -541,17 +580,17 @@ impl Entities {
 debug_by!(Entities, |it| it.kind.name);
 debug_by!(EntitiesBuilder<T, A>, |it| it.kind);
 
-/// Returns the shard of a key, of so many; a power of two.
+/// Returns the shard of a key, given the shard count `of`, which must be a power of two.
 ///
-/// It is made of the leading bits of the hash, so each shard falls into two when there are twice as
-/// many.
+/// The shard consists of the leading bits of the key's hash, so doubling the count splits each
+/// shard in two.
 fn shard_of(key: &str, of: u16) -> u16 {
     let bits = of.trailing_zeros();
     let hash = spread(fnv1a(key.bytes()));
     u16::try_from(hash.checked_shr(u64::BITS - bits).unwrap_or(0)).unwrap_or(0)
 }
 
-/// The service, as nodes start it.
+/// The startup definition of the entity service.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(service::SERVICE_PATH),
     codecs: codecs![EntityPdu, EntityAnswer],
@@ -559,8 +598,8 @@ pub(super) const SERVICE: ServicePlan = ServicePlan {
     start: service::start,
 };
 
-/// The service through which hosts compare their access to the store. It also lists the manifest by
-/// which peers know that this node accepts queues with a shard.
+/// The service through which hosts compare their access to the store. The service also lists the
+/// manifest that tells peers that this node accepts queued tells in a shard transfer.
 pub(super) const STORE_CHECKS: ServicePlan = ServicePlan {
     path: Some(service::STORE_CHECK_PATH),
     codecs: codecs![StoreCheck, QueuedTell],
@@ -568,19 +607,19 @@ pub(super) const STORE_CHECKS: ServicePlan = ServicePlan {
     start: service::start_store_checks,
 };
 
-/// How long an entity with a kept state rests before it ends.
+/// The default idle timeout of a persistent entity.
 #[cfg(feature = "store")]
 const REST: Duration = Duration::from_secs(120);
-/// Shards that a kind may have.
+/// The maximum number of shards of a kind.
 const MOST_SHARDS: u16 = 16_384;
-/// Bytes that may wait for one entity.
+/// The maximum number of queued bytes per entity.
 const QUEUE_BYTES: usize = 16 * 1024 * 1024;
 
 #[cfg(test)]
 mod tests {
     use super::shard_of;
 
-    /// Nodes of all versions have to agree.
+    /// All releases must map a key to the same shard.
     #[test]
     fn the_shard_of_a_key_stays_the_same_and_halves() {
         let keys = ["ada", "bob", "cart 7", "ключ", ""];

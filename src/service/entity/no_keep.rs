@@ -1,13 +1,13 @@
-//! Without the feature `store`, no states are kept.
+//! Entity persistence stubs for builds without the `store` feature.
 
 use super::Entity;
 use crate::node::Encoded;
 use crate::node::core::Core;
 
-/// There is none.
+/// An uninhabited stand-in for the store of a kind.
 pub(super) enum Keep {}
 
-/// The version of a stored state, of which there is none.
+/// A stand-in for the version of a stored state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Version;
 
@@ -21,7 +21,7 @@ pub(super) struct Stored {
     pub(super) version: Version,
 }
 
-/// Why a state is not read or kept.
+/// The reason why a state could not be read or written.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum NotKept {
     Failed(String),

@@ -1,4 +1,4 @@
-//! Entities beside members of earlier releases, which lack entities or the transfer of queues.
+//! Compatibility tests with members of earlier releases, which lack entities or queue transfer.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::node::door::ServicePlan;
 use crate::service::{group, singleton, state, watch};
 use crate::transport::InProcessNetwork;
 
-/// What nodes began with then.
+/// The services of a release without entities.
 const FORMER: &[ServicePlan] =
     &[watch::SERVICE, watch::ENDS, state::SERVICE, group::SERVICE, singleton::SERVICE];
 /// The services of a release that has entities, but does not transfer queues.

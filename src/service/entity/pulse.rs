@@ -1,8 +1,9 @@
-//! Suspends entities after a process pause.
+//! Process pause detection for entities.
 //!
 //! During a long pause, this node may have been downed and its shards may have moved. Its entities
-//! therefore start no new message until another member confirms that this node is still a member.
-//! If all members were paused, as on a suspended machine, an answer from each of them is enough.
+//! are therefore suspended, and start no new message until another member confirms that this node
+//! is still a member. If all members were paused, as on a suspended machine, an answer from every
+//! member is enough.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -73,18 +74,21 @@ impl Pulse {
     }
 }
 
-/// Asks all others whether this node still is a member; returns true as soon as one is sure of it,
-/// or all take it for one: then none has declared it dead.
+/// Asks all other members whether this node is still a member.
+///
+/// Returns `true` as soon as one member that was not paused confirms the membership. Also returns
+/// `true` if all members answer without certainty, because then no member has downed this node.
 pub(super) async fn is_member(core: &Arc<Core>, others: Vec<UniqueAddress>) -> bool {
     let mut answers = JoinSet::new();
     let mut missing = others.len();
     for member in others {
         let service = RemoteRef::to_service(core, SERVICE_PATH, member.address());
         let ask = async move {
-            // Members alone are answered.
+            // The service answers only members, so any answer implies membership.
             let pdu = EntityPdu { kind: String::new(), body: Body::Member };
             match service?.ask::<_, EntityAnswer>(&pdu, ANSWER_WITHIN).await {
-                // One without entities cannot say, and has taken none over.
+                // A member without entity support cannot confirm, but has not taken over any shards
+                // either.
                 Err(AskError::Tell(TellError::UnknownToPeer { .. })) => Some(UNSURE),
                 answer => answer.ok(),
             }
@@ -101,9 +105,9 @@ pub(super) async fn is_member(core: &Arc<Core>, others: Vec<UniqueAddress>) -> b
     missing == 0
 }
 
-/// What a member says that has stood still itself.
+/// The answer of a member that has been paused itself.
 pub(super) const UNSURE: EntityAnswer = EntityAnswer::Refused { highest: 0, shards: Vec::new() };
-/// How long the others may take to answer.
+/// The timeout for the answers of the other members.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

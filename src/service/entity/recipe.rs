@@ -1,4 +1,5 @@
-//! How the entities of a kind are made, and how their states travel.
+//! Entity factories: how the actors of a kind are created and stopped, and how their states are
+//! encoded.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -13,38 +14,39 @@ use crate::node::core::Core;
 use crate::node::stateful::Stateful;
 use crate::node::{Encoded, RemoteRef, TellError};
 
-/// How the entities of a kind are made.
+/// The factory and lifecycle functions for the entities of a kind.
 pub(super) struct Recipe<A> {
     pub(super) begin: Box<dyn Fn(Entity) -> A + Send + Sync>,
-    /// None for those that begin anew after a move.
+    /// `None` for actors whose state does not move, and that are created again after a handoff.
     pub(super) travel: Option<Travel<A>>,
-    /// Ends an actor, where dropping it is not enough.
+    /// Stops an actor for which dropping is not enough.
     pub(super) end: Option<End<A>>,
-    /// Returns whether an actor of another framework has ended by itself.
+    /// Returns whether an actor of another framework has stopped on its own.
     #[cfg_attr(not(feature = "store"), expect(dead_code, reason = "only for remembered entities"))]
     pub(super) has_ended: Option<fn(&A) -> bool>,
 }
 
 impl<A> Recipe<A> {
-    /// Returns whether an actor ends before its shard moves. A state that goes along is kept until
-    /// it has arrived.
+    /// Returns whether actors are stopped before their shard moves. An actor whose state is
+    /// transferred is kept until the state has arrived.
     pub(super) fn ends_before_move(&self) -> bool {
         self.travel.is_none()
     }
 }
 
-/// Ends an actor; the next one of its key begins after that.
+/// A function that stops an actor. The next actor for the same key starts only afterwards.
 pub(super) type End<A> = Box<dyn Fn(A) -> Ending + Send + Sync>;
-/// The end of one actor.
+/// A future that completes when an actor has stopped.
 pub(super) type Ending = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// How the states of entities go to another node.
+/// The functions that encode and decode entity states for transfer and persistence.
 pub(super) struct Travel<A> {
     pub(super) pack: Box<Pack<A>>,
     pub(super) unpack: Box<Unpack<A>>,
-    /// Encodes a state as this node does, for a store. The name is a [stored
-    /// format](crate::format), which
-    /// `unpack` accepts as well and which must not be sent to a peer.
+    /// Encodes a state for a store, in this node's own version and format.
+    ///
+    /// The wire name is a [stored format](crate::format), which `unpack` also accepts, but which
+    /// must not be sent to a peer.
     pub(super) write: fn(&A) -> Result<Encoded, CodecError>,
 }
 
@@ -56,9 +58,10 @@ where
     S: RemoteMessage + Clone,
     F: Clone + Send + 'static,
 {
-    /// Makes each of a state and a closure; the state goes along.
+    /// Creates a factory that clones a state and a closure for each entity. The state moves with
+    /// its shard.
     pub(super) fn stateful(state: S, handle: F) -> Self {
-        // Neither need be `Sync`.
+        // The mutex avoids a `Sync` bound on the state and the closure.
         let first = Arc::new(Mutex::new(Stateful { state, handle }));
         let model = Arc::clone(&first);
         let pack = |it: &Stateful<S, F>, to: &RemoteRef| to.encode_value(&it.state);

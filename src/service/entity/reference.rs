@@ -1,4 +1,4 @@
-//! The handle to an entity, wherever it is at the moment.
+//! Entity references: routes messages to the current owner of an entity's shard.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,11 +24,11 @@ use crate::service::routing::retry::{LostAsk, is_of_the_gone, may_have_begun};
 use crate::service::routing::{AnyError, AskAnyError};
 use crate::wire::TEXT_LIMIT;
 
-/// Reaches an entity by its kind and key.
+/// A reference to an entity, identified by its kind and key.
 ///
-/// Cheap to clone, and good for ever: it looks up where the entity is with each message. Tells from
-/// one node to one key arrive in the order in which they were told, at most once, also while the
-/// entity moves.
+/// References are cheap to clone and never become stale, because the entity's location is looked up
+/// for each message. Tells from one node to one key arrive in order and at most once, even while
+/// the entity moves.
 pub struct EntityRef {
     core: Arc<Core>,
     kind: Option<Arc<Kind>>,
@@ -36,9 +36,9 @@ pub struct EntityRef {
     key: Arc<str>,
     sender: Option<Arc<str>>,
     repeats: bool,
-    /// The host that everything goes through, for clients.
+    /// The host that forwards all messages, if the reference is used by a client.
     via: Option<Arc<RemoteRef>>,
-    /// The way to the home that was told last.
+    /// The cached route to the most recently used owner.
     way: Mutex<Option<(Arc<Home>, Arc<RemoteRef>)>>,
 }
 
@@ -57,27 +57,33 @@ impl EntityRef {
         self.via.is_some()
     }
 
-    /// Returns its kind.
+    /// Returns the entity's kind.
     #[must_use]
     pub fn kind(&self) -> &str {
         &self.name
     }
 
-    /// Returns its key.
+    /// Returns the entity's key.
     #[must_use]
     pub fn key(&self) -> &str {
         &self.key
     }
 
-    /// Returns the node that has it, or would begin it with its first message; none while it moves.
+    /// Returns the address of the node that owns the entity, whether or not the entity has started.
+    ///
+    /// Returns `None` while the entity's shard has no owner, for example during a handoff.
     #[must_use]
     pub fn home(&self) -> Option<Address> {
         let homes = self.kind.as_ref()?.homes.read();
         Some(homes.home(&self.key)?.node.address().clone())
     }
 
-    /// Waits until some node has it, and returns that; returns none if this node stops before.
-    /// Cancel safe.
+    /// Waits until the entity has an owner, and returns the owner's address. Returns `None` if this
+    /// node stops first.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
     pub async fn when_home(&self) -> Option<Address> {
         let kind = self.kind.as_ref()?;
         let mut changes = kind.changes.subscribe();
@@ -91,7 +97,7 @@ impl EntityRef {
         None
     }
 
-    /// Names this actor of this node as the sender of all that is told through the handle.
+    /// Names the local actor `sender` as the sender of all messages sent through this reference.
     #[must_use]
     pub fn sent_by(self, sender: &ActorPath) -> Self {
         self.sent_by_local(sender.local().into())
@@ -101,15 +107,19 @@ impl EntityRef {
         Self { sender: Some(sender), way: Mutex::default(), ..self }
     }
 
-    /// Has [`ask`](Self::ask) ask again if the entity goes before it replies: for work that may be
-    /// done twice, because it may have done it.
+    /// Makes [`ask`](Self::ask) retry if the entity goes away before replying.
+    ///
+    /// Use this option only for idempotent messages, because the entity may already have processed
+    /// the first attempt.
     #[must_use]
     pub fn repeat_lost_asks(self) -> Self {
         Self { repeats: true, ..self }
     }
 
-    /// Sends everything through this host, which passes it on: for clients, who do not know where
-    /// entities are. What goes this way comes without its sender.
+    /// Routes all messages through `host`, which forwards them to the entity.
+    ///
+    /// Clients need this method, because they do not know the shard owners. Forwarded messages
+    /// arrive without a sender path.
     #[must_use]
     pub fn via(self, host: &Address) -> Self {
         let path = format!("/entity/{}", self.name).parse::<ActorPath>();
@@ -127,12 +137,15 @@ impl EntityRef {
         Self { via, ..self }
     }
 
-    /// Sends a message and never waits. While the entity moves, the message waits here, within the
-    /// bounds of
+    /// Sends a message without waiting.
+    ///
+    /// While the entity is moving, the message is buffered on this node, within the limit of
     /// [`OutboxSettings::max_held_bytes`](crate::settings::OutboxSettings::max_held_bytes).
     ///
     /// # Errors
-    /// [`AnyError`]: nothing was sent.
+    ///
+    /// Returns `AnyError` if the key is invalid, the kind has no host, or the message could not be
+    /// queued. Nothing was sent.
     pub fn tell<M: RemoteMessage>(&self, message: &M) -> Result<(), AnyError> {
         self.tell_it(message)
     }
@@ -144,8 +157,8 @@ impl EntityRef {
             return Ok(tell(via)?);
         }
         let kind = self.known_kind()?;
-        // Until it is in the outbox: nothing slips behind what this node says last for a shard that
-        // moves.
+        // Hold the lock until the message is in the outbox, so that no message is queued behind the
+        // `Last` marker that this node sends for a moving shard.
         let homes = kind.homes.read();
         let home = homes.home(&self.key).filter(|home| !home.is_away());
         match home.filter(|_| !kind.pending.contains(&self.key)) {
@@ -155,11 +168,15 @@ impl EntityRef {
         }
     }
 
-    /// Sends a message, waiting for a host and for room. Cancel safe: nothing is sent if it is
-    /// dropped.
+    /// Sends a message, waiting until the kind has a host and the queue has capacity.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped before it completes, nothing is sent.
     ///
     /// # Errors
-    /// [`AnyError`], except [`TellError::Full`] and `NoHost`.
+    ///
+    /// Returns [`AnyError`] as `tell` does, but never [`TellError::Full`] or `NoHost`.
     pub async fn send<M: RemoteMessage + Sync>(&self, message: &M) -> Result<(), AnyError> {
         self.send_it(message).await
     }
@@ -183,14 +200,20 @@ impl EntityRef {
         }
     }
 
-    /// Sends a message and waits for the reply until `wait` is over. Cancel safe, as
-    /// [`RemoteRef::ask`] is.
+    /// Sends a message and waits for the reply, with the timeout `wait`.
     ///
-    /// If the entity moves before it has begun with the message, its new home is asked. If it may
-    /// have begun, that is the answer, unless [asks may be repeated](Self::repeat_lost_asks).
+    /// If the entity moves before starting to process the message, the ask is retried at the new
+    /// owner. If processing may have started, the ask fails instead, unless
+    /// [`repeat_lost_asks`](Self::repeat_lost_asks) is set.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe in the same way as [`RemoteRef::ask`].
     ///
     /// # Errors
-    /// [`AskAnyError`].
+    ///
+    /// Returns [`AskAnyError`] if the key is invalid, the entity has no owner before the timeout,
+    /// or the ask fails.
     pub async fn ask<M, R>(&self, message: &M, wait: Duration) -> Result<R, AskAnyError>
     where
         M: RemoteMessage,
@@ -220,7 +243,7 @@ impl EntityRef {
             let (begun, left) = (now(), until.saturating_duration_since(now()));
             let answer = tokio::select! { biased;
                 answer = message.ask(&way, left) => answer,
-                // It has no home there any more, and nobody else would say so.
+                // The entity has a new owner, and the old owner will never fail the ask.
                 () = self.moved_from(&way) => Err(match way.was_away_for(begun.elapsed()) {
                     true => AskError::Failed(Reason::Unreachable),
                     false => AskError::Failed(Reason::LinkLost),
@@ -228,7 +251,7 @@ impl EntityRef {
             };
             match answer {
                 Ok(reply) => return Ok(reply),
-                // The host that a client was told runs none.
+                // The host that the client was given does not run this kind.
                 Err(AskError::Failed(Reason::UnknownPath)) if self.via.is_some() => {
                     return Err(lost.or(AskAnyError::NoHost { kind: self.name.to_string() }));
                 }
@@ -243,9 +266,9 @@ impl EntityRef {
         }
     }
 
-    /// Returns whether the caller is a handler of this very entity.
+    /// Returns whether the caller is a handler of the target entity.
     fn is_own_handler(&self) -> bool {
-        // The pointer, because two nodes in one process may have kinds with the same name.
+        // Compare pointers, because two nodes in one process may have kinds with the same name.
         let is_own = |caller: &Entity| {
             caller.key == self.key
                 && self.kind.as_ref().is_some_and(|kind| Arc::ptr_eq(&kind.name, &caller.kind))
@@ -253,8 +276,10 @@ impl EntityRef {
         HANDLING.try_with(is_own).unwrap_or(false)
     }
 
-    /// Passes on a tell that has come to this node. Its sender cannot be held back without all
-    /// others that tell entities here, so it waits if there is no room, and later ones behind it.
+    /// Forwards an incoming tell.
+    ///
+    /// Backpressure on the tell's sender would also stall all other senders to local entities. If
+    /// the outbox is full, the tell is therefore buffered, and later tells queue behind it.
     pub(super) fn pass<M: Message>(&self, message: &M) -> Result<(), AnyError> {
         match self.tell_it(message) {
             Err(AnyError::Tell(TellError::Full) | AnyError::NoHost { .. }) => {
@@ -264,7 +289,7 @@ impl EntityRef {
         }
     }
 
-    /// Hands on a message that has come to this node, as soon as it has a home.
+    /// Forwards an incoming message as soon as the entity has an owner.
     pub(super) async fn hand_on<M: RemoteMessage + Sync>(
         &self,
         sender: &str,
@@ -285,7 +310,8 @@ impl EntityRef {
         }
     }
 
-    /// Returns the way to the entity as soon as there is one; none if it is too late by then.
+    /// Waits for a route to the entity. Returns `None` if the deadline passes or the node stops
+    /// first.
     pub(super) async fn way_to_ask(
         &self,
         until: Instant,
@@ -298,7 +324,7 @@ impl EntityRef {
         let mut changes = kind.changes.subscribe();
         while now() < until && !self.core.tasks.closing.is_cancelled() {
             changes.borrow_and_update();
-            // What was told before comes first.
+            // Earlier buffered tells must be sent first.
             if !kind.pending.contains(&self.key) {
                 let is_asked_inside = HANDLING.try_with(|_| ()).is_ok();
                 let stays = || kind.stays_here(&self.core, &self.key).filter(|_| is_asked_inside);
@@ -312,13 +338,13 @@ impl EntityRef {
         Ok(None)
     }
 
-    /// Waits until another node has the entity than the one at this end.
+    /// Waits until the entity is owned by a node other than the target of `way`.
     async fn moved_from(&self, way: &RemoteRef) {
         let Some(kind) = self.kind.as_ref().filter(|_| self.via.is_none()) else {
             return std::future::pending().await;
         };
         let mut changes = kind.changes.subscribe();
-        // Where it is still known it has answered, or says why not.
+        // A reachable host that is still in the table will either reply or fail the ask.
         let is_there = |at: &Address| !way.is_away() && kind.homes.read().host(at).is_some();
         while way.path().address().is_none_or(is_there)
             || self.home().is_none_or(|it| Some(&it) == way.path().address())
@@ -398,7 +424,7 @@ impl EntityRef {
     }
 }
 
-/// Refuses what can be no key: the wire carries no longer text beside a message.
+/// Validates the length of a key. The wire format cannot carry a longer text alongside a message.
 pub(crate) fn check_key(key: &str) -> Result<(), AnyError> {
     match key.len() {
         1..=TEXT_LIMIT => Ok(()),
@@ -423,12 +449,12 @@ impl Clone for EntityRef {
 
 debug_by!(EntityRef, |it| kind: it.name, key: it.key);
 
-/// How often a waiting sender checks the link to the owner and the pending queue. Neither signals
-/// that the entity can be reached again.
+/// How often a waiting sender checks the link to the owner and the pending queue. Neither of the
+/// two signals that the entity is reachable again.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The delay before an ask is retried, unless the entity is known to have moved earlier.
+/// The delay before an ask is retried, unless a change of owners is signalled earlier.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// The longest delay between two attempts of a client's ask.
+/// The maximum delay between two attempts of a client's ask.
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How long an ask is passed on whose asker did not say how long it waits.
+/// How long a forwarded ask waits for an owner if the caller did not specify a timeout.
 const LONGEST: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! The entity runtime: the entities of one kind that run on this node.
+//! Entity runtime: the entities of one kind that run on this node.
 //!
 //! An idle entity is a row in its shard's table. An entity with messages also has a task, which
 //! ends after the last message, so millions of idle entities cost only memory.
@@ -6,8 +6,9 @@
 //! ```text
 //!  message ─▶ idle or absent entity ─▶ a task handles the queue ─▶ idle ─▶ passivated
 //! ```
-//! One lock per shard covers queueing a message, taking the next message and removing a row. No
-//! message is therefore missed, and none reaches an entity that is being removed.
+//!
+//! One lock per shard covers queueing a message, taking the next message and removing a row. As a
+//! result, no message is missed, and no message reaches an entity that is being removed.
 
 mod gate;
 mod orders;
@@ -59,38 +60,38 @@ pub(super) struct Running<T, A> {
     kind: Arc<str>,
     /// The path of the kind on this node.
     path: ActorPath,
-    /// The registration at that path.
+    /// The registration at `path`.
     pub(super) registered: OnceLock<Arc<Registered>>,
     recipe: Recipe<A>,
     /// The store of a persistent kind.
     keep: Option<Keep>,
     /// Whether a commit has succeeded since the last check of the store.
     has_committed: AtomicBool,
-    /// Present if the entities are to run without messages.
+    /// Present if the entities are remembered, and thus start without a message.
     #[cfg(feature = "store")]
     remembered: OnceLock<Remembered>,
-    /// Shards for which the store knows a later epoch, with that epoch.
+    /// The shards for which the store knows a later epoch, each with that epoch.
     overtaken: Mutex<Vec<(u16, u64)>>,
     pulse: Arc<Pulse>,
     bounds: Bounds,
     /// One slot for each shard of the kind, empty unless this node owns the shard.
     shards: Box<[Place<T, A>]>,
-    /// The last [`Shard::instance`].
+    /// The counter that assigns [`Shard::instance`].
     instances: AtomicU64,
     idle: Idle,
     watchers: Watchers,
     /// The number of entity tasks.
     tasks: AtomicUsize,
-    /// The bytes that wait for the entities of this node, of all kinds.
+    /// The number of bytes queued for all entities of this node, across all kinds.
     waiting: Arc<AtomicUsize>,
     /// Wakes the handoffs that wait for shards to pause or close.
     progress: Notify,
     /// Whether handoffs cancel running turns instead of waiting for them.
     is_urgent: AtomicBool,
     arrivals: Mutex<Arrivals<A>>,
-    /// One for each accepted message type, for queues that arrive with a shard.
+    /// One decoder per accepted message type, for the tells that arrive in a shard transfer.
     decoders: Mutex<Vec<Decoder<T>>>,
-    /// Present if the entities accept the notification that a watched actor has ended.
+    /// Present if the entities accept `Terminated` notifications.
     wrap_terminated: OnceLock<Wrap<Terminated, T>>,
 }
 
@@ -99,11 +100,11 @@ type Place<T, A> = Mutex<Option<Shard<T, A>>>;
 /// The limits on queued messages.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
-    /// Messages for one entity.
+    /// The maximum number of messages per entity.
     pub(super) messages: usize,
-    /// Bytes for one entity.
+    /// The maximum number of bytes per entity.
     pub(super) bytes: usize,
-    /// Bytes for all entities of the node.
+    /// The maximum number of bytes for all entities of the node.
     pub(super) all_bytes: usize,
 }
 
@@ -111,11 +112,11 @@ pub(super) struct Bounds {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Room {
     Some,
-    /// Too much waits on this node.
+    /// The node-wide limit is reached.
     Full,
-    /// Too much waits for this entity.
+    /// The entity's queue is full.
     Overflow,
-    /// The shard is not open here.
+    /// The shard is not open on this node.
     Elsewhere,
 }
 
@@ -154,7 +155,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         })
     }
 
-    /// Notes that the entities accept messages `M`.
+    /// Registers `M` as a message type that the entities accept.
     pub(super) fn accept<M: RemoteMessage>(&self, wrap: &Wrap<M, T>) {
         if let Some(wrap) = (wrap as &dyn Any).downcast_ref::<Wrap<Terminated, T>>() {
             self.wrap_terminated.get_or_init(|| Arc::clone(wrap));
@@ -167,7 +168,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         u16::try_from(self.shards.len()).unwrap_or(u16::MAX)
     }
 
-    /// Returns whether no entity has anything to do.
+    /// Returns whether all entities are idle.
     pub(super) fn is_idle(&self) -> bool {
         self.tasks.load(Ordering::Acquire) == 0
     }
@@ -192,7 +193,8 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         }
     }
 
-    /// Queues a message for which there was [room](Self::room), and starts the entity's task.
+    /// Queues a message that has passed the [capacity check](Self::room), and starts the entity's
+    /// task if necessary.
     pub(super) fn push(&self, shard: u16, key: &Arc<str>, queued: Queued<T>) {
         self.push_to(self.place(shard), shard, key, queued);
     }
@@ -216,7 +218,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         }
     }
 
-    /// Queues a message. Returns the entity's task if it had none.
+    /// Queues a message. Returns a new task to spawn if the entity had no task.
     fn enqueue(
         &self,
         here: &mut Shard<T, A>,

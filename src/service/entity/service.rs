@@ -1,5 +1,5 @@
-//! The service of one node: the kinds of entities that it has to do with, and the cluster that they
-//! live in.
+//! Entity service: a node's registry of entity kinds, its protocol endpoint, and its view of the
+//! cluster.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -32,28 +32,29 @@ use crate::node::mailbox::route::Acceptor;
 use crate::service::state::service::States;
 use crate::service::watch::keyed::Keyed;
 
-/// The kinds of entities that one node has to do with.
+/// The entity kinds that this node knows, as a host or as a sender.
 pub(super) struct Kinds {
     core: Weak<Core>,
     pub(super) cluster: Cluster,
     states: Arc<States>,
     by_name: RwLock<HashMap<Box<str>, Arc<Kind>>>,
-    /// The members, as of the last look.
+    /// The membership view from the latest poll.
     members: RwLock<Arc<View>>,
     lost: Mutex<Lost>,
-    /// Wakes the task that looks when a host has said something.
+    /// Wakes the polling task when a host publishes a change.
     said: Notify,
     is_awake: AtomicBool,
     pub(super) pulse: Arc<Pulse>,
-    /// The bytes that wait for entities of this node.
+    /// The number of bytes queued for the entities of this node.
     pub(super) waiting: Arc<AtomicUsize>,
-    /// Whether the others are asked if this node still is a member.
+    /// Whether a request to confirm this node's membership is in progress.
     is_asking: AtomicBool,
-    /// What actors of this node watch that are no entities.
+    /// The watches that ordinary actors of this node hold on entities.
     pub(super) watched_by: watching::OfActors,
 }
 
-/// Asks a host whether it reaches the store of a kind. The answer is `Done` if it does.
+/// Asks a host whether the store of a kind is reachable from that host. If so, the answer is
+/// `Done`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StoreCheck {
     pub(super) kind: String,
@@ -75,7 +76,7 @@ pub(super) fn start_store_checks(core: &Arc<Core>, _: &Cluster) -> Option<Box<dy
     })
 }
 
-/// Starts the service with its node.
+/// Starts the service during node startup.
 pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Acceptor>> {
     let states: Arc<States> = core.slots.get()?;
     let kinds = Arc::new(Kinds {
@@ -116,7 +117,8 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
 }
 
 impl Kinds {
-    /// Returns a kind by its name; none if there are too many.
+    /// Returns the kind with this name, and creates the kind if necessary. Returns `None` if the
+    /// limit on kinds is reached.
     pub(super) fn kind(self: &Arc<Self>, core: &Arc<Core>, name: &str) -> Option<Arc<Kind>> {
         self.wake(core);
         if let Some(kind) = self.by_name.read().get(name) {
@@ -129,12 +131,12 @@ impl Kinds {
         let new = || Arc::new(Kind::new(core, name, Arc::clone(&self.states)));
         let kind = Arc::clone(by_name.entry(name.into()).or_insert_with(new));
         drop(by_name);
-        // It may have hosts already.
+        // The kind may already have hosts.
         self.look_at(core, &kind);
         Some(kind)
     }
 
-    /// Looks at once how things stand with a kind.
+    /// Updates a kind immediately, without waiting for the next poll.
     pub(super) fn look_at(&self, core: &Arc<Core>, kind: &Arc<Kind>) {
         kind.look(core, &self.look(core));
     }
@@ -143,7 +145,7 @@ impl Kinds {
         self.by_name.read().values().cloned().collect()
     }
 
-    /// Returns the cluster as it stands to a kind.
+    /// Returns the cluster view for a kind.
     pub(super) fn view(&self, kind: &Kind) -> View {
         let members = Arc::clone(&self.members.read());
         kind.view(&members)
@@ -162,7 +164,7 @@ impl Kinds {
         all
     }
 
-    /// Takes what another node says, or this one to itself.
+    /// Handles a protocol message from another node or from this node.
     fn take(
         self: &Arc<Self>,
         core: &Arc<Core>,
@@ -172,7 +174,8 @@ impl Kinds {
     ) {
         let EntityPdu { kind, body } = pdu;
         if body == Body::Member {
-            // Who is none gets no further than the door. Who has stood still as well does not know.
+            // The service admits only members, so the sender is a member in this node's view. If
+            // this node has been paused too, that view may be outdated.
             let is_sure = !self.is_awake.load(Ordering::Acquire) || self.pulse.is_sure();
             let answer = if is_sure { EntityAnswer::Done } else { UNSURE };
             return asker.into_iter().for_each(|asker| asker.answer(&answer));
@@ -194,7 +197,8 @@ impl Kinds {
             }
             (Body::Hold(shards), _) => {
                 kind.homes.write().hold(from.address(), &shards);
-                // To the path of the entities, and so behind all that they were told before.
+                // Send the marker to the kind's path, so that the marker is ordered behind all
+                // earlier messages to the entities.
                 drop(kind.tell(core, (&kind.path, &from), Body::Last(shards)));
             }
             (Body::Last(shards), _) => {
@@ -208,10 +212,11 @@ impl Kinds {
         }
     }
 
-    /// Starts the task that looks at the cluster, if it does not run yet.
+    /// Starts the task that polls the cluster, unless the task is already running.
     fn wake(self: &Arc<Self>, core: &Arc<Core>) {
         if !self.is_awake.swap(true, Ordering::AcqRel) {
-            // Nobody has felt it so far, and there was nothing that others could have taken.
+            // The gap since the last beat is not a pause: no task was beating, and this node had no
+            // shards that other members could have taken over.
             self.pulse.beat();
             self.states.wake(core);
             core.tasks.spawn(Arc::clone(self).run());
@@ -241,13 +246,15 @@ impl Kinds {
         }
     }
 
-    /// Returns whether a member is out of reach of this node, or another one is at its address.
+    /// Returns whether a member is unreachable from this node, or another incarnation is running at
+    /// its address.
     fn has_lost(&self, core: &Core, node: &UniqueAddress) -> bool {
         let other = core.live_incarnation(node.address()).is_some_and(|live| live != *node);
         *node != core.local() && (other || self.cluster.state().has_lost(node))
     }
 
-    /// Goes on as a member, unless this node has stood still: then others are asked first.
+    /// Checks for a process pause. After a pause, entities stay suspended until other members
+    /// confirm this node's membership.
     fn feel_pulse(self: &Arc<Self>, core: &Arc<Core>, members: &View) {
         let is_missed = self.cluster.missed_too_long().is_some();
         if is_missed {
@@ -258,7 +265,8 @@ impl Kinds {
         if self.pulse.doubts_anew() {
             tracing::warn!(code = %Code::NodePaused, "this node has stood still: its entities wait until it is known again");
         }
-        // Those that are cut off with it would vouch for it.
+        // Do not ask after a long loss of contact, because members on the same side of a partition
+        // would confirm the membership.
         if is_missed || self.is_asking.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -273,7 +281,7 @@ impl Kinds {
         });
     }
 
-    /// Looks who the members are.
+    /// Rebuilds the membership view from the cluster state.
     fn look(&self, core: &Core) -> Arc<View> {
         let (state, takes_part) = (self.cluster.state(), self.cluster.view().borrow().takes_part());
         let own = core.local();
@@ -285,7 +293,8 @@ impl Kinds {
             let version = member.profile().app_version().as_str().into();
             (node, Standing { age, is_reachable, duty: Duty::None, version })
         };
-        // One that gives way runs none, and still reaches those of others.
+        // A node that may have been downed runs no entities, but can still send to the entities of
+        // other members.
         let is_there =
             |it: &&Member| it.status() != MemberStatus::Down && (takes_part || *it.node() != own);
         let members: BTreeMap<UniqueAddress, Standing> = match is_inside {
@@ -303,14 +312,15 @@ impl Kinds {
         view
     }
 
-    /// Returns by when this node has heard of a host that has begun elsewhere before now.
+    /// Returns the time by which this node will know about any host that has already started
+    /// elsewhere.
     pub(super) fn heard_by(&self, core: &Core) -> Instant {
         let members = Arc::clone(&self.members.read());
         let has_others = members.members.keys().any(|it| it.address() != core.address());
         now() + if has_others { NEWS } else { Duration::ZERO }
     }
 
-    /// Gives all shards away that are here, if other hosts can have them.
+    /// Hands off all local shards that other hosts can take over.
     async fn leave(self: Arc<Self>, time: Duration) {
         let Some(core) = self.core.upgrade() else { return };
         let (begun, mut hosted) = (now(), self.all());
@@ -323,13 +333,15 @@ impl Kinds {
         for kind in had_shards {
             drop(timeout_at(until, kind.hear_out(&core)).await);
         }
-        // What is left begins elsewhere later, and so do messages that nobody has sent yet.
+        // The remaining shards reopen elsewhere later, and messages that have not been sent yet go
+        // there too.
         hosted.retain(|kind| kind.close(&core));
         if !hosted.is_empty() {
             sleep(NOTICE).await;
         }
         let ending = async {
-            // Other entities work through their queues while the node waits for all of its actors.
+            // Only actors of other frameworks are drained here. Other entities drain their queues
+            // while the node waits for all of its actors.
             let has_end = |kind: &&Arc<Kind>| kind.running().is_some_and(|runs| runs.has_end());
             for kind in hosted.iter().filter(has_end) {
                 kind.drain().await;
@@ -340,18 +352,19 @@ impl Kinds {
     }
 }
 
-/// Says that there is no such entity on this node.
+/// The answer to a watch request for an entity that is not on this node.
 pub(super) const NOT_HERE: EntityAnswer = EntityAnswer::Refused { highest: 0, shards: Vec::new() };
 /// The path of this service on each node.
 pub(super) const SERVICE_PATH: &str = "/system/entity";
 /// The path of the service that answers [`StoreCheck`]s.
 pub(super) const STORE_CHECK_PATH: &str = "/system/entity-store";
-/// Kinds that a node may have to do with.
+/// The maximum number of kinds per node.
 const MOST_KINDS: usize = 1_024;
 /// The period of the tick that drives timeouts, maintenance and pause detection. Changes of the
 /// membership or of the hosts wake the task immediately.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
-/// The time for what others have sent before they knew that this node takes no more.
+/// The grace period for messages that peers sent before learning that this node has closed its
+/// shards.
 const NOTICE: Duration = Duration::from_millis(100);
-/// The time in which members hear of a host that has begun.
+/// The time within which members learn of a newly started host.
 const NEWS: Duration = Duration::from_secs(1);

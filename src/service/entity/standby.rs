@@ -1,12 +1,13 @@
-//! Standby: a host of a kind that is kept in a database takes shards only while it can use them.
+//! Host standby: a host of a kind that is persisted in a database accepts shards only while the
+//! host can serve them.
 //!
-//! Two conditions are checked in the background. A host that fails either one reports itself as
-//! leaving, so the coordinator gives it no shards and moves away the ones that it has.
+//! Two conditions are checked in the background. A host that fails either check reports itself as
+//! leaving, so the coordinator assigns no shards to the host and moves its current shards away.
 //!
-//! - **The cluster holds the kind's lease.** Otherwise a second cluster on the same database would
-//!   take shards from a live one just by starting. The lease protects availability only: the
-//!   store's epochs and versions keep the data safe if it lapses. A host that finds the lease taken
-//!   by another cluster stops its entities.
+//! - **The cluster holds the kind's lease.** Without the lease, a second cluster on the same
+//!   database would take shards from a live cluster just by starting. The lease protects
+//!   availability only: the store's epochs and versions keep the data safe if the lease expires. A
+//!   host that finds the lease taken by another cluster stops its entities.
 //! - **The host reaches the database,** or no other host does. In a general outage, moving shards
 //!   would fail the commits that are waiting for the database to return.
 
@@ -35,7 +36,7 @@ pub(super) struct Monitor {
     pub(super) lease: Box<dyn Lease>,
 }
 
-/// The lease as this host last held it.
+/// The details of the lease at this host's last successful renewal.
 struct Holding {
     holder: String,
     is_last_host: bool,
@@ -50,7 +51,8 @@ impl Monitor {
             let mut holding = None;
             let checks = async { tokio::join!(self.renew_lease(&mut holding), self.check_store()) };
             stopped.run_until_cancelled(checks).await;
-            // Lets the next cluster start at once. If this fails, the lease expires.
+            // Releasing the lease lets the next cluster start immediately. If the release fails,
+            // the lease expires.
             if let Some(Holding { holder, is_last_host: true }) = holding {
                 drop(self.lease.give_back(&self.lease_name(), &holder).await);
             }
@@ -58,7 +60,8 @@ impl Monitor {
         });
     }
 
-    /// All hosts renew the lease in the name of their cluster, so it survives the loss of any one.
+    /// Renews the lease periodically. All hosts renew in the name of their cluster, so the lease
+    /// survives the loss of any one host.
     async fn renew_lease(&self, holding: &mut Option<Holding>) {
         let name = self.lease_name();
         let mut changes = self.kind.changes.subscribe();
@@ -85,7 +88,8 @@ impl Monitor {
             }
             renew_at = Instant::now() + INTERVAL;
             let holder = format!("cluster {cluster}");
-            // Without an answer nothing changes: a lapsed lease is still safe.
+            // Without an answer, keep the current tenure. The data stays safe even if the lease
+            // expires.
             let Ok(Ok(taken)) = timeout(TIMEOUT, self.lease.take(&name, &holder, LEASE_TIME)).await
             else {
                 continue;
@@ -117,8 +121,9 @@ impl Monitor {
 
     /// Returns whether this host keeps failing right after another host has succeeded.
     ///
-    /// The checks follow each other without a pause. Otherwise one general outage could end and the
-    /// next one begin between them, which looks like a failure of this host alone.
+    /// The checks follow each other without a delay. Otherwise, one general outage could end and
+    /// the next outage begin between two checks, which would look like a failure of this host
+    /// alone.
     async fn fails_alone(&self) -> bool {
         for _ in 0..CONFIRMATIONS {
             if !self.another_host_reaches_store().await || self.is_connected().await {
@@ -160,10 +165,12 @@ pub(super) async fn reaches_store(running: &dyn Runs) -> bool {
 
 /// The time between two renewals of the lease, and between two checks of the store.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Short, because a cluster that restarts after a crash of all its hosts waits this long.
+/// The lease duration. The duration is short, because a cluster that restarts after a crash of all
+/// its hosts waits this long.
 const LEASE_TIME: Duration = Duration::from_secs(6);
-/// How long a renewal or another host's check may take.
+/// The timeout for a renewal or for another host's check.
 const TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_HOSTS_ASKED: usize = 5;
-/// Each failed check takes 3 s, so hosts may reconnect up to 6 s apart after a general outage.
+/// The number of failed checks before a host counts as cut off. Each failed check takes 3 s, so
+/// hosts may reconnect up to 6 s apart after a general outage.
 const CONFIRMATIONS: usize = 2;

@@ -1,4 +1,4 @@
-//! Messages to entities that are encoded already.
+//! Untyped messaging for entities: sends already encoded messages.
 
 use std::time::Duration;
 
@@ -8,28 +8,38 @@ use crate::service::routing::message::Untyped;
 use crate::service::routing::{AnyError, AskAnyError};
 
 impl EntityRef {
-    /// Tells as [`tell`](Self::tell) does, with a message that is encoded already, as
-    /// [`RemoteRef::tell_encoded`](crate::RemoteRef::tell_encoded) takes it.
+    /// Like [`tell`](Self::tell), but sends an already encoded message. See
+    /// [`RemoteRef::tell_encoded`](crate::RemoteRef::tell_encoded) for the arguments.
     ///
     /// # Errors
-    /// [`AnyError`]: nothing was sent.
+    ///
+    /// Returns `AnyError` if the key is invalid, the kind has no host, or the message could not be
+    /// queued. Nothing was sent.
     pub fn tell_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), AnyError> {
         self.tell_it(&Untyped { wire_name, payload })
     }
 
-    /// Sends such a message as [`send`](Self::send) does. Cancel safe.
+    /// Like [`send`](Self::send), but sends an already encoded message.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// [`AnyError`], except [`TellError::Full`](crate::node::TellError::Full) and `NoHost`.
+    ///
+    /// Returns [`AnyError`] as `tell_encoded` does, but never
+    /// [`TellError::Full`](crate::node::TellError::Full) or `NoHost`.
     pub async fn send_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), AnyError> {
         self.send_it(&Untyped { wire_name, payload }).await
     }
 
-    /// Asks as [`ask`](Self::ask) does, with such a message, and returns the reply as
-    /// [`RemoteRef::ask_encoded`](crate::RemoteRef::ask_encoded) does.
+    /// Like [`ask`](Self::ask), but sends an already encoded message. The reply is returned
+    /// undecoded, as by [`RemoteRef::ask_encoded`](crate::RemoteRef::ask_encoded).
     ///
     /// # Errors
-    /// [`AskAnyError`].
+    ///
+    /// Returns [`AskAnyError`] if the key is invalid, the entity has no owner before the timeout,
+    /// or the ask fails.
     pub async fn ask_encoded(
         &self,
         wire_name: &str,

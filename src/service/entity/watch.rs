@@ -1,4 +1,4 @@
-//! Who wants to know when an entity ends.
+//! Death watch on entities: notifies watchers when an entity terminates.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,12 +15,13 @@ use crate::node::{AskError, RemoteRef, ReplyTo};
 use crate::service::watch::keyed::{Ending, Lasts};
 use crate::service::watch::{Cause, Terminated, Watch, WatchError};
 
-/// Those who watch the entities of a kind on this node.
+/// The watchers of the local entities of one kind.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
-    /// Whether there are any: hardly any entity is watched.
+    /// Whether any watchers exist. The flag avoids the lock, because few entities are ever watched.
     has_some: AtomicBool,
-    /// Each with the time until which it waits; then it says again that it does.
+    /// The watchers of each key, each with the time at which its request expires. A watcher renews
+    /// its request at that time.
     by_key: Mutex<ByKey>,
 }
 
@@ -37,12 +38,12 @@ impl Watchers {
         watchers.push((now + wait, watcher));
     }
 
-    /// Tells those who watch an entity that it has ended.
+    /// Notifies the watchers of an entity that the entity has terminated.
     pub(super) fn ended(&self, key: &str) {
         self.take(|by_key| by_key.remove(key).into_iter().collect());
     }
 
-    /// Tells those who watch any of some entities.
+    /// Notifies the watchers of all entities whose key matches `is_one`.
     pub(super) fn all_ended(&self, is_one: impl Fn(&str) -> bool) {
         self.take(|by_key| {
             let ended: Vec<_> = by_key.keys().filter(|key| is_one(key)).cloned().collect();
@@ -62,11 +63,14 @@ impl Watchers {
 }
 
 impl EntityRef {
-    /// Waits for the end of the entity where it is when the watch begins: because it stops, fails
-    /// or [moves](Cause::Stopped), or with its node. One that has not begun within a second is
-    /// [`Unknown`](Cause::Unknown). One whose state is kept does not end because it rests.
+    /// Returns a watch that completes when the entity terminates on its current owner.
     ///
-    /// An actor or another entity gives this to [`Context::watch`](crate::node::Context::watch).
+    /// The watch completes when the entity stops, fails, [moves](Cause::Stopped), or loses its
+    /// node. An entity that has not started within a second is reported as
+    /// [`Unknown`](Cause::Unknown). Passivation of a persistent entity is not a termination.
+    ///
+    /// An actor or another entity passes the watch to
+    /// [`Context::watch`](crate::node::Context::watch).
     pub fn watch(&self) -> Watch {
         Watch::from(self)
     }
@@ -76,7 +80,8 @@ impl EntityRef {
         if end.cause != Cause::Unknown {
             return Ok(end);
         }
-        // It may be about to begin. Nor may those who watch again at once keep its node busy.
+        // The entity may be about to start. The delay also keeps callers that immediately watch
+        // again from overloading the owner.
         tokio::time::sleep(RETRY_DELAY).await;
         self.ended_at_home().await
     }
@@ -108,7 +113,8 @@ impl EntityRef {
                     Ok(EntityAnswer::Refused { .. }) if !is_known => return Cause::Unknown,
                     Ok(_) => return Cause::Stopped,
                     Err(AskError::Timeout(_)) => is_known = true,
-                    // If its node is gone, the watch of the kind there says so.
+                    // If the owner's node is gone, the concurrent watch on the kind's path reports
+                    // the termination.
                     Err(_) => tokio::time::sleep(RETRY_DELAY).await,
                 }
             }
@@ -143,5 +149,5 @@ impl From<&EntityRef> for Watch {
 
 /// The delay before a watch request is repeated after a failure or for an unknown entity.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long a watcher waits before it says that it still does.
+/// The interval at which a watcher renews its request.
 const ASK_AGAIN: Duration = Duration::from_secs(30);

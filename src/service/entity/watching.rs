@@ -1,7 +1,9 @@
-//! What entities watch, and which actors watch entities: [`Context::watch`] for both.
+//! Death watch through [`Context::watch`], for entities that watch and for actors that watch
+//! entities.
 //!
-//! The watches of an entity are a part of it: they go where its state goes, and end where that
-//! does. So they are listed with its shard, and each has a task that tells the entity of the end.
+//! An entity's watches belong to its state: the watches move with the state, and end when the state
+//! is lost. The watches are therefore stored in the entity's shard. Each watch has a task that
+//! notifies the entity of the termination.
 
 use std::collections::HashMap;
 use std::future::IntoFuture;
@@ -22,18 +24,20 @@ use crate::node::{Context, Encoded, RemoteRef};
 use crate::service::watch::keyed::{Watched, Watchers, tell_end};
 use crate::service::watch::{Watch, WatchError};
 
-/// What one entity or actor watches, each with what ends the watch.
+/// The watches of one entity or actor, each with a guard that cancels the watch when dropped.
 #[derive(Debug, Default)]
 pub(super) struct Watchlist(HashMap<Watched, (Option<Duration>, DropGuard)>);
 
-/// What an entity watches, and how long the node of each may be away.
+/// The targets that an entity watches, each with the time for which the target's node may be
+/// unreachable.
 pub(super) type Targets = Vec<(Watched, Option<Duration>)>;
 
-/// The watchlists of actors that watch entities, by their registrations.
+/// The watch lists of the actors that watch entities, by registration number.
 pub(super) type OfActors = Mutex<HashMap<u64, Watchlist>>;
 
 impl Watchlist {
-    /// Notes a watch, which lasts until `open` is cancelled; returns false if it is there already.
+    /// Adds a watch that lasts until `open` is cancelled. Returns `false` if the target is already
+    /// watched.
     fn add(
         &mut self,
         (watched, patience): (&Watched, Option<Duration>),
@@ -54,11 +58,11 @@ impl Watchlist {
         self.0.remove(watched);
     }
 
-    /// Encodes it for the next home of the entity.
+    /// Encodes the list for the entity's next owner.
     pub(super) fn pack(&self) -> Encoded {
         let targets = self.0.iter().map(|(watched, (patience, _))| (watched.clone(), *patience));
         let mut payload = Vec::new();
-        // Texts and times always can.
+        // Encoding strings and durations cannot fail.
         drop(Bincode::encode(&targets.collect::<Targets>(), &mut payload));
         Encoded { wire_name: WATCHES.to_owned(), payload }
     }
@@ -91,14 +95,14 @@ impl Watchers for Arc<Kinds> {
     }
 }
 
-/// Ends the watch that an actor or entity has on an entity.
+/// Cancels the watch that an actor or entity holds on an entity.
 pub(super) fn end(watcher: &Context, entity: &EntityRef) {
     let kinds: Option<Arc<Kinds>> = watcher.core().slots.get();
     kinds.into_iter().for_each(|kinds| kinds.unwatch_for(watcher, entity.into()));
 }
 
 impl Kinds {
-    /// Has an actor that is no entity told of the end of one.
+    /// Starts a watch by an ordinary actor on an entity.
     fn watch_for_actor(self: &Arc<Self>, watcher: &Context, watch: Watch) {
         let (watched, patience) = watch.watched();
         let (open, actor) = (CancellationToken::new(), watcher.number());
@@ -117,15 +121,15 @@ impl Kinds {
         });
     }
 
-    /// Ends what an actor has watched that has ended itself.
+    /// Cancels the watches of an actor that has terminated.
     pub(super) fn actor_ended(self: &Arc<Self>, actor: u64, _: bool) {
-        // Not under the lock: it wakes tasks.
+        // Drop the list outside the lock, because dropping the list wakes tasks.
         let list = self.watched_by.lock().remove(&actor);
         drop(list);
     }
 }
 
-/// Has an entity watch something, unless it does.
+/// Starts a watch by an entity, unless the entity already watches the target.
 fn begin(
     core: &Arc<Core>,
     running: &Arc<dyn Runs>,
@@ -145,7 +149,8 @@ fn begin(
     core.tasks.spawn(async move {
         let telling = async {
             let Ok(end) = ending.await else { return };
-            // While its shard is on its way, it is nowhere. If it arrives, the next home watches.
+            // The entity cannot be notified while its shard is in transit. If the handoff succeeds,
+            // the next owner takes over the watch.
             while !running.tell_end(&key, &watched, &end) {
                 sleep(AGAIN_AFTER).await;
             }
@@ -155,7 +160,7 @@ fn begin(
     Ok(())
 }
 
-/// Goes on with the watches of entities that have come with their shards.
+/// Resumes the watches that have arrived in a shard transfer.
 pub(super) fn go_on(
     core: &Arc<Core>,
     path: &str,
@@ -194,12 +199,12 @@ fn watch(core: &Arc<Core>, watched: &Watched, patience: Option<Duration>) -> Opt
     })
 }
 
-/// Reads what an entity has watched at its former home; none if that is no list of it.
+/// Decodes a transferred watch list. Returns `None` if the entry is not a valid watch list.
 pub(super) fn unpack(state: &Encoded) -> Option<Targets> {
     (state.wire_name == WATCHES).then(|| Bincode::decode(&state.payload).ok())?
 }
 
-/// The wire name of what an entity watches, which travels beside its state.
+/// The wire name of an entity's watch list, which is transferred alongside the entity's state.
 const WATCHES: &str = "bincode:tellwire.v1.Watches";
-/// The time before it is looked again whether an entity can be told.
+/// The retry interval for notifying an entity whose shard is in transit.
 const AGAIN_AFTER: Duration = Duration::from_millis(20);

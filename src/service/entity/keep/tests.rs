@@ -1,4 +1,4 @@
-//! The store's checks on writes of entity states, in a file and in PostgreSQL.
+//! Tests of the epoch and version checks on writes of entity states, in a file and in PostgreSQL.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use super::*;
@@ -20,7 +20,7 @@ fn state(byte: u8) -> Encoded {
     Encoded { wire_name: "bincode:shop.v1.Cart".to_owned(), payload: vec![byte] }
 }
 
-/// Two hosts pass a shard back and forth, and the first one keeps its cached state.
+/// Passes a shard back and forth between two hosts, while the first host keeps its cached state.
 async fn check_stale_writes(first: &Store, second: &Store) {
     let node = node().await;
     let (first, second) = (keep(first), keep(second));
@@ -40,7 +40,7 @@ async fn check_stale_writes(first: &Store, second: &Store) {
     let stored = first.read(node.core(), (0, &three)).await.unwrap();
     assert_eq!((stored.state, stored.version), (Some(state(2)), current));
 
-    // Of writes on the same base that share a commit, only the first succeeds.
+    // When writes with the same base version share a commit, only the first write succeeds.
     let write = async |byte| first.write((0, &three), current, Some(&state(byte))).await;
     let (winner, loser, other) = tokio::join!(write(4), write(5), write(6));
     assert_eq!((loser, other), (Err(NotKept::Stale), Err(NotKept::Stale)));
@@ -146,7 +146,7 @@ mod postgres {
         runtime.build().unwrap().block_on(async {
             let (node, store) = (node().await, Store::connect(&url).await.unwrap());
             let keep = Arc::new(keep(&store));
-            // Together the states exceed the bytes that one query returns.
+            // Together, the states exceed the byte limit of one query.
             let state = |key: u16| Encoded { payload: key.to_be_bytes().repeat(5_000), ..state(0) };
             for key in 0..KEYS {
                 let entity = entity(&key.to_string(), 1);

@@ -1,6 +1,9 @@
-//! Which store has the states of a kind. The first host that keeps some says so in the shared
-//! states, and from then on nobody runs any with another store, or with none: it would begin them
-//! anew as soon as the others are away for a moment.
+//! Store selection: agreement on which store holds the states of a kind.
+//!
+//! The first persistent host that owns shards announces its store in the shared state table. From
+//! then on, a node with a different store, or without a store, runs no entities of the kind.
+//! Otherwise, such a node would start the entities with empty states as soon as the other hosts
+//! were briefly unavailable.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +15,7 @@ use crate::service::entity::diagnostics::{REPLACED, UNUSED};
 use crate::service::entity::homes::{Database, OwnFile};
 
 impl Kind {
-    /// Offers to run entities, unless their states are in a store that this node lacks.
+    /// Offers this node as a host, unless the states are in a store that this node lacks.
     pub(super) fn look_at_store(&self, core: &Arc<Core>, hosting: &mut Hosting) {
         let Some(hosted) = &hosting.hosted else { return };
         if hosted.has_file && !self.is_informed(core, hosting) {
@@ -36,13 +39,14 @@ impl Kind {
         }
     }
 
-    /// Returns whether this node has had states in a file, and the cluster uses another store.
+    /// Returns whether this node has had states in a file, but the cluster uses a different store.
     pub(in crate::service::entity) fn is_file_passed_over(&self) -> bool {
         let hosting = self.hosting.lock();
         hosting.hosted.as_ref().is_some_and(|it| it.is_passed_over) && !hosting.machine.is_host()
     }
 
-    /// `had_file` is true if an earlier incarnation of this node had the store that is in use.
+    /// Warns once that the local file is not used. `had_file` is true if an earlier incarnation of
+    /// this node had the store that is in use.
     fn warn_of_unused_file(&self, hosting: &mut Hosting, had_file: bool) {
         let Some(hosted) = &mut hosting.hosted else { return };
         if hosted.is_passed_over || !(had_file || self.has_used_file.load(Ordering::Relaxed)) {
@@ -57,7 +61,8 @@ impl Kind {
         }
     }
 
-    /// Returns whether this node has heard what the others know; if not, it asks them.
+    /// Returns whether this incarnation has synchronized the shared state with the other members.
+    /// If not, starts a task that waits for the synchronization.
     fn is_informed(&self, core: &Arc<Core>, hosting: &Hosting) -> bool {
         let own = hosting.own.uid().get();
         let is_informed = hosting.informed.load(Ordering::Acquire) == own;

@@ -1,4 +1,4 @@
-//! Readiness: whether a host can serve shards, as the checks of its database have found.
+//! Host readiness: whether a host can serve shards, according to the checks of its database.
 
 #![cfg_attr(not(feature = "store"), allow(dead_code, reason = "only a database is checked"))]
 
@@ -22,7 +22,7 @@ pub(super) struct Readiness {
 /// Which cluster holds the lease of a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::service::entity) enum Tenure {
-    /// The kind is not kept in a database.
+    /// The kind is not persisted in a database.
     NotNeeded,
     Unknown,
     Held,
@@ -49,7 +49,7 @@ impl Hosted {
         !self.is_leaving && !is_cut_off && matches!(tenure, Tenure::NotNeeded | Tenure::Held)
     }
 
-    /// Makes the machine a host, which stands by unless it can serve shards.
+    /// Registers the state machine as a host. A host that cannot serve shards is put on standby.
     pub(super) fn offer_to(&self, machine: &mut Host) {
         machine.offer(self.offer);
         if !self.takes_shards() {
@@ -64,7 +64,8 @@ impl Kind {
         hosting.hosted.as_ref().map_or(Tenure::NotNeeded, |hosted| hosted.readiness.tenure)
     }
 
-    /// Records who holds the lease, unless the node has rejoined since `asked_as` asked for it.
+    /// Records which cluster holds the lease, unless the node has rejoined since the incarnation
+    /// `asked_as` made the request.
     pub(in crate::service::entity) fn set_tenure(
         self: &Arc<Self>,
         core: &Arc<Core>,
@@ -106,7 +107,7 @@ impl Kind {
         self.publish_readiness(core, hosting);
     }
 
-    /// Returns why this host takes no shards, for `explain`.
+    /// Returns the reason why this host accepts no shards, for `explain`.
     pub(in crate::service::entity) fn standby_reason(&self) -> Option<(Code, &'static str)> {
         match self.hosting.lock().hosted.as_ref()?.readiness {
             Readiness { is_cut_off: true, .. } => Some((

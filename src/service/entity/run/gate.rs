@@ -1,8 +1,8 @@
-//! The gate of a shard: decides whether its entities may start turns while the shard is handed off.
+//! Shard gate: decides whether entities may start turns while their shard is being handed off.
 //!
-//! A shard can move only at a moment when none of its entities is in a turn. The gate brings that
-//! moment about by holding back new turns, and gives up for a while if a turn is slow, so that one
-//! long handler does not block the other entities.
+//! A shard can move only at a moment when none of its entities is in a turn. The gate creates such
+//! a moment by holding back new turns. If a turn is slow, the gate temporarily admits turns again,
+//! so that one long handler does not block the other entities.
 //!
 //! ```text
 //!                 ┌─ time is up ─▶ Yielding ─ the slow turns have ended ─┐
@@ -10,13 +10,14 @@
 //!  Open ──▶ Pausing ◀────────────────────────────────────────────────────┘
 //!                 └─ no turn runs ─▶ Paused ─▶ Closing or Draining ─▶ Closed
 //! ```
+//!
 //! Each pause may last twice as long as the previous attempt took, so a shard whose entities all
 //! have slow turns is paused on the second attempt. A cancelled handoff reopens the gate from any
 //! phase.
 
 use std::time::{Duration, Instant};
 
-/// Counts the running turns of a shard and admits new ones.
+/// Counts the running turns of a shard, and admits new turns.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     phase: Phase,
@@ -27,13 +28,13 @@ pub(super) struct Gate {
 enum Phase {
     #[default]
     Open,
-    /// No turn starts, until the running turns have ended or the time is up.
+    /// No turn starts until the running turns have ended or the pause times out.
     Pausing { since: Instant, until: Instant },
     /// Turns start again, until the `slow` turns that began before `resumed` have ended.
     Yielding { since: Instant, resumed: Instant, slow: usize },
     /// No turn runs. Messages that were already sent are still queued.
     Paused,
-    /// Entities work through their queues, because the queues cannot move.
+    /// Entities drain their queues, because the queues cannot be transferred.
     Draining,
     /// No turn starts, and actors that cannot move are stopped.
     Closing { since: Instant },
@@ -48,12 +49,12 @@ pub(in crate::service::entity) enum Stage {
     Closed,
 }
 
-/// What happens to the queued messages of a shard that closes.
+/// The handling of the queued messages of a closing shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::service::entity) enum Queues {
-    /// They go to the next owner.
+    /// The messages are transferred to the next owner.
     Move,
-    /// They are handled on this node first.
+    /// The messages are handled on this node first.
     Drain,
 }
 
@@ -63,11 +64,11 @@ pub(super) enum Poll {
     Reached,
     /// Poll again when a turn ends, or at this time.
     Wait(Option<Instant>),
-    /// Turns are admitted again: wake the entities that wait.
+    /// Turns are admitted again, so wake the waiting entities.
     Resume,
     /// Cancel the running turns.
     Cancel,
-    /// The shard is not on its way to that stage any more.
+    /// The shard is no longer advancing towards the requested stage.
     Abandoned,
 }
 
@@ -136,8 +137,8 @@ impl Gate {
         };
     }
 
-    /// Advances towards `stage`. `has_work` says whether queues or actors are left that must go
-    /// before the shard is closed.
+    /// Advances towards `stage`. `has_work` states whether queues must still be drained, or actors
+    /// stopped, before the shard is closed.
     pub(super) fn poll(&mut self, stage: Stage, now: Instant, has_work: bool) -> Poll {
         let is_quiet = self.running == 0;
         match (stage, self.phase) {
@@ -160,8 +161,8 @@ impl Gate {
         }
     }
 
-    /// Stops admitting turns for a handoff that cannot wait. Returns what to do if turns are still
-    /// running; otherwise [`poll`](Self::poll) decides.
+    /// Stops admitting turns for an urgent handoff. Returns the next action if turns are still
+    /// running; otherwise, [`poll`](Self::poll) decides.
     pub(super) fn hurry(&mut self, now: Instant) -> Option<Poll> {
         match self.phase {
             Phase::Yielding { .. } => self.pause(now),
@@ -177,9 +178,11 @@ impl Gate {
     }
 }
 
-/// How long the first pause waits for running turns. Idle entities of the shard wait as long.
+/// How long the first pause waits for running turns. New messages to the shard's other entities are
+/// delayed equally long.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
-/// How long an urgent handoff waits for running turns, so that ordinary ones are not cancelled.
+/// How long an urgent handoff waits for running turns, so that turns of normal length are not
+/// cancelled.
 const CANCEL_AFTER: Duration = Duration::from_millis(100);
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The interface through which a host controls the entities of a kind, whatever their types are.
+//! Runtime control: the type-erased interface through which a host controls the entities of a kind.
 
 use std::mem;
 use std::sync::Arc;
@@ -32,46 +32,47 @@ use crate::service::watch::keyed::Watched;
 
 /// The entities of a kind, with their types erased.
 pub(in crate::service::entity) trait Runs: Send + Sync {
-    /// Opens shards in new epochs, with whatever has been [unpacked](Self::unpack) for them.
-    /// Returns the watches that have arrived.
+    /// Opens shards in new epochs, with any data that has been [unpacked](Self::unpack) for the
+    /// shards. Returns the transferred watches.
     fn open(&self, shards: &[(u16, u64)]) -> Vec<(Arc<str>, Targets)>;
     /// Begins to pause shards for a handoff.
     fn pause(&self, shards: &[u16]);
-    /// Returns what is to happen to the queues of a shard that moves to `next_owner`.
+    /// Returns how to handle the queues of a shard that moves to `next_owner`.
     fn queues_for(&self, next_owner: &Address) -> Queues;
     /// Begins to close a shard.
     fn close(&self, shard: u16, queues: Queues);
-    /// Advances shards towards a stage, and removes those from `shards` that need no more polling.
+    /// Advances shards towards a stage, and removes the shards that need no more polling from
+    /// `shards`.
     fn poll(&self, stage: Stage, shards: &mut Vec<u16>) -> Progress;
-    /// Returns a future that ends when [`poll`](Self::poll) may have more to do.
+    /// Returns a future that completes when [`poll`](Self::poll) may have more to do.
     fn progress(&self) -> Notified<'_>;
     /// Sets whether handoffs cancel running turns instead of waiting for them.
     fn set_urgent(&self, is_urgent: bool);
     /// Encodes a closed shard for its next owner, and counts an attempt to transfer it. Returns
     /// `None` if the shard has been reopened or ended.
     fn pack(&self, shard: u16, next_epoch: u64, to: &RemoteRef) -> Option<Packed>;
-    /// Notes that the next owner has certainly not accepted one attempt to transfer a shard.
+    /// Records that the next owner has definitely not accepted one attempt to transfer a shard.
     fn transfer_failed(&self, shard: u16, next_epoch: u64);
-    /// Decodes the cargo of shards that may open next.
+    /// Decodes the transferred data of shards that may open next.
     fn unpack(&self, from: &Address, entries: Vec<(String, Encoded)>) -> Result<(), DecodeError>;
-    /// Discards what was unpacked for shards that have not opened. The old owner still answers for
-    /// the tells, except in the shards that it takes to be `transferred`.
+    /// Discards the unpacked data of shards that have not opened. The old owner remains responsible
+    /// for the tells, except in the shards that the old owner considers `transferred`.
     fn discard_arrivals(&self, transferred: &[u16]);
-    /// Ends shards at once, whatever their entities are doing. Each comes with the last epoch in
-    /// which it is known to have been open anywhere.
+    /// Ends shards immediately, cancelling any running turns. Each shard is paired with the last
+    /// epoch in which the shard is known to have been open on any node.
     fn end(&self, shards: &[(u16, u64)]);
     /// Returns the number of entities in each shard that has any, as [`Holdings::active`].
     fn active(&self) -> Vec<(u16, u32)>;
-    /// Returns the entity that has left messages waiting for longest, as seen by repeated calls.
+    /// Returns the entity whose queued messages have waited longest, as observed by repeated calls.
     #[cfg(feature = "admin")]
     fn longest_awaited(&self) -> Option<(Instant, Arc<str>)>;
     /// Returns the number of entities in memory.
     fn here(&self) -> usize;
     /// Returns the number of entities whose state is only in memory.
     fn states(&self) -> usize;
-    /// Passivates idle entities, and restarts remembered ones.
+    /// Passivates idle entities, and restarts remembered entities.
     fn maintain(&self);
-    /// Returns whether the actors must be stopped in order, and not just dropped.
+    /// Returns whether the actors need a graceful stop instead of just being dropped.
     fn has_end(&self) -> bool;
     /// Returns whether a shard accepts messages on this node.
     fn has(&self, shard: u16) -> bool;
@@ -83,15 +84,17 @@ pub(in crate::service::entity) trait Runs: Send + Sync {
     /// Returns whether a commit has succeeded since the last call.
     #[cfg(feature = "store")]
     fn take_has_committed(&self) -> bool;
-    /// Answers an asker when an entity ends, or at once if the entity is not here.
+    /// Replies to `asker` when an entity terminates, or immediately if the entity is not on this
+    /// node.
     fn watch(&self, key: Arc<str>, asker: ReplyTo);
-    /// Changes what an entity watches, if its shard is here.
+    /// Modifies the watch list of an entity, if its shard is on this node.
     fn with_watchlist(&self, key: &Arc<str>, change: &mut dyn FnMut(&mut Watchlist));
-    /// Tells an entity that a watched actor has ended. Returns false if its shard is not open here.
+    /// Notifies an entity that a watched actor has terminated. Returns `false` if the entity's
+    /// shard is not open on this node.
     fn tell_end(&self, key: &Arc<str>, watched: &Watched, end: &Terminated) -> bool;
 }
 
-/// The entries of a shard's cargo, by key.
+/// The entries of a shard transfer, by entity key.
 pub(in crate::service::entity) type Packed = Result<Vec<(String, Encoded)>, TellError>;
 
 /// The result of [`Runs::poll`].
@@ -99,7 +102,7 @@ pub(in crate::service::entity) type Packed = Result<Vec<(String, Encoded)>, Tell
 pub(in crate::service::entity) struct Progress {
     /// The shards that have reached the stage.
     pub(in crate::service::entity) reached: Vec<u16>,
-    /// When to poll again at the latest.
+    /// The latest time for the next poll.
     pub(in crate::service::entity) deadline: Option<Instant>,
 }
 
@@ -217,7 +220,7 @@ impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
             let Some(mut ended) = self.place(*shard).take() else { continue };
             ended.cancel.cancel();
             ended.wake.cancel();
-            // Each task counts its own entity.
+            // Active entities are subtracted from the count by their own tasks.
             self.idle.ended(ended.rows.len() - ended.tasks);
             let queued = ended.extract(|_| true);
             let is_transferred = ended.is_in_doubt()
@@ -281,7 +284,7 @@ impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
 
     fn watch(&self, key: Arc<str>, asker: ReplyTo) {
         let place = self.place(shard_of(&key, self.of()));
-        // A persistent entity exists even while it is passivated.
+        // A persistent entity exists even while passivated.
         let exists = |here: &Shard<T, A>| self.keep.is_some() || here.rows.contains_key(&key);
         if place.as_ref().is_some_and(exists) {
             self.watchers.add(key, asker);
@@ -302,7 +305,8 @@ impl<T: Send + 'static, A: Actor<T>> Runs for Running<T, A> {
 
     fn tell_end(&self, key: &Arc<str>, watched: &Watched, end: &Terminated) -> bool {
         let shard = shard_of(key, self.of());
-        // The watch may have begun on a node whose program accepted the notification.
+        // The watch may have been created on a node whose program accepts `Terminated`, although
+        // this program does not.
         let Some(wrap) = self.wrap_terminated.get() else { return true };
         let mut place = self.place(shard);
         let Some(here) = place.as_mut().filter(|here| !here.gate.is_closed()) else { return false };
@@ -352,7 +356,8 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         }
     }
 
-    /// Takes back a shard whose handoff has failed. Another node may have owned it meanwhile.
+    /// Takes back a shard whose handoff has failed. Another node may have owned the shard in the
+    /// meantime.
     fn reopen(&self, core: &Core, here: &mut Shard<T, A>) {
         let in_doubt = if here.is_in_doubt() { here.extract(|_| true) } else { Vec::new() };
         let (stale, removed_rows) =
@@ -383,7 +388,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
                     tracing::warn!(kind = %self.kind, shard, turns, held_back, "cancelling running entity handlers to hand off their shard");
                 }
             }
-            // Asks do not move. Their callers repeat them at the next owner.
+            // Asks are not transferred. Their callers retry at the next owner.
             Poll::Reached if stage == Stage::Closed => {
                 let asks = here.extract(|queued| queued.envelope.reply.is_some());
                 drop(place);
@@ -395,8 +400,8 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         poll
     }
 
-    /// Rejects messages and drops `values` on a task of its own, because the caller holds locks and
-    /// `Drop` is the application's code. A shutdown waits for that task.
+    /// Rejects messages and drops `values` on a separate task, because the caller holds locks and
+    /// `Drop` runs application code. A shutdown waits for the task.
     fn dispose(&self, lost: Vec<Queued<T>>, error: DeliverError, values: impl Send + 'static) {
         let Some(core) = self.core.upgrade() else { return };
         note_lost_messages(&core, &lost);

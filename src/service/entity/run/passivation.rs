@@ -1,4 +1,5 @@
-//! Passivation: removes entities from memory that have been idle for too long, or are too many.
+//! Passivation: removes entities from memory after the idle timeout, or when the entity limit is
+//! exceeded.
 
 use super::Running;
 use super::shard::{Life, Step};
@@ -8,21 +9,21 @@ use crate::node::clock::now;
 use crate::service::entity::idle::Rest;
 
 impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
-    /// Passivates the entities whose idle time is over.
+    /// Passivates the entities whose idle timeout has expired.
     pub(super) fn passivate_due(&self) {
         while let Some(first) = self.idle.first_due(now()) {
             self.passivate(first);
         }
     }
 
-    /// Passivates the least recently used entities while there are too many.
+    /// Passivates the least recently used entities while the entity limit is exceeded.
     pub(super) fn passivate_surplus(&self) {
         while let Some(first) = self.idle.first_of_surplus() {
             self.passivate(first);
         }
     }
 
-    /// Passivates an entity, unless it has handled a message since it was listed.
+    /// Passivates an entity, unless the entity has handled a message since being listed as idle.
     fn passivate(&self, (shard, key, listed): Rest) {
         let mut place = self.place(shard);
         let Some(here) = place.as_mut() else { return };
@@ -30,7 +31,8 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         match &row.life {
             Life::Active(_) => row.is_listed = false,
             Life::Idle { since, .. } if *since != listed => self.idle.rests(shard, &key, *since),
-            // The actor of another framework takes time to stop. Messages wait for that.
+            // An actor of another framework takes time to stop. New messages wait until the actor
+            // has stopped.
             Life::Idle { .. } if self.recipe.end.is_some() => {
                 row.is_listed = false;
                 let task = Task::new(self, here, shard, &key, Some(Step::Passivate));
@@ -43,7 +45,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
             Life::Idle { .. } => {
                 let row = here.rows.remove(&key);
                 let watches = self.keep.is_none().then(|| here.watching.remove(&key));
-                // Outside the lock, because `Drop` of the actor is the application's code.
+                // Drop the actor outside the lock, because `Drop` runs application code.
                 drop(place);
                 drop((row, watches));
                 self.idle.ended(1);

@@ -1,6 +1,6 @@
-//! The message queue of an entity.
+//! Entity message queue.
 //!
-//! A message stays in the type in which it arrived until its turn begins, so that it can be encoded
+//! A message keeps its original type until its turn begins, so that the message can be encoded
 //! again if the shard moves first.
 
 use std::collections::VecDeque;
@@ -30,7 +30,7 @@ pub(in crate::service::entity) type Wrap<M, T> = Arc<dyn Fn(M) -> Message<T> + S
 
 type Encode<T> = fn(&RemoteRef, &T) -> Result<Encoded, TellError>;
 
-/// A message of another accepted type than `T`.
+/// A message of an accepted type other than `T`.
 pub(in crate::service::entity) trait Convertible<T>: Send {
     fn convert(self: Box<Self>) -> T;
     fn encode(&self, to: &RemoteRef) -> Result<Encoded, TellError>;
@@ -41,13 +41,13 @@ struct Unconverted<M, F> {
     convert: Arc<F>,
 }
 
-/// The messages that wait for one entity. Methods that change it also update `total`, the bytes
-/// that wait for all entities of the node.
+/// The queued messages of one entity. Mutating methods also update `total`, the number of bytes
+/// queued for all entities of the node.
 pub(super) struct Queue<T> {
     messages: VecDeque<Queued<T>>,
     bytes: usize,
-    /// The messages of peers that have too many unread replies. They are older than `messages`, and
-    /// have limits of their own, so that a stalled peer cannot fill the queue.
+    /// The messages from peers that have too many unread replies. These messages are older than
+    /// `messages`, and have separate limits, so that a stalled peer cannot fill the queue.
     paused: Paused<Message<T>>,
     /// Wakes the task that waits for `paused` when the queue changes.
     changed: Option<CancellationToken>,
@@ -72,7 +72,8 @@ impl<T: Send + 'static> Message<T> {
         })
     }
 
-    /// Returns what the entity handles, or `None` if the application's conversion panics.
+    /// Converts the message into the type that the entity handles. Returns `None` if the
+    /// application's conversion panics.
     pub(super) fn open(self) -> Option<T> {
         match self {
             Self::Own(message, _) => Some(message),
@@ -124,7 +125,8 @@ impl<T> Queue<T> {
         self.messages.push_front(queued);
     }
 
-    /// Takes the first message that may start now, and sets aside those that have to wait.
+    /// Takes the first message that may start now, and moves the messages that have to wait to
+    /// `paused`.
     pub(super) fn pop_ready(&mut self, total: &AtomicUsize, core: &Core) -> Option<Queued<T>> {
         let mut ready = self.paused.pop();
         while ready.is_none() {
@@ -203,15 +205,15 @@ impl<T> Default for Queue<T> {
     }
 }
 
-/// Makes the report of a shutdown incomplete if queued messages are lost during that shutdown,
-/// whatever the reason of their dead letters is.
+/// Marks the shutdown report as incomplete if queued messages are lost during a shutdown,
+/// regardless of their dead letter reason.
 pub(super) fn note_lost_messages<T>(core: &Core, lost: &[Queued<T>]) {
     if !lost.is_empty() && core.is_stopping() {
         door::leave_undone(core);
     }
 }
 
-/// Makes a dead letter of a message, and informs its sender.
+/// Turns a message into a dead letter, and notifies its sender.
 pub(super) fn reject(mut envelope: Envelope, error: impl Into<DeliverError>) {
     match (envelope.source.take(), envelope.reply.take()) {
         (Some(source), reply) => source.reject(error, Envelope { reply, ..envelope }),

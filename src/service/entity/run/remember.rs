@@ -1,4 +1,5 @@
-//! Remembered entities: activates stored entities without a message, and keeps them running.
+//! Remembered entities: activates stored entities without a message, and restarts entities that
+//! stop.
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -24,11 +25,12 @@ use crate::service::journal::slot_of;
 /// The supervision state of a kind whose entities are remembered.
 #[derive(Default)]
 pub(super) struct Remembered {
-    /// Held while newly opened shards are activated, so that the node has one rate of activations.
+    /// Held while newly opened shards are activated, so that concurrent openings share one rate
+    /// limit.
     activating: tokio::sync::Mutex<()>,
     /// The entities that have stopped recently, by key.
     restarts: Mutex<HashMap<Arc<str>, Restart>>,
-    /// When the idle actors were last checked for having ended by themselves.
+    /// The time of the last check for idle actors that have stopped on their own.
     checked_at: Mutex<Option<Instant>>,
 }
 
@@ -41,7 +43,7 @@ struct Restart {
 type Pace = Arc<tokio::sync::Mutex<Interval>>;
 
 impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
-    /// Makes this a kind whose entities are remembered.
+    /// Enables remembered entities for this kind.
     pub(in crate::service::entity) fn remember(&self) {
         self.remembered.get_or_init(Remembered::default);
     }
@@ -53,7 +55,8 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         }
     }
 
-    /// Plans to activate an entity that has left the memory, if the kind is remembered.
+    /// Schedules the reactivation of an entity that is no longer in memory, if the kind is
+    /// remembered.
     pub(super) fn schedule_restart(&self, core: &Core, key: &Arc<str>, absence: Absence) {
         let Some(remembered) = self.remembered.get() else { return };
         let mut restarts = remembered.restarts.lock();
@@ -69,7 +72,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         }
     }
 
-    /// Activates the entities whose backoff is over.
+    /// Activates the entities whose backoff has expired.
     pub(super) fn restart_remembered(&self) {
         let Some(remembered) = self.remembered.get() else { return };
         let now = now();
@@ -94,7 +97,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         }
     }
 
-    /// Removes the idle actors of other frameworks that have ended by themselves.
+    /// Removes the idle actors of other frameworks that have stopped on their own.
     fn stop_ended_actors(&self, shard: u16, has_ended: fn(&A) -> bool) {
         let mut place = self.place(shard);
         let Some(here) = place.as_mut().filter(|here| here.gate.is_open()) else { return };
@@ -149,8 +152,8 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         }
     }
 
-    /// Activates an entity, unless it is in memory or its shard is not open. A shard that opens
-    /// again activates all of its entities.
+    /// Activates an entity, unless the entity is in memory or its shard is not open. A shard that
+    /// reopens activates all of its entities.
     fn activate_absent(&self, key: &Arc<str>) {
         let shard = shard_of(key, self.of());
         let mut place = self.place(shard);
@@ -162,7 +165,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
     }
 }
 
-/// Returns the slots of the keys of a shard.
+/// Returns the range of store slots that contains the keys of a shard.
 fn slots(shard: u16, of: u16) -> RangeInclusive<u16> {
     let bits = u16::BITS - of.trailing_zeros();
     let first = shard << bits;
@@ -173,9 +176,10 @@ const ACTIVATION_INTERVAL: Duration = Duration::from_millis(1);
 const CONCURRENT_SHARDS: usize = 64;
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// An entity that runs for this long starts over with the shortest backoff.
+/// The uptime after which an entity's restart backoff is reset.
 const RESET_BACKOFF_AFTER: Duration = Duration::from_secs(60);
-/// With four calls a second, restarts have the same rate as activations.
+/// The maximum number of restarts per call. At four calls per second, restarts have the same rate
+/// as activations.
 const MAX_RESTARTS_AT_ONCE: usize = 250;
 /// How often the actors of other frameworks are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

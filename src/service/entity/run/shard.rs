@@ -1,8 +1,8 @@
-//! A shard on its owner: the epoch of the ownership, the cached actors, and the message queues.
+//! Local shard state: the ownership epoch, the cached actors, and the message queues.
 //!
-//! The three have different lifetimes. The epoch changes whenever the shard is opened, even on the
-//! same node. A state that was read from a store is dropped with the epoch. Queues outlive both,
-//! and move to the next owner.
+//! These three parts have different lifetimes. The epoch changes whenever the shard is opened, even
+//! on the same node. A state that was read from a store is dropped with the epoch. Queues outlive
+//! both, and move to the next owner.
 
 use std::collections::HashMap;
 use std::mem;
@@ -24,7 +24,8 @@ use crate::service::entity::watching::Watchlist;
 
 /// A shard that this node owns.
 pub(super) struct Shard<T, A> {
-    /// Distinguishes this value from earlier ones for the same shard, whose tasks may still run.
+    /// Distinguishes this value from earlier instances of the same shard, whose tasks may still be
+    /// running.
     pub(super) instance: u64,
     pub(super) epoch: u64,
     pub(super) gate: Gate,
@@ -35,13 +36,14 @@ pub(super) struct Shard<T, A> {
     /// The number of active entities, each of which has a task.
     pub(super) tasks: usize,
     pub(super) rows: HashMap<Arc<str>, Row<T, A>>,
-    /// The bytes that wait for all entities of the node.
+    /// The number of bytes queued for all entities of the node.
     pub(super) total: Arc<AtomicUsize>,
-    /// The transfer of the queues, once it has been attempted.
+    /// The state of the queue transfer, after the first attempt.
     pub(super) transfer: Option<Transfer>,
-    /// The watches of the shard's entities, including passivated persistent ones.
+    /// The watches of the shard's entities, including passivated persistent entities.
     pub(super) watching: HashMap<Arc<str>, Watchlist>,
-    /// Since when diagnostics have seen messages wait for an entity that has not taken one.
+    /// The time at which diagnostics first saw a backlog for an entity. The entry is removed when
+    /// the entity takes a message.
     pub(super) awaited: HashMap<Arc<str>, Instant>,
 }
 
@@ -49,7 +51,7 @@ pub(super) struct Shard<T, A> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Transfer {
     pub(super) next_epoch: u64,
-    /// The attempts that the next owner may have accepted.
+    /// The number of attempts that the next owner may have accepted.
     pub(super) in_doubt: u32,
 }
 
@@ -64,7 +66,7 @@ pub(super) enum Life<T, A> {
         cached: Cached<A>,
         since: Instant,
     },
-    /// Boxed, so that millions of idle entities do not pay for it.
+    /// Boxed, so that the rows of millions of idle entities stay small.
     Active(Box<Active<T, A>>),
 }
 
@@ -78,9 +80,10 @@ pub(super) struct Cached<A> {
 /// An entity that has a task.
 pub(super) struct Active<T, A> {
     pub(super) queue: Queue<T>,
-    /// When the running turn began. Activating or stopping the actor also counts as a turn.
+    /// The start time of the running turn. Activating or stopping the actor also counts as a turn.
     pub(super) turn_began: Option<Instant>,
-    /// The actor while no turn runs, where a handoff can reach it. Otherwise the task has it.
+    /// Holds the actor between turns, so that a handoff can access the actor. During a turn, the
+    /// task owns the actor.
     pub(super) parked: Option<Cached<A>>,
 }
 
@@ -90,17 +93,18 @@ pub(super) enum Step<T> {
     /// Activate a remembered entity without a message.
     #[cfg(feature = "store")]
     Activate,
-    /// Stop the actor, because its shard closes or the actor has ended by itself.
+    /// Stop the actor, because its shard is closing or the actor has ended on its own.
     Stop,
-    /// Stop the actor, because it was idle for too long.
+    /// Stop the actor to passivate the entity.
     Passivate,
     /// Wait until the gate changes.
     Wait(CancellationToken),
     /// Wait until a paused message may start, another message arrives, or the gate changes.
     WaitForPeers(Room),
-    /// End the task; the entity is idle. The time is given unless it is listed as idle already.
+    /// End the task, because the entity is idle. Contains the time at which the entity became idle,
+    /// unless the entity is already listed for passivation.
     Idle(Option<Instant>),
-    /// End the task; the entity is not in memory.
+    /// End the task, because the entity is not in memory.
     Gone,
 }
 
@@ -121,7 +125,8 @@ impl<T, A> Shard<T, A> {
         }
     }
 
-    /// Makes an idle or absent entity active, and parks its actor. Returns whether it was absent.
+    /// Makes an idle or absent entity active, and parks its actor. Returns whether the entity was
+    /// absent.
     pub(super) fn activate(&mut self, key: &Arc<str>) -> bool {
         self.tasks += 1;
         let active = || {
@@ -147,8 +152,10 @@ impl<T, A> Shard<T, A> {
         active.parked.take()
     }
 
-    /// Ends the current turn of an entity, if any, and returns its next step. `cached` is the actor
-    /// of the task: it is taken if the task waits or ends, and filled if a turn begins.
+    /// Ends the current turn of an entity, if any, and returns the next step.
+    ///
+    /// `cached` holds the task's actor. The actor is taken out if the task waits or ends, and put
+    /// in if a turn begins.
     pub(super) fn next(
         &mut self,
         core: &Core,
@@ -245,7 +252,7 @@ impl<T, A> Shard<T, A> {
         (evicted, before - self.rows.len())
     }
 
-    /// Returns whether actors or queues are left that must go before the shard is closed.
+    /// Returns whether actors must still be stopped, or queues drained, before the shard is closed.
     pub(super) fn has_work(&self, stops_before_move: bool) -> bool {
         let has_work = |row: &Row<T, A>| {
             let has_queue = matches!(&row.life, Life::Active(active) if !active.queue.is_empty());
@@ -274,7 +281,7 @@ impl<T, A> Shard<T, A> {
         if self.is_in_doubt() { unconfirmed() } else { Reason::ActorStopped.into() }
     }
 
-    /// Returns the entity that has left messages waiting for longest, as seen by repeated calls.
+    /// Returns the entity whose queued messages have waited longest, as observed by repeated calls.
     #[cfg(feature = "admin")]
     pub(super) fn longest_awaited(&mut self) -> Option<(Instant, Arc<str>)> {
         for (key, row) in &self.rows {
@@ -294,7 +301,7 @@ impl<T, A> Life<T, A> {
         }
     }
 
-    /// Returns the actor, unless a turn is using it.
+    /// Returns the actor, unless a turn is in progress.
     pub(super) fn cached(&self) -> Option<&Cached<A>> {
         match self {
             Self::Idle { cached, .. } => Some(cached),
@@ -311,7 +318,7 @@ impl<T, A> Life<T, A> {
 }
 
 /// Returns the error for a tell whose transfer has an unknown outcome. Such a tell is not retried,
-/// because it must not be handled twice.
+/// because a tell must not be handled twice.
 pub(super) fn unconfirmed() -> DeliverError {
     let detail =
         "its transfer to the entity's next owner was not confirmed; it may have been handled";

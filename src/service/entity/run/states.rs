@@ -1,8 +1,9 @@
-//! Activation and commit: how an entity's state is loaded from the store and written back.
+//! Activation and commit: loads an entity's state from the store, and writes the state back.
 //!
-//! Every write names the version that it builds on, and the store refuses it if another state is
-//! stored. The epoch in which a turn began may have ended by the time of its commit, because a
-//! cancelled handoff reopens the shard on the same node. The commit then uses the new epoch.
+//! Every write is a compare-and-set: the write names its base version, and the store refuses the
+//! write if a different state is stored. The epoch in which a turn began may have ended by the time
+//! of the commit, because a cancelled handoff reopens the shard on the same node. The commit then
+//! uses the new epoch.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::node::{Actor, Context, Encoded, Entity, Envelope};
 use crate::service::entity::diagnostics::report;
 use crate::service::entity::keep::{NotKept, Stored, Version};
 
-/// Why an entity could not be activated.
+/// The reason why an entity could not be activated.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ActivationError {
     #[error("{}", describe(.0))]
@@ -37,7 +38,7 @@ pub(super) enum ActivationError {
 }
 
 impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
-    /// Waits until this node may run entities, and creates the actor if there is none.
+    /// Waits until this node may run entities, and creates the actor if necessary.
     pub(super) async fn activate(&mut self) -> Result<(), ActivationError> {
         self.running.pulse.sure().await;
         if self.cached.is_some() {
@@ -50,7 +51,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         self.note_activation(activated)
     }
 
-    /// Activates a remembered entity, unless it has been forgotten.
+    /// Activates a remembered entity, unless the entity has been forgotten.
     #[cfg(feature = "store")]
     pub(super) async fn activate_if_stored(&mut self) {
         let cancel = self.cancel.clone();
@@ -148,7 +149,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     async fn create_actor(&mut self, stored: Stored) -> Result<Cached<A>, ActivationError> {
         let actor = self.running.make(&self.core, &self.entity, stored.state.as_ref())?;
         let mut version = stored.version;
-        // Before the first turn, so that a crash during that turn does not forget the entity.
+        // Store the key before the first turn, so that the entity is remembered even after a crash
+        // during that turn.
         if stored.state.is_none() && self.running.stores_keys() {
             let state = self.running.state_of(&actor).map_err(|error| {
                 ActivationError::Store(NotKept::Failed(format!(
@@ -189,8 +191,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
     }
 
-    /// Returns the epoch with which to repeat a call that the store has refused because of the
-    /// epoch `stored`. Fails if that epoch belongs to another owner.
+    /// Returns the epoch for retrying a call that the store has refused because of the epoch
+    /// `stored`. Fails if `stored` belongs to another owner.
     fn catch_up(&self, entity: &Entity, stored: u64) -> Result<u64, NotKept> {
         let own = self.with_shard(|here| here.epoch);
         own.filter(|own| *own >= stored && *own > entity.number).ok_or_else(|| {
@@ -201,8 +203,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
 }
 
 impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
-    /// Returns the state of an actor as the store has it, or `None` without a store. Of a custom
-    /// actor type, only the key is stored.
+    /// Returns the state of an actor in its stored form, or `None` without a store. For a custom
+    /// actor type, the state is empty, because only the key is stored.
     pub(super) fn state_of(&self, actor: &A) -> Result<Option<Encoded>, CodecError> {
         match (&self.keep, &self.recipe.travel) {
             (None, _) => Ok(None),
@@ -211,7 +213,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         }
     }
 
-    /// Returns whether an entity is stored as soon as it exists, even with its initial state.
+    /// Returns whether an entity is stored on creation, even with its initial state.
     fn stores_keys(&self) -> bool {
         #[cfg(feature = "store")]
         if self.remembered.get().is_some() {
@@ -243,10 +245,10 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
 }
 
 impl ActivationError {
-    /// Ends a message for which the entity could not be activated.
+    /// Rejects a message for which the entity could not be activated.
     pub(super) fn refuse(self, mut envelope: Envelope) {
         match (envelope.reply.take(), &self) {
-            // The caller repeats the ask at the new owner.
+            // The caller retries the ask at the new owner.
             (Some(asker), Self::Store(NotKept::Overtaken(_))) => asker.fail(Reason::MailboxGone),
             (Some(asker), _) => asker.fail_with(self),
             (None, _) => {
@@ -265,7 +267,7 @@ fn describe(error: &NotKept) -> String {
     }
 }
 
-/// How long a commit may still take after its turn was cancelled.
+/// The grace period for a commit whose turn was cancelled.
 const COMMIT_GRACE: Duration = Duration::from_millis(100);
 const COMMIT_CANCELLED: &str =
     "the entity left this node before the store confirmed the commit; the change may be stored";

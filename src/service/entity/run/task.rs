@@ -1,4 +1,4 @@
-//! The task of an active entity: runs one turn after another until the entity's queue is empty.
+//! Entity task: runs one turn after another until the queue of an active entity is empty.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,25 +29,25 @@ pub(super) struct Task<T, A> {
     pub(super) cached: Option<Cached<A>>,
     /// The encoded state of `cached` before the current turn, to detect changes.
     pub(super) committed: Option<Encoded>,
-    /// Why the entity has no actor.
+    /// The reason why the entity has no actor.
     pub(super) absence: Absence,
     first: Option<Step<T>>,
 }
 
-/// Why an entity has no actor in memory.
+/// The reason why an entity has no actor in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Absence {
     /// The state has not been loaded, or was dropped with its epoch.
     Unloaded,
     /// The actor has stopped or failed, or could not be created.
     Stopped,
-    /// The entity was passivated or forgotten, so it is not restarted.
+    /// The entity was passivated or forgotten, and is not restarted.
     Retired,
 }
 
 impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
-    /// Makes an idle or absent entity active. A `first` step begins a turn without asking the gate.
-    /// Returns `None` if the node is gone.
+    /// Makes an idle or absent entity active. A `first` step begins a turn without consulting the
+    /// gate. Returns `None` if the node has been dropped.
     pub(super) fn new(
         running: &Running<T, A>,
         here: &mut Shard<T, A>,
@@ -80,7 +80,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         core.tasks.spawn_actor(HANDLING.scope(self.entity.clone(), self.run()));
     }
 
-    /// Runs `action` on the shard, unless this node has given it up since the task began.
+    /// Runs `action` on the shard, unless this node has released the shard since the task began.
     pub(super) fn with_shard<R>(&self, action: impl FnOnce(&mut Shard<T, A>) -> R) -> Option<R> {
         let mut place = self.running.place(self.shard);
         place.as_mut().filter(|here| here.instance == self.instance).map(action)
@@ -96,7 +96,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                         cx = self.context();
                     }
                     self.turn(&mut cx, queued).await;
-                    // A failed turn may have asked to stop or forget. That must not carry over.
+                    // A failed turn may have requested a stop or `forget`. The request must not
+                    // carry over to the next turn.
                     if self.cached.is_none() {
                         cx = self.context();
                     }
@@ -107,7 +108,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 Step::Stop => self.stop_actor(Absence::Stopped).await,
                 Step::Passivate => {
                     self.stop_actor(Absence::Retired).await;
-                    // The entity was not counted while its actor stopped.
+                    // The entity was excluded from the count while its actor was stopping.
                     self.running.idle.began();
                 }
                 Step::Wait(wake) => wake.cancelled().await,
@@ -203,8 +204,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
     }
 
-    /// Activates the entity for a message. Returns the message if its handler is to run; otherwise
-    /// the message has been rejected or is queued again.
+    /// Activates the entity for a message. Returns the message if the handler should run;
+    /// otherwise, the message has been rejected or requeued.
     async fn prepare(&mut self, queued: Queued<T>) -> Option<Queued<T>> {
         let is_ready = self.cached.is_some() && self.running.pulse.is_sure();
         if !is_ready && !queued.envelope.is_expired() {
@@ -225,7 +226,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             queued.envelope.drop_expired();
             return None;
         }
-        // Other entities may have filled the asker's outbox since this turn was admitted.
+        // Other entities may have filled the outbox to the ask's caller since this turn was
+        // admitted.
         let is_draining = || self.with_shard(|here| here.gate.is_draining()) == Some(true);
         if must_wait(&queued.envelope) && !is_draining() {
             self.requeue(queued);
@@ -234,7 +236,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         Some(queued)
     }
 
-    /// Returns a message whose handler has not begun to the front of the queue.
+    /// Puts a message whose handler has not started back at the front of the queue.
     fn requeue(&self, queued: Queued<T>) {
         let mut queued = Some(queued);
         self.with_shard(|here| {
@@ -247,7 +249,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
     }
 
-    /// Drops the actor, and waits for it to end if it belongs to another framework.
+    /// Drops the actor. For an actor of another framework, also waits until the actor has stopped.
     async fn stop_actor(&mut self, absence: Absence) {
         let actor = self.cached.take().map(|cached| cached.actor);
         if let Some((end, actor)) = self.running.recipe.end.as_ref().zip(actor) {
@@ -266,7 +268,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     }
 
     fn forget_watches(&self) {
-        // Dropped outside the lock, because that wakes tasks.
+        // Drop the watches outside the lock, because dropping them wakes tasks.
         drop(self.with_shard(|here| here.watching.remove(&self.entity.key)));
     }
 

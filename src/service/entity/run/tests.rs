@@ -1,4 +1,4 @@
-//! What may wait for entities.
+//! Tests of the limits on entity queues.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ async fn what_waits_has_a_bound_for_each_entity_and_one_for_all() {
     let (a, b) = (shard_of("a", 16), shard_of("b", 16));
     assert_eq!(running.room(a, "a", 1), Room::Elsewhere);
     running.open(&[(a, 1), (b, 1)]);
-    // The first one is at work.
+    // The first message starts a turn, and does not count against the queue limit.
     for _ in 0..4 {
         assert_eq!(running.room(a, "a", 1), Room::Some);
         running.push(a, &"a".into(), delivery(1));

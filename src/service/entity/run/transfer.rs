@@ -1,9 +1,9 @@
 //! Shard transfer: packs states, watches and queued tells on the old owner, and unpacks them on the
-//! new one.
+//! new owner.
 //!
-//! All three travel as entries of the same cargo, distinguished by their wire names. A queued tell
-//! is therefore on the new owner before the shard opens there, and is handled before any message
-//! that its sender has buffered meanwhile.
+//! All three are sent as entries of the same `Cargo`, distinguished by their wire names. A queued
+//! tell therefore reaches the new owner before the shard opens there, and is handled before any
+//! message that its sender has buffered in the meantime.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,7 +24,8 @@ use crate::node::{Actor, Delivery, Encoded, Envelope, RemoteRef, TellError};
 use crate::service::entity::shard_of;
 use crate::service::entity::watching::{self, Targets};
 
-/// A tell that was queued for an entity when its shard moved. Sent only to peers that list it.
+/// A tell that was queued for an entity when its shard moved. Sent only to peers that list this
+/// manifest.
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::service::entity) struct QueuedTell {
     /// The node that sent the tell, which is informed if the tell becomes a dead letter.
@@ -35,10 +36,10 @@ pub(in crate::service::entity) struct QueuedTell {
     payload: Bytes,
 }
 
-/// What has arrived for shards that have not opened yet.
+/// The received data of shards that have not opened yet.
 pub(super) type Arrivals<A> = HashMap<u16, Arrival<A>>;
 
-/// What has arrived for one shard, by the keys of its entities.
+/// The received data of one shard, by entity key.
 pub(super) struct Arrival<A> {
     /// The old owner.
     pub(super) from: Address,
@@ -65,7 +66,7 @@ pub(super) fn decoder<M: RemoteMessage, T: 'static>(wrap: Wrap<M, T>) -> Decoder
 }
 
 impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
-    /// Returns whether queues can move between this node and another one.
+    /// Returns whether queues can be transferred between this node and `node`.
     pub(super) fn exchanges_queues_with(&self, core: &Core, node: &Address) -> bool {
         let lists = core.peers.view(node, |peer| peer.negotiation.lists::<QueuedTell>());
         lists == Some(Some(true)) && self.admits(core, node)
@@ -89,7 +90,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
                 let unknown = TellError::UnknownToPeer { manifest: QueuedTell::MANIFEST };
                 match if takes_queues { pack_tell(queued, to) } else { Err(unknown) } {
                     Ok(tell) => entries.push((key.to_string(), tell)),
-                    // It is better to lose this tell than the whole shard.
+                    // Losing this tell is better than losing the whole shard.
                     Err(_) if is_urgent => return true,
                     Err(error) => failure = Some(error),
                 }
@@ -119,7 +120,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         watches.chain(states).collect()
     }
 
-    /// Decodes the entries of a cargo.
+    /// Decodes the entries of a shard transfer.
     pub(super) fn unpack_entries(
         &self,
         core: &Core,
@@ -148,8 +149,8 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         Ok(arrivals)
     }
 
-    /// Decodes a tell that has arrived from the old owner `from`. If the kind does not accept the
-    /// tell, it becomes a dead letter.
+    /// Decodes a tell that has arrived from the old owner `from`. A tell that the kind does not
+    /// accept becomes a dead letter.
     pub(super) fn unpack_tell(
         &self,
         core: &Core,
@@ -164,7 +165,7 @@ impl<T: Send + 'static, A: Actor<T>> Running<T, A> {
         Some(Delivery::new(message, self.envelope_of(core, from, tell)))
     }
 
-    /// Makes a dead letter of a tell that has arrived from the old owner `from`.
+    /// Turns a tell that has arrived from the old owner `from` into a dead letter.
     pub(super) fn reject_tell(
         &self,
         core: &Core,
