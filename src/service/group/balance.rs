@@ -1,11 +1,12 @@
-//! Which member of a group gets a message that any of them may have.
+//! Load balancing: chooses the group member for a message that any member can handle.
 //!
 //! ```text
 //! tell: the next one, or the least busy ─ full ─▶ each other one ─ all full ─▶ held back at the first
 //! ask:  the next one, or the least busy ─ has surely not begun ─▶ another one, each of them once
 //! ```
-//! A singleton may run nowhere for a while. Then tells wait until it does, and asks wait behind
-//! them.
+//!
+//! A singleton may temporarily have no running instance. Tells are then buffered until the
+//! singleton starts, and asks wait behind the tells.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -25,23 +26,23 @@ use crate::service::routing::message::{Message, Question};
 use crate::service::routing::pending::Limits;
 use crate::service::routing::retry::{LostAsk, is_of_the_gone, may_have_begun};
 
-/// The members that an ask may go to, each of them once.
+/// The members that an ask may be sent to. Each member is tried at most once.
 struct Candidates<'a> {
     group: &'a Group,
     until: Instant,
     asked: Vec<Arc<GroupMember>>,
-    /// Why the last one has not answered.
+    /// The error of the latest attempt.
     refused: Option<AskError>,
     changes: watch::Receiver<()>,
-    /// Whether this node has had time to hear who is in the group.
+    /// Whether this node has had time to learn the members of the group.
     is_known: bool,
 }
 
-/// Tells one member, without waiting.
+/// Sends a tell to one member, without waiting.
 pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), AnyError> {
     let view = group.view();
     let turn = group.turn.fetch_add(1, Ordering::Relaxed);
-    // A singleton whose link is broken may have crashed, and starts elsewhere then.
+    // A singleton whose link is broken may have crashed, and would then restart elsewhere.
     let is_there = |first: &usize| !view.has_stand_ins || !view.members[*first].is_away();
     let first = view.next(turn).filter(is_there).filter(|_| group.topic.pending.is_empty());
     let Some(first) = first else { return wait(group, &view, message) };
@@ -56,7 +57,8 @@ pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), AnyErro
         }
     }
     match refused {
-        // All are busy, so one of them has it held back.
+        // All candidates are busy, so queue the tell for the first candidate and let flow control
+        // hold the tell.
         Some(TellError::Full) | None => {
             Ok(message.tell(group.actor(&view.members[first])?, sender, false)?)
         }
@@ -64,7 +66,7 @@ pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), AnyErro
     }
 }
 
-/// Tells one member, and waits for room with any of them.
+/// Sends a tell to one member, waiting until any candidate has capacity.
 pub(super) async fn send<M: Message + Sync>(group: &Group, message: &M) -> Result<(), AnyError> {
     match tell(group, message) {
         Err(AnyError::Tell(TellError::Full)) => Box::pin(send_to_first_ready(group, message)).await,
@@ -94,12 +96,12 @@ async fn send_to_first_ready<M: Message + Sync>(
                 true => Poll::Ready(()),
                 false => Poll::Pending,
             });
-        // Also looks again who is there.
+        // The timeout also refreshes the member list.
         drop(timeout(POLL_INTERVAL, room).await);
     }
 }
 
-/// Asks one member after the other, until one has it.
+/// Tries the members one after another, until a member accepts the ask.
 pub(super) async fn ask<M, R>(group: &Group, message: &M, wait: Duration) -> Result<R, AskAnyError>
 where
     M: Question<R>,
@@ -115,7 +117,7 @@ where
                 lost.note(&why);
                 candidates.pass_over(member, why);
             }
-            // Part of the time went to those before.
+            // Report the caller's full timeout, because earlier attempts used part of the time.
             Err(AskError::Timeout(_)) => return Err(AskError::Timeout(wait).into()),
             Err(why) => return Err(lost.or(why.into())),
         }
@@ -140,8 +142,8 @@ where
     if group.repeats { actor.unless_away(asking).await } else { asking.await }
 }
 
-/// Has a tell to a singleton that runs nowhere wait until it does. Other groups have nobody to wait
-/// for.
+/// Buffers a tell until a singleton is running again. Returns `Empty` for an ordinary group, which
+/// has no standby nodes to wait for.
 #[cold]
 pub(super) fn wait<M: Message>(group: &Group, view: &View, message: &M) -> Result<(), AnyError> {
     let core = &group.core;
@@ -162,7 +164,7 @@ pub(super) fn wait<M: Message>(group: &Group, view: &View, message: &M) -> Resul
     Ok(())
 }
 
-/// Waits until this node has heard who is in the group, if it has just joined its cluster.
+/// Waits until a node that has just joined its cluster has learned the members of the group.
 async fn when_known(group: &Group, until: Instant) {
     if let Some(groups) = &group.groups {
         drop(timeout_at(until.into(), groups.states.when_ready(&group.core)).await);
@@ -175,12 +177,12 @@ impl<'a> Candidates<'a> {
         Self { group, until, asked: Vec::new(), refused: None, changes, is_known: false }
     }
 
-    /// Returns the next one; waits for it if somebody will be there soon.
+    /// Returns the next member to try, and waits if a member is expected soon.
     async fn next(&mut self) -> Result<Arc<GroupMember>, AskAnyError> {
         loop {
             let pending = &self.group.topic.pending;
             if !pending.is_empty() {
-                // What was told before comes first.
+                // Earlier buffered tells must be sent first.
                 drop(timeout_at(self.until.into(), pending.wait_until_empty()).await);
             }
             self.changes.borrow_and_update();
@@ -203,9 +205,10 @@ impl<'a> Candidates<'a> {
         places.map(|it| &view.members[it]).find(is_new).cloned()
     }
 
-    /// Waits for somebody else; returns false if nobody is to be expected.
+    /// Waits for another member. Returns `false` if no further member is expected.
     async fn may_come(&mut self, view: &View) -> bool {
-        // Another one will be there soon, unless it is the ask that nobody wants.
+        // A replacement is expected soon, unless the failure was caused by the ask and not by a
+        // departed member.
         let can_wait = match &self.refused {
             None => view.has_stand_ins,
             Some(why) => (view.has_stand_ins || self.group.repeats) && is_of_the_gone(why),
@@ -221,18 +224,19 @@ impl<'a> Candidates<'a> {
         true
     }
 
-    /// Notes that a member has not taken the ask.
+    /// Records that a member did not accept the ask.
     fn pass_over(&mut self, member: Arc<GroupMember>, why: AskError) {
         self.asked.push(member);
         self.refused = Some(why);
     }
 
-    /// Returns why nobody has answered.
+    /// Returns the error for an ask that no member has answered.
     #[cold]
     fn unanswered(&mut self, view: &View) -> AskAnyError {
         let name = self.group.topic.name.to_string();
         match self.refused.take() {
-            // It was gone before it could begin.
+            // If the last member was gone before processing the ask, report the lack of members
+            // instead of that member's error.
             Some(why) if !is_of_the_gone(&why) || may_have_begun(&why) => why.into(),
             _ if view.has_stand_ins => AskAnyError::RunsNowhere { name },
             _ => AskAnyError::Empty { group: name, only: self.group.selector.to_string() },
@@ -240,8 +244,8 @@ impl<'a> Candidates<'a> {
     }
 }
 
-/// Returns whether another member may be asked after this answer; `repeats` says that it may be
-/// done twice.
+/// Returns whether the ask may be retried at another member after this error. `repeats` means that
+/// the message is idempotent.
 fn may_ask_another(why: &AskError, repeats: bool) -> bool {
     if may_have_begun(why) {
         return repeats;
@@ -251,7 +255,7 @@ fn may_ask_another(why: &AskError, repeats: bool) -> bool {
             false
         }
         AskError::Tell(_) | AskError::TooManyAsks { .. } | AskError::SelfAsk => true,
-        // These may be about the reply.
+        // These failures may have occurred during processing, or while sending the reply.
         AskError::Failed(Reason::Panicked | Reason::TooLarge | Reason::OutboxFull) => false,
         AskError::Failed(_) => true,
         AskError::Unreached { .. }

@@ -1,4 +1,4 @@
-//! Who comes and goes in a group, as a stream.
+//! Group membership events: a stream of the actors that join and leave a group.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -12,17 +12,18 @@ use tokio_util::sync::ReusableBoxFuture;
 use super::Group;
 use crate::path::ActorPath;
 
-/// Who comes and goes in a group.
+/// A change in the members of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum GroupChange {
-    /// An actor is there.
+    /// An actor has joined the group.
     Joined(ActorPath),
-    /// An actor is there no more.
+    /// An actor is no longer in the group.
     Left(ActorPath),
 }
 
-/// The changes of a group, as a stream: first who is there.
+/// A stream of changes in the members of a group. The stream starts with a `Joined` event for each
+/// current member.
 pub struct GroupChanges {
     group: Group,
     known: BTreeSet<(ActorPath, u64, u64)>,
@@ -44,7 +45,11 @@ impl GroupChanges {
         }
     }
 
-    /// Waits for the next change; `None` when the node has stopped. Cancel safe.
+    /// Waits for the next change. Returns `None` when the node has stopped.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<GroupChange> {
         poll_fn(|cx| self.poll_change(cx)).await
     }
@@ -73,7 +78,7 @@ impl GroupChanges {
 }
 
 async fn changed(mut changes: watch::Receiver<()>) -> watch::Receiver<()> {
-    // An error is the end of the group, which this handle still has.
+    // An error would mean that the topic was dropped, but this stream keeps the topic alive.
     drop(changes.changed().await);
     changes
 }

@@ -1,38 +1,41 @@
-//! Which member of a group each key belongs to.
+//! Rendezvous hashing: maps keys to the members of a group.
 //!
-//! The member with the highest weight for a key has it (rendezvous hashing), so a key moves only
-//! when its own member goes, or a newcomer weighs more. The weight mixes all bits of both hashes:
-//! no order of the members brings the one with the highest weight to the front, and a key that is
-//! new has to be weighed with each of them. All nodes of a cluster must come to the same result,
-//! also those of other versions, so the weights stay as they are. What has been found is remembered
-//! instead.
+//! A key belongs to the member with the highest weight for the key. A key therefore moves only when
+//! its member leaves, or when a new member has a higher weight.
+//!
+//! The weight mixes all bits of both hashes, so no ordering of the members can speed up the search,
+//! and a new key must be weighed against every member. The weight function cannot be changed,
+//! because all nodes of a cluster must compute the same result, including nodes of other releases.
+//! Results are cached instead.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub(in crate::service) use crate::hash::spread;
 
-/// The owners of all keys among some members.
+/// The mapping from keys to a fixed set of members.
 #[derive(Debug)]
 pub(super) struct Keys {
-    /// The hashes of the members, side by side: nothing else is read to weigh them.
+    /// The hashes of the members, stored contiguously, because weighing reads nothing else.
     members: Box<[u64]>,
-    /// The keys that were looked up last, a few at each place, the latest first; the lower bits of
-    /// a key name its place. A word has the upper bits of the key, and below them the number of the
-    /// member, counted from one: that fits because there are more places than members. So a word is
-    /// read and written in one step, and is never about another key.
+    /// A set-associative cache of recent lookups, with the newest entry first in each bucket.
+    ///
+    /// The lower bits of a key select the bucket. Each word holds the upper bits of the key, and in
+    /// its lower bits the member's index plus one, which fits because there are more buckets than
+    /// members. An entry is therefore read and written atomically, and never matches a different
+    /// key.
     remembered: Box<[[AtomicU64; AT_A_PLACE]]>,
 }
 
 impl Keys {
-    /// Takes the hashes of the members in their order.
+    /// Creates the mapping from the hashes of the members, in member order.
     pub(super) fn new(members: impl Iterator<Item = u64>) -> Self {
         let members: Box<[u64]> = members.collect();
         let places = (2 * members.len() + 1).next_power_of_two();
         Self { members, remembered: (0..places).map(|_| Default::default()).collect() }
     }
 
-    /// Returns the place of the member that the key with this hash belongs to; none if nobody is
-    /// there.
+    /// Returns the index of the member that owns the key with this hash, or `None` if there are no
+    /// members.
     pub(super) fn owner(&self, key: u64) -> Option<usize> {
         self.recall(key).or_else(|| {
             let owner = self.weigh(key)?;
@@ -45,7 +48,7 @@ impl Keys {
         })
     }
 
-    /// Returns the owner of a key if it was looked up lately.
+    /// Returns the owner of a key if the key is cached.
     fn recall(&self, key: u64) -> Option<usize> {
         let (place, upper, lower) = self.parts(key);
         let mut words = self.remembered.get(place)?.iter().map(|it| it.load(Ordering::Relaxed));
@@ -53,23 +56,24 @@ impl Keys {
         usize::try_from((word & lower) - 1).ok()
     }
 
-    /// Looks at each member for the one with the highest weight.
+    /// Scans all members for the highest weight.
     fn weigh(&self, key: u64) -> Option<usize> {
         let members = self.members.iter().enumerate();
         Some(members.max_by_key(|(_, member)| spread(**member ^ key))?.0)
     }
 
-    /// Returns where a key is remembered, its upper bits, and which bits are the lower ones.
+    /// Returns the key's bucket index, the key's upper bits, and the mask of the lower bits.
     fn parts(&self, key: u64) -> (usize, u64, u64) {
-        // Each key has a result of its own, so nothing is lost.
+        // `spread` is a bijection, so distinct keys stay distinct.
         let (key, lower) = (spread(key), self.remembered.len() as u64 - 1);
         (usize::try_from(key & lower).unwrap_or_default(), key & !lower, lower)
     }
 }
 
-/// Keys that are remembered at each place. There are two to four places for each member, so that
-/// makes 8 to 16 keys, of 8 bytes each. A tell by one of them looks at no member, however many
-/// there are. One by a new key takes some 2 to 4 ns for each.
+/// The number of cached keys per bucket.
+///
+/// There are two to four buckets per member, which gives 8 to 16 keys of 8 bytes each per member. A
+/// cached key is resolved in constant time. An uncached key costs about 2 to 4 ns per member.
 const AT_A_PLACE: usize = 4;
 
 #[cfg(test)]
@@ -86,7 +90,7 @@ mod tests {
             assert!(used().map(|key| keys.weigh(key)).eq(owners));
             let known = used().filter(|key| keys.recall(*key).is_some()).count() as u64;
             assert!(known * 100 >= count * 99, "{known} of {count}");
-            // Whatever else has taken their places since.
+            // Lookups stay correct after other keys have evicted the cached entries.
             assert!((0..20 * count).all(|key| keys.owner(spread(key)).is_some()));
             assert!(used().all(|key| keys.owner(key) == keys.weigh(key)));
             assert!(keys.remembered.len() as u64 <= 4 * count);

@@ -1,12 +1,13 @@
-//! Groups: actors under one name, on whatever node, found by every member of the cluster.
+//! Groups: sets of actors on any nodes, which every cluster member can address by a common name.
 //!
 //! ```text
 //!  join("/user/worker") ─▶ the shared table ─▶ each member's own list ─▶ tell_any, tell_by, tell_all
 //!                               ▲
 //!        gone with its actor ───┴─── ignored with its node
 //! ```
-//! Who is in a group is one entry of the table that all [states](super::state) are in, so a tell
-//! looks up nothing elsewhere.
+//!
+//! Each group membership is an entry in the replicated table that also holds the [shared
+//! states](super::state), so sending a message requires no remote lookup.
 
 mod balance;
 mod changes;
@@ -34,7 +35,10 @@ use crate::service::routing::message::{Message, Untyped};
 pub use crate::service::routing::{AnyError, AskAnyError};
 use crate::service::state::{StateError, Write};
 
-/// All actors of one name, wherever they are.
+/// A handle to a named group of actors on any nodes of the cluster.
+///
+/// A message can go to any one member (load balancing), to the member that owns a key, or to all
+/// members (broadcast).
 ///
 /// ```standalone_crate
 /// # use std::time::Duration;
@@ -56,43 +60,42 @@ pub struct Group {
     sender: Option<Arc<str>>,
     repeats: bool,
     view: RwLock<Arc<View>>,
-    /// Whose turn it is; all handles of the same members have the same.
+    /// The round-robin counter, shared by all handles with the same name and selector.
     turn: Arc<AtomicUsize>,
 }
 
-/// Why an actor did not join a group. Nothing was changed.
+/// The error returned when an actor cannot join a group. Nothing was changed.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {
-    /// The name of the group is empty, or longer than 512 bytes; the caller's fault.
+    /// The name of the group is empty, or longer than 512 bytes.
     #[error("the name of the group has {length} bytes, and may have 1 to 512")]
     Name {
-        /// Its length in bytes.
+        /// The length of the name in bytes.
         length: usize,
     },
-    /// The actor is on another node, where it has to join by itself; the caller's fault.
+    /// The actor is on another node. An actor must join a group on its own node.
     #[error("{path} is not on this node: an actor joins where it is")]
     NotLocal {
-        /// The path.
+        /// The actor's path.
         path: ActorPath,
     },
-    /// The group is that of a [singleton](super::singleton), which is alone in it; the caller's
-    /// fault.
+    /// The group belongs to a [singleton](super::singleton), which must be the only member.
     #[error("`{name}` is the group of a singleton, which is alone in it")]
     Singleton {
         /// The name of the group.
         name: String,
     },
-    /// Nothing is registered at the path, or its actor has ended.
+    /// No actor is registered at the path, or the actor has terminated.
     #[error("no actor is registered at {path}")]
     NotRegistered {
-        /// The path.
+        /// The requested path.
         path: ActorPath,
     },
-    /// A path that breaks the grammar; the caller's fault.
+    /// The actor path is invalid.
     #[error(transparent)]
     Path(#[from] PathError),
-    /// The table that all members share has no room.
+    /// The shared state table is full.
     #[error(transparent)]
     State(#[from] StateError),
     /// This node has stopped.
@@ -100,22 +103,25 @@ pub enum GroupError {
     Stopped,
 }
 
-/// Some members were not told. The others were.
+/// The error returned when a broadcast could not be queued for some members. The message was queued
+/// for all other members.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{} of {} members were not told: {}", refused.len(), told + refused.len(), first_of(refused))]
 #[non_exhaustive]
 pub struct NotAllTold {
-    /// How many were told.
+    /// The number of members for which the message was queued.
     pub told: usize,
-    /// The others, and why.
+    /// The members that were skipped, each with the error.
     pub refused: Vec<(ActorPath, TellError)>,
 }
 
 debug_in_words!(GroupError, NotAllTold);
 
 impl Node {
-    /// Returns the group of this name, the same one on every member of the cluster. In no cluster,
-    /// a node has its own actors in it alone.
+    /// Returns a handle to the group with this name.
+    ///
+    /// A name refers to the same group on every member of the cluster. On a node outside a cluster,
+    /// the group contains only local actors.
     #[must_use]
     pub fn group(&self, name: &str) -> Group {
         let groups: Option<Arc<Groups>> = self.core().slots.get();
@@ -126,8 +132,8 @@ impl Node {
         Group::new(Arc::clone(self.core()), groups, topic)
     }
 
-    /// Returns the names of the groups that have members, those of singletons too, as far as this
-    /// node knows.
+    /// Returns the names of all non-empty groups that this node knows, including the groups of
+    /// singletons.
     #[must_use]
     pub fn groups(&self) -> Vec<String> {
         let groups: Option<Arc<Groups>> = self.core().slots.get();
@@ -141,51 +147,61 @@ impl Group {
         Self { core, groups, topic, selector, sender: None, repeats: false, view, turn }.seen_anew()
     }
 
-    /// Narrows the group to members on nodes with this role; called twice, to those with both.
+    /// Restricts this handle to members on nodes with this role. After several calls, a node needs
+    /// all of the roles.
     #[must_use]
     pub fn role(mut self, role: impl Into<String>) -> Self {
         self.selector.roles.push(role.into());
         self.seen_anew()
     }
 
-    /// Narrows the group to members in this data centre.
+    /// Restricts this handle to members in this data centre.
     #[must_use]
     pub fn data_centre(mut self, name: impl Into<String>) -> Self {
         self.selector.data_centre = Some(name.into());
         self.seen_anew()
     }
 
-    /// Names this actor of this node as the sender of all that is told through the handle.
+    /// Names the local actor `sender` as the sender of all messages sent through this handle.
     #[must_use]
     pub fn sent_by(self, sender: &ActorPath) -> Self {
         Self { sender: Some(sender.local().into()), ..self }
     }
 
-    /// Has [`ask_any`](Self::ask_any) ask another member if the first one goes before it replies:
-    /// for work that may be done twice, because the first one may have done it.
+    /// Makes [`ask_any`](Self::ask_any) retry at another member if a member goes away before
+    /// replying.
     ///
-    /// Each member is asked once. One that panics, or says that it has failed, ends the ask: the
-    /// next one would too.
+    /// Use this option only for idempotent messages, because the first member may already have
+    /// processed the message.
+    ///
+    /// Each member is tried at most once. A member that panics or reports a failure ends the ask,
+    /// because the next member would fail in the same way.
     #[must_use]
     pub fn repeat_lost_asks(self) -> Self {
         Self { repeats: true, ..self }
     }
 
-    /// Adds an actor of this node. It is gone from the group with the actor, or with the node.
+    /// Adds a local actor to the group.
     ///
-    /// All members learn of it, most of them at once; [`Write::reached`] waits for them.
+    /// The actor leaves the group automatically when the actor or its node terminates. The change
+    /// is replicated to all cluster members, and reaches most members immediately. Use
+    /// [`Write::reached`] to wait for the replication.
     ///
     /// # Errors
-    /// [`GroupError`]: nothing was changed.
+    ///
+    /// Returns `GroupError` if the actor cannot join, for example because no local actor is
+    /// registered at the path. Nothing was changed.
     pub fn join(&self, actor: impl IntoActorPath) -> Result<Write, GroupError> {
         let groups = self.groups.as_ref().ok_or(GroupError::Stopped)?;
         groups.join(&self.topic.name, actor.into_actor_path()?)
     }
 
-    /// Removes an actor of this node, which goes on. Returns none if it was not in the group.
+    /// Removes a local actor from the group, without stopping the actor. Returns `None` if the
+    /// actor was not in the group.
     ///
     /// # Errors
-    /// [`PathError`] if the path breaks the grammar.
+    ///
+    /// Returns [`PathError`] if the path is invalid.
     pub fn leave(&self, actor: impl IntoActorPath) -> Result<Option<Write>, PathError> {
         let path = actor.into_actor_path()?;
         Ok(self.groups.as_ref().and_then(|groups| groups.leave(&self.topic.name, &path)))
@@ -197,18 +213,25 @@ impl Group {
         &self.topic.name
     }
 
-    /// Returns who is there, in the order of the paths: what this node knows, without those whose
-    /// nodes leave or cannot be reached. Right after this node has joined a cluster, it may know
-    /// nobody yet.
+    /// Returns the members that this node knows, sorted by path.
+    ///
+    /// Members on leaving or unreachable nodes are omitted, unless the group would otherwise be
+    /// empty and is not a singleton with a standby node. Immediately after this node has joined a
+    /// cluster, the list may still be empty.
     #[must_use]
     pub fn members(&self) -> Vec<ActorPath> {
         self.view().members.iter().map(|member| member.path.clone()).collect()
     }
 
-    /// Waits until there are so many members, and returns them. Cancel safe.
+    /// Waits until the group has at least `count` members, and returns the members.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// [`GroupError::Stopped`] if this node stops before.
+    ///
+    /// Returns [`GroupError::Stopped`] if this node stops first.
     pub async fn when_members(&self, count: usize) -> Result<Vec<ActorPath>, GroupError> {
         let mut changes = self.topic.changes.subscribe();
         loop {
@@ -224,39 +247,56 @@ impl Group {
         }
     }
 
-    /// Subscribes to who comes and goes; those that are there come first. Who comes back while
-    /// nobody looks has never been away.
+    /// Returns a stream of membership changes, which starts with the current members.
+    ///
+    /// Changes are coalesced. If a member leaves and returns between two polls of the stream, no
+    /// change is reported.
     #[must_use]
     pub fn changes(&self) -> GroupChanges {
         GroupChanges::new(self.clone())
     }
 
-    /// Tells one member, and never waits: in turn, but who is busy is passed over, as long as
-    /// others are not: with asks of this node, or because it is slow and its tells are held back.
+    /// Sends a message to one member, without waiting.
+    ///
+    /// Members are chosen round-robin, but a busy member is skipped while other members are not
+    /// busy. A member is busy if the member has pending asks from this node, or if flow control is
+    /// holding back its tells.
     ///
     /// # Errors
-    /// [`AnyError`]: nothing was sent.
+    ///
+    /// Returns `AnyError` if the group is empty or the message could not be queued. Nothing was
+    /// sent.
     pub fn tell_any<M: RemoteMessage>(&self, message: &M) -> Result<(), AnyError> {
         balance::tell(self, message)
     }
 
-    /// Tells one member as [`tell_any`](Self::tell_any) does, waiting for room with any of them.
-    /// Cancel safe.
+    /// Like [`tell_any`](Self::tell_any), but waits until a member has capacity.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// [`AnyError`], except [`TellError::Full`].
+    ///
+    /// Returns [`AnyError`] as `tell_any` does, but never [`TellError::Full`].
     pub async fn send_any<M: RemoteMessage + Sync>(&self, message: &M) -> Result<(), AnyError> {
         balance::send(self, message).await
     }
 
-    /// Asks the member with the fewest open asks of this node, and waits for the reply until `wait`
-    /// is over. Cancel safe, as [`RemoteRef::ask`] is.
+    /// Sends a message to one member and waits for the reply, with the timeout `wait`.
     ///
-    /// A member that has surely not begun is no loss: the next one is asked. If the first one may
-    /// have begun, that is the answer, unless [asks may be repeated](Self::repeat_lost_asks).
+    /// The member with the fewest pending asks from this node is preferred. If the member has
+    /// definitely not started to process the message, the ask is retried at the next member. If
+    /// processing may have started, the ask fails instead, unless
+    /// [`repeat_lost_asks`](Self::repeat_lost_asks) is set.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe in the same way as [`RemoteRef::ask`].
     ///
     /// # Errors
-    /// [`AskAnyError`].
+    ///
+    /// Returns [`AskAnyError`] if no member is available or the ask fails.
     pub async fn ask_any<M, R>(&self, message: &M, wait: Duration) -> Result<R, AskAnyError>
     where
         M: RemoteMessage,
@@ -265,28 +305,36 @@ impl Group {
         balance::ask(self, message, wait).await
     }
 
-    /// Tells one member as [`tell_any`](Self::tell_any) does, with a message that is encoded
-    /// already, as [`RemoteRef::tell_encoded`] takes it.
+    /// Like [`tell_any`](Self::tell_any), but sends an already encoded message. See
+    /// [`RemoteRef::tell_encoded`] for the arguments.
     ///
     /// # Errors
-    /// [`AnyError`]: nothing was sent.
+    ///
+    /// Returns `AnyError` if the group is empty or the message could not be queued. Nothing was
+    /// sent.
     pub fn tell_any_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), AnyError> {
         balance::tell(self, &Untyped { wire_name, payload })
     }
 
-    /// Tells one member as [`send_any`](Self::send_any) does, with such a message. Cancel safe.
+    /// Like [`send_any`](Self::send_any), but sends an already encoded message.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// [`AnyError`], except [`TellError::Full`].
+    ///
+    /// Returns [`AnyError`] as `tell_any_encoded` does, but never [`TellError::Full`].
     pub async fn send_any_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), AnyError> {
         balance::send(self, &Untyped { wire_name, payload }).await
     }
 
-    /// Asks one member as [`ask_any`](Self::ask_any) does, with such a message, and returns the
-    /// reply as [`RemoteRef::ask_encoded`] does.
+    /// Like [`ask_any`](Self::ask_any), but sends an already encoded message. The reply is returned
+    /// undecoded, as by [`RemoteRef::ask_encoded`].
     ///
     /// # Errors
-    /// [`AskAnyError`].
+    ///
+    /// Returns [`AskAnyError`] if no member is available or the ask fails.
     pub async fn ask_any_encoded(
         &self,
         wire_name: &str,
@@ -296,20 +344,26 @@ impl Group {
         balance::ask(self, &Untyped { wire_name, payload }, wait).await
     }
 
-    /// Tells all members as [`tell_all`](Self::tell_all) does, with such a message.
+    /// Like [`tell_all`](Self::tell_all), but sends an already encoded message.
     ///
     /// # Errors
-    /// [`NotAllTold`] names those that were left out.
+    ///
+    /// Returns [`NotAllTold`] if the message could not be queued for some members. The error lists
+    /// those members.
     pub fn tell_all_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<usize, NotAllTold> {
         self.tell_each(&Untyped { wire_name, payload })
     }
 
-    /// Tells the member that a key belongs to: always the same one for a key, as long as it is
-    /// there. When a member goes, only its own keys move, and when one comes, only those that it
-    /// gets.
+    /// Sends a message to the member that owns `key`, without waiting.
+    ///
+    /// Keys are assigned by rendezvous hashing, so a key maps to the same member while the
+    /// membership is unchanged. When a member leaves, only its own keys move. When a member joins,
+    /// only the keys that the new member receives move.
     ///
     /// # Errors
-    /// [`AnyError`]: nothing was sent.
+    ///
+    /// Returns `AnyError` if the group is empty or the message could not be queued. Nothing was
+    /// sent.
     pub fn tell_by<M: RemoteMessage>(&self, key: &str, message: &M) -> Result<(), AnyError> {
         let view = self.view();
         let Some(member) = view.by_key(key).filter(|_| self.topic.pending.is_empty()) else {
@@ -318,8 +372,8 @@ impl Group {
         Ok(self.actor(member)?.tell_as(self.sender.as_deref(), message)?)
     }
 
-    /// Returns the member that a key [belongs to](Self::tell_by) at the moment, to send to it or
-    /// ask it.
+    /// Returns a reference to the member that currently [owns](Self::tell_by) `key`, for use with
+    /// `send` or `ask`. Returns `None` if the group is empty.
     #[must_use]
     pub fn member_for(&self, key: &str) -> Option<RemoteRef> {
         let view = self.view();
@@ -330,11 +384,14 @@ impl Group {
         })
     }
 
-    /// Tells all members, and returns how many there are. It never waits: a member without room is
-    /// left out, and holds up nobody else.
+    /// Broadcasts a message to all members without waiting, and returns the number of members.
+    ///
+    /// A member whose outbox is full is skipped, and does not delay the other members.
     ///
     /// # Errors
-    /// [`NotAllTold`] names those that were left out.
+    ///
+    /// Returns [`NotAllTold`] if the message could not be queued for some members. The error lists
+    /// those members.
     pub fn tell_all<M: RemoteMessage>(&self, message: &M) -> Result<usize, NotAllTold> {
         self.tell_each(message)
     }
@@ -354,7 +411,7 @@ impl Group {
         member.actor(&self.core).map_err(|_| TellError::Stopped)
     }
 
-    /// Returns who is there, which is looked up again after a change.
+    /// Returns the cached member list, and refreshes the list after a change.
     fn view(&self) -> Arc<View> {
         let number = self.topic.number();
         {
@@ -396,6 +453,6 @@ fn first_of(refused: &[(ActorPath, TellError)]) -> String {
     refused.first().map(|(path, why)| format!("{path}: {why}")).unwrap_or_default()
 }
 
-/// The service, as nodes start it.
+/// The startup definition of the group service.
 pub(super) const SERVICE: ServicePlan =
     ServicePlan { path: None, codecs: &[], from: Peers::Members, start: service::start };

@@ -1,4 +1,5 @@
-//! How the shared table says who has joined a group. Nodes of all versions read it.
+//! Group membership entries: their format in the shared state table. Nodes of all releases read
+//! this format.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,18 +7,21 @@ use crate::address::Address;
 use crate::path::ActorPath;
 use crate::service::state::pdu::Entry;
 
-/// The value of an entry: who has joined.
+/// The value of a group membership entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Seated {
-    /// The incarnation of its node.
+    /// The incarnation of the member's node.
     pub(super) uid: u64,
-    /// The registration of the actor there; none if the node stands by to run the singleton of this
-    /// name, 0 if it would, but lacks the role.
+    /// The registration number of the actor on its node.
+    ///
+    /// `None` means that the node is on standby to run the singleton with this name. 0 means that
+    /// the node has started the singleton, but lacks the required role.
     pub(super) registration: Option<u64>,
 }
 
 impl Seated {
-    /// Reads who an entry of a group is about: an actor, or a node that stands by.
+    /// Decodes a group entry. The returned path is `None` if the entry describes a standby node
+    /// instead of an actor.
     pub(super) fn read(entry: &Entry) -> Option<(Option<ActorPath>, Self)> {
         let seated: Self = entry.content.decode(SEATED)?;
         match seated.registration {
@@ -27,18 +31,18 @@ impl Seated {
     }
 }
 
-/// Returns whether an entry is about a node, or an actor there.
+/// Returns whether an entry describes `node` or an actor on `node`.
 pub(super) fn is_about(node: &Address, entry: &Entry) -> bool {
     let rest = entry.key.strip_prefix(node.as_str());
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Returns the name of the state that a group is kept in.
+/// Returns the name of the shared state that stores a group.
 pub(super) fn state_of(name: &str) -> String {
     format!("{PREFIX}{name}")
 }
 
-/// What the names of the states begin with that groups are kept in.
+/// The name prefix of the shared states that store groups.
 pub(super) const PREFIX: &str = "\0group/";
 /// The wire name of [`Seated`].
 pub(super) const SEATED: &str = "bincode:tellwire.v1.Seated";

@@ -1,9 +1,9 @@
-//! The service of one node: what its own actors have joined, who the members of the cluster are,
-//! and that the shared table says the truth about both.
+//! Group service: keeps the group entries in the shared state table consistent with the local
+//! actors and the cluster membership.
 //!
-//! Each node answers for the entries that carry its own address: if another one has changed them,
-//! it sets them right. The entries of nodes that are gone are ignored at once, and removed by the
-//! leader.
+//! Each node is responsible for the entries with its own address, and repairs entries that another
+//! node has changed. The entries of departed nodes are ignored immediately, and later removed by
+//! the leader.
 
 mod entry;
 mod singletons;
@@ -30,35 +30,36 @@ use crate::service::state::Write;
 use crate::service::state::pdu::{Content, Entry};
 use crate::service::state::service::States;
 
-/// The groups of one node.
+/// The group service of one node.
 pub(crate) struct Groups {
     core: Weak<Core>,
     cluster: Cluster,
     pub(super) states: Arc<States>,
     own: Mutex<Own>,
     topics: Mutex<HashMap<Box<str>, Weak<Topic>>>,
-    /// Groups that live on for a moment without a handle: many programs take a new one for each
-    /// message, and would have all members looked up each time.
+    /// Recently used groups, retained briefly even without a handle. Many programs create a new
+    /// handle for each message, which would otherwise rebuild the member list every time.
     recent: Mutex<Vec<Arc<Topic>>>,
-    /// Whose turn it is, by the name of a group and what it is narrowed to.
+    /// The round-robin counters, by group name and selector.
     turns: Mutex<HashMap<String, Arc<AtomicUsize>>>,
     present: RwLock<Arc<Present>>,
-    /// The names and keys of entries with this node's address that have come from anywhere.
+    /// The state names and keys of changed entries with this node's address, regardless of which
+    /// node wrote the change.
     dirty: Mutex<HashSet<(String, String)>>,
     is_awake: AtomicBool,
 }
 
-/// What this node has joined.
+/// The group memberships of this node.
 #[derive(Debug, Default)]
 struct Own {
-    /// By the name of the group and the key there.
+    /// The entries, by the group's state name and the entry's key.
     joined: HashMap<(String, String), Seated>,
     by_registration: HashMap<u64, HashSet<(String, String)>>,
-    /// The uid that the entries carry.
+    /// The node UID that the entries carry.
     uid: Option<Uid>,
 }
 
-/// The nodes that count: the members, and this node.
+/// The nodes whose entries are valid: the cluster members and this node.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Present(HashMap<Address, PresentNode>);
 
@@ -66,21 +67,24 @@ struct Present(HashMap<Address, PresentNode>);
 struct PresentNode {
     uid: Uid,
     profile: Arc<Profile>,
-    /// Whether it takes new messages of this node: it neither leaves, nor is it unreachable from
-    /// here.
+    /// Whether the node accepts new messages from this node, meaning that the node is neither
+    /// leaving nor unreachable from here.
     is_open: bool,
-    /// Whether it has heard that this node is a member. Until then its actors may refuse this one.
+    /// Whether the node knows that this node is a member. Until then, its actors may refuse
+    /// messages from this node.
     has_heard: bool,
-    /// Whether its membership has ended, and it begins no other: it will run no singleton.
+    /// Whether the node's membership has ended without a rejoin, so that the node will run no
+    /// singleton.
     stays_out: bool,
 }
 
-/// Starts the service with its node.
+/// Starts the service during node startup.
 pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Acceptor>> {
     let groups = Groups::new(core, cluster, core.slots.get()?);
     core.slots.put(Arc::clone(&groups));
     door::on_end(core, &groups, |groups, registration, _| groups.registration_ended(registration));
-    // Several turns, each within what is left of the deadline: a singleton may take long to move.
+    // A singleton may take a long time to move, so the hook is registered several times. Each wait
+    // is limited by the remaining deadline.
     for _ in 0..TURNS_TO_TELL {
         door::before_leaving(core, &groups, |groups: Arc<Groups>, time| async move {
             drop(timeout(time, groups.when_told()).await);
@@ -113,7 +117,8 @@ impl Groups {
         groups
     }
 
-    /// Returns a group, the same one for all who ask while somebody has it.
+    /// Returns the topic of a group. All callers share one topic for as long as a reference to the
+    /// topic exists.
     pub(super) fn topic(self: &Arc<Self>, core: &Arc<Core>, name: &str) -> Arc<Topic> {
         self.wake(core);
         let mut topics = self.topics.lock();
@@ -134,7 +139,7 @@ impl Groups {
         topic
     }
 
-    /// Lets go of the groups that nobody has asked for since the last call.
+    /// Releases the retained groups that have not been requested since the last call.
     fn forget_unused(&self) {
         let recent = std::mem::take(&mut *self.recent.lock()).into_iter();
         let (used, unused): (Vec<_>, Vec<_>) =
@@ -143,8 +148,8 @@ impl Groups {
         drop(unused);
     }
 
-    /// Returns whose turn it is among these members of a group, which all handles of them share:
-    /// many programs take a new one for each message.
+    /// Returns the round-robin counter for a group and selector. All matching handles share the
+    /// counter, because many programs create a new handle for each message.
     pub(super) fn turn(&self, name: &str, selector: &Selector) -> Arc<AtomicUsize> {
         let (mut turns, key) = (self.turns.lock(), format!("{name}\0{selector}"));
         if let Some(turn) = turns.get(&key) {
@@ -156,7 +161,7 @@ impl Groups {
         Arc::clone(turns.entry(key).or_default())
     }
 
-    /// Returns the names of the groups that have members, in their order.
+    /// Returns the sorted names of the groups that have members.
     pub(super) fn names(&self) -> Vec<String> {
         let entries = self.states.of_prefix(PREFIX);
         let mut names: Vec<_> =
@@ -169,7 +174,7 @@ impl Groups {
         names.into_iter().filter(has_members).map(str::to_owned).collect()
     }
 
-    /// Returns the members of a group as they are now.
+    /// Returns the current members of a group.
     pub(super) fn view(&self, topic: &Topic, selector: &Selector) -> View {
         let number = topic.number();
         let present = Arc::clone(&self.present.read());
@@ -190,14 +195,15 @@ impl Groups {
                 Some(path) => away.push((path, life)),
             }
         }
-        // Better one that may be away than nobody; but who stands by for it will be there soon.
+        // A possibly unreachable member is better than an empty group, unless a standby node will
+        // soon replace the member.
         if members.is_empty() && !has_stand_ins {
             members = away;
         }
         View::new(number, topic.members(members), has_stand_ins)
     }
 
-    /// Has an actor of this node join.
+    /// Adds a local actor to an ordinary group.
     pub(super) fn join(&self, name: &str, path: ActorPath) -> Result<Write, GroupError> {
         if self.is_of_singleton(name) {
             return Err(GroupError::Singleton { name: name.to_owned() });
@@ -205,7 +211,8 @@ impl Groups {
         self.seat(name, path)
     }
 
-    /// The same for a singleton, which is alone in its group.
+    /// Adds a local actor to a group, without rejecting the groups of singletons. A singleton uses
+    /// this method to join its own group.
     pub(crate) fn seat(&self, name: &str, path: ActorPath) -> Result<Write, GroupError> {
         let core = self.core.upgrade().ok_or(GroupError::Stopped)?;
         if path.address().is_some_and(|address| address != core.address()) {
@@ -228,8 +235,8 @@ impl Groups {
         !self.view(&Topic::new(name), &Selector::default()).members.is_empty()
     }
 
-    /// Returns the node with a member of this group that takes nothing of this node, if there is
-    /// one.
+    /// Returns the address of a node that has a member of this group, but is leaving or unreachable
+    /// from this node.
     pub(crate) fn closed_member(&self, name: &str) -> Option<Address> {
         let present = Arc::clone(&self.present.read());
         let closed = |entry: &Arc<Entry>| {
@@ -264,7 +271,7 @@ impl Groups {
         Ok(entry)
     }
 
-    /// Has an actor of this node leave; returns whether it was there.
+    /// Removes a local actor from a group. Returns `None` if the actor was not in the group.
     pub(crate) fn leave(&self, name: &str, path: &ActorPath) -> Option<Write> {
         let core = self.core.upgrade()?;
         let whole = path.at(core.address()).ok()?;
@@ -277,7 +284,7 @@ impl Groups {
         self.write(core, place, None).ok()
     }
 
-    /// Removes an actor that has ended from its groups.
+    /// Removes a terminated actor from its groups.
     fn registration_ended(&self, registration: u64) {
         let Some(core) = self.core.upgrade() else { return };
         let mut own = self.own.lock();
@@ -300,7 +307,7 @@ impl Groups {
         Ok(Write::new(Arc::clone(core), entry))
     }
 
-    /// Notes an entry that is new in the shared table. Called under its lock.
+    /// Handles a new entry in the shared state table. Called under the table's lock.
     fn note(self: &Arc<Self>, entry: &Entry) {
         let Some(name) = entry.state.strip_prefix(PREFIX) else { return };
         let topic = self.topics.lock().get(name).and_then(Weak::upgrade);
@@ -331,17 +338,18 @@ impl Own {
     }
 }
 
-/// What the names of singletons begin with that services have for themselves.
+/// The name prefix of the singletons that services use internally.
 pub(crate) const OF_SERVICES: &str = "entity:";
-/// Most bytes of the name of a group.
+/// The maximum length of a group name, in bytes.
 const MAX_NAME: usize = 512;
-/// Entries of other members about this node's actors that are noted between two looks.
+/// The maximum number of changed entries about this node that are recorded between two polls.
 const MOST_DIRTY: usize = 16_384;
-/// Groups of which it is remembered whose turn it is, while nobody has a handle of them.
+/// The number of round-robin counters from which counters without a handle are pruned.
 const UNUSED_TURNS: usize = 1_024;
-/// Groups that live on without a handle.
+/// The maximum number of groups that are retained without a handle.
 const MOST_RECENT: usize = 1_024;
-/// Times that a node which leaves waits for its tells to singletons, as long as for any service.
+/// The number of times that a leaving node waits for its buffered tells to singletons. Each wait
+/// gets the time limit of one service hook.
 const TURNS_TO_TELL: usize = 3;
 #[cfg(test)]
 mod tests {
