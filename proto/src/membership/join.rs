@@ -1,8 +1,9 @@
-//! The search for a member that lets this node in, or the finding that this node has to form the
-//! cluster: [`Joiner`].
+//! Seed join process: [`Joiner`] finds a member that admits this node, or determines that this node
+//! must form the cluster.
 //!
-//! A machine of its own, without IO and clock. It knows seeds and answers only; the membership
-//! machine checks settings, sends what it asks for, and takes the Welcome.
+//! The joiner is a separate state machine without I/O or a clock, and knows only seeds and their
+//! replies. The membership machine checks settings, sends the requested PDUs and processes the
+//! `Welcome`.
 //!
 //! ```text
 //!            ┌────── of another, or too late ──────┐
@@ -15,20 +16,20 @@
 //!               or seed_timeout is over and no Ack ever came ─▶ Form
 //! ```
 //!
-//! Only the first seed of the list may form a cluster, so all nodes must have the same first. Once
-//! it has heard of a cluster, a short silence is no proof that it is gone: then it forms one only
-//! if every other seed says that it is no member, or after 24 times as long. A cluster whose
-//! settings keep it out would never become one with its own: then no silence is long enough, and
-//! the seeds must have its settings too.
+//! Only the first seed in the list may form a cluster, so all nodes must list the same seed first.
+//! Once the first seed has heard of a cluster, a short silence does not prove that the cluster is
+//! gone. The seed then forms a cluster only if every other seed reports that it is not a member, or
+//! after 24 times `seed_timeout`. If a cluster refused the seed because of its settings, the two
+//! clusters could never merge. No silence is long enough in this case, and the other seeds must
+//! also have matching settings.
 //!
-//! A node whose former membership has ended knows more than its seeds, and has rules of its own
-//! ([`Returning`]).
+//! A former member knows more than its seeds, and follows separate rules ([`Returning`]).
 //!
-//! An order to join others only adds to whom it asks ([`SeedList`]): it opens no way in past
-//! members that this node does not reach. One that begins with the node itself ends the wait: then
-//! it forms a cluster within seed_timeout, unless a member would let it in or one that the order
-//! names refuses it. Either way the order is spent: it was given for that moment, and must not make
-//! a second cluster when the network is cut later.
+//! A manual join command only adds addresses to contact ([`SeedList`]), and does not bypass the
+//! requirement to reach the cluster's members. A command that lists this node first is a *formation
+//! command*, which ends the wait: the node forms a cluster within `seed_timeout`, unless a member
+//! offers admission or a seed listed in the command refuses the node. The command is consumed in
+//! either case, so that a later partition cannot cause a second cluster to form.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
@@ -44,68 +45,73 @@ use super::sets::set_of;
 use super::settings::JoinSettings;
 use crate::address::{Address, UniqueAddress};
 
-/// A step on the way in, for the membership machine to carry out.
+/// An action for the membership machine to perform on behalf of the joiner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum JoinStep {
-    /// Send an InitJoin to this seed.
+    /// Send an `InitJoin` to this seed.
     Ask(Address),
-    /// Send a Join for this cluster to this member.
+    /// Send a `Join` for this cluster to this member.
     Request(UniqueAddress, ClusterId),
     /// Form a cluster.
     Form,
-    /// Form a cluster again if these are enough; if not, the time that they were so begins anew.
+    /// Form a replacement cluster if these nodes are sufficient. Otherwise, reset the time since
+    /// which the group has been sufficient.
     FormAgain(Company),
 }
 
-/// The search for a member, through seeds.
+/// The state machine that finds a cluster member through the seeds.
 #[derive(Debug)]
 pub(super) struct Joiner {
     own: Address,
     settings: JoinSettings,
-    /// The seeds as they were named.
+    /// The seeds as configured or given by a command.
     list: SeedList,
-    /// Those that only the latest order has named, also in an earlier search.
+    /// The seeds listed only by the latest join command, which may predate the current search.
     only_told: Vec<Address>,
-    /// Whether this node had no seeds before its first order.
+    /// Whether this node had no seeds before its first join command.
     pub(super) is_begun_by_order: bool,
-    /// In their order, each once, this node's own address among them if it is a seed.
+    /// The seeds in order and without duplicates, including this node's address if this node is a
+    /// seed.
     seeds: Vec<Address>,
-    /// Spellings that may lead to another node each time: asked too, but they have no say.
+    /// Seed names that may resolve to a different node each time. The names are contacted, but do
+    /// not affect cluster formation.
     names: Vec<Address>,
-    /// Who was a member with this node before it had another port: asked too, and waited for by
-    /// nobody, since they may have moved as well.
+    /// The members of this node's cluster from before this node's port changed. They are contacted
+    /// but never awaited, because they may have moved as well.
     left_there: Vec<Address>,
-    /// Whether the list named this node by its own address, so that nothing has to be found out.
+    /// Whether the seed list contains this node's exact address, so that no seed resolution is
+    /// needed.
     is_listed: bool,
     stage: Stage,
-    /// What a node knows that was a member before.
+    /// The rejoin state, if this node is a former member.
     returning: Option<Returning>,
-    /// What it knew when it was told to wait for nobody any more.
+    /// The rejoin state, while suspended by a formation command.
     left_behind: Option<Returning>,
-    /// What a node has heard that was in no cluster before.
+    /// The replies received while there is no rejoin state.
     answers: Answers,
-    /// Members that have made themselves known, and are asked once.
+    /// The members that contacted this node. Each is asked once for admission.
     contacts: VecDeque<Address>,
-    /// Whether this node was told to form a cluster: those that wait for their former members count
-    /// as in none.
+    /// Whether a formation command is in effect. Nodes that are waiting for their former members
+    /// then count as plain non-members.
     pub(super) goes_ahead: bool,
-    /// Whether it ever was.
+    /// Whether this node has ever received a formation command.
     pub(super) was_told_to_form: bool,
-    /// Whether such an order is spent, and the membership machine has yet to hear of that.
+    /// Whether a formation command has been consumed, and the membership machine has yet to be
+    /// told.
     has_spent_order: bool,
-    /// Whether one of them keeps this node waiting.
+    /// Whether a node that is waiting for its former members keeps this node waiting.
     is_held_up: bool,
     /// When a member last answered.
     heard: Option<Instant>,
-    /// When one last said that it would let this node in.
+    /// When a member last offered admission.
     invited: Option<Instant>,
-    /// Whether a cluster has other settings, and was not seen to end.
+    /// Whether a cluster refused this node because of its settings, and is not known to have ended.
     is_unlike: bool,
-    /// Whether the seeds that run, and this node, cannot prove to each other who they are.
+    /// Whether authentication fails between this node and the running seeds.
     is_unproven: bool,
-    /// Nodes that are asked, are in no cluster, and have other settings.
+    /// The contacted non-members whose settings differ from this node's.
     unlike: BTreeSet<Address>,
-    /// One of them, and which values it has in place of those of this node.
+    /// One of the nodes in `unlike`, with a description of its differing values.
     contrast: Option<(Address, String)>,
     attempts: u32,
     steps: VecDeque<JoinStep>,
@@ -119,9 +125,9 @@ enum Stage {
 }
 
 impl Joiner {
-    /// Makes a machine that does nothing yet.
+    /// Creates an idle joiner.
     pub(super) fn new(own: Address, settings: JoinSettings) -> Self {
-        // Nobody is asked while a Welcome is awaited.
+        // Replies must outlast the wait for a `Welcome`, during which no seed is asked.
         let patience = settings.retry_after + settings.ask_interval;
         let answers = Answers::new(own.clone(), patience);
         Self {
@@ -154,14 +160,14 @@ impl Joiner {
         }
     }
 
-    /// Begins to look for a member through these seeds.
+    /// Starts looking for a member through these seeds.
     pub(super) fn handle_begin(&mut self, now: Instant, seeds: Vec<Address>) {
         self.set_seeds(seeds);
         self.ask(now);
     }
 
-    /// Begins to look for a member through these seeds, and through those who were with this node
-    /// before it had another port.
+    /// Starts looking for a member through these seeds, and through the members from before this
+    /// node's port changed.
     pub(super) fn handle_moved(
         &mut self,
         now: Instant,
@@ -172,9 +178,10 @@ impl Joiner {
         self.handle_begin(now, seeds);
     }
 
-    /// Takes an order to join through these seeds while it looks for a member.
+    /// Applies a join command that arrives during the search.
     ///
-    /// Whoever tells a node to form a cluster has decided that there is nobody to wait for.
+    /// A formation command overrides all waiting, because its issuer has decided that no other node
+    /// needs to be awaited.
     pub(super) fn handle_order(&mut self, now: Instant, seeds: Vec<Address>) {
         self.add_seeds(seeds);
         if self.list.is_told_to_form(&self.own) {
@@ -185,14 +192,14 @@ impl Joiner {
         } else {
             self.spend_order();
         }
-        // Who is about to let this node in may have done so already.
+        // Do not abandon a pending `Join`, because the member may already have added this node.
         if let Stage::Asking { .. } = self.stage {
             self.attempts = 0;
             self.ask(now);
         }
     }
 
-    /// Ends an order to form a cluster, if there is one: this node waits for whom it did before.
+    /// Consumes the formation command, if any, and resumes waiting for the former members.
     pub(super) fn spend_order(&mut self) {
         if !std::mem::take(&mut self.goes_ahead) {
             return;
@@ -204,12 +211,12 @@ impl Joiner {
         }
     }
 
-    /// Returns, once, that an order to form a cluster is spent.
+    /// Returns `true` once after a formation command has been consumed.
     pub(super) fn poll_spent_order(&mut self) -> bool {
         std::mem::take(&mut self.has_spent_order)
     }
 
-    /// Begins the search anew, if there is one: until now nobody could answer.
+    /// Restarts the search, if one is running, because no reply could be received until now.
     pub(super) fn handle_open(&mut self, now: Instant) {
         if let Stage::Asking { .. } = self.stage {
             self.attempts = 0;
@@ -217,13 +224,13 @@ impl Joiner {
         }
     }
 
-    /// Takes the seeds that this node begins with.
+    /// Sets the initial seeds.
     pub(super) fn set_seeds(&mut self, seeds: Vec<Address>) {
         self.list = SeedList { begun: seeds, told: Vec::new() };
         self.read_list();
     }
 
-    /// Takes seeds that this node is told of later, in place of those that it was told of before.
+    /// Adds the seeds of a join command, replacing the seeds of any earlier command.
     pub(super) fn add_seeds(&mut self, seeds: Vec<Address>) {
         self.only_told = seeds.iter().filter(|it| !self.list.begun.contains(it)).cloned().collect();
         self.list.told = seeds;
@@ -236,22 +243,22 @@ impl Joiner {
         self.is_listed = self.seeds.contains(&self.own) || self.list.is_told_to_form(&self.own);
     }
 
-    /// Takes over the seeds of an earlier search. What it was told to do is done.
+    /// Takes over the seeds of an earlier search. A formation command does not carry over.
     pub(super) fn keep_seeds(&mut self, before: Self) {
         (self.seeds, self.names, self.is_listed) = (before.seeds, before.names, before.is_listed);
         (self.list.begun, self.only_told) = (before.list.begun, before.only_told);
         self.is_begun_by_order = before.is_begun_by_order;
     }
 
-    /// Begins to look for a member as a node that was one before, with the seeds that it has.
-    /// Without anybody to return to it is like any other.
+    /// Starts looking for a member as a former member, using the existing seeds. If `returning` is
+    /// `None`, the node behaves like a new node.
     pub(super) fn handle_return(&mut self, now: Instant, returning: Option<Returning>) {
         self.returning = returning;
         self.ask(now);
     }
 
-    /// Takes what a cluster says of itself, through a member or a node that reaches one, and asks
-    /// whom it names.
+    /// Records a cluster summary received from a member or from a node that reaches a member, and
+    /// contacts the newly listed members.
     pub(super) fn handle_card(&mut self, now: Instant, from: &Address, card: Card) {
         let before = self.asked();
         self.answers_mut().handle_card_from(now, from, card);
@@ -261,7 +268,7 @@ impl Joiner {
         }
     }
 
-    /// Returns what this node has heard since it looks for a cluster.
+    /// Returns the replies received during the search.
     fn answers(&self) -> &Answers {
         self.returning.as_ref().map_or(&self.answers, |returning| &returning.answers)
     }
@@ -273,7 +280,8 @@ impl Joiner {
         }
     }
 
-    /// Takes the word of a node that it was in this cluster, is in none now, and looks for one.
+    /// Handles a reply stating that the sender was in `cluster`, is now in no cluster, and is
+    /// trying to rejoin.
     pub(super) fn handle_returning(
         &mut self,
         now: Instant,
@@ -283,13 +291,13 @@ impl Joiner {
         if self.goes_ahead {
             return self.handle_nack(now, from);
         }
-        // There was a cluster, so it may still be there.
+        // A cluster existed, and may still be running.
         self.heard = Some(now);
         self.is_held_up = true;
         self.take_answer(now, from, Answer::Returning(cluster));
     }
 
-    /// Asks a member that has made itself known.
+    /// Asks a member that has contacted this node for admission.
     pub(super) fn handle_contact(&mut self, address: &Address) {
         if let Stage::Asking { .. } = self.stage {
             self.steps.push_back(JoinStep::Ask(address.clone()));
@@ -301,19 +309,22 @@ impl Joiner {
         }
     }
 
-    /// Takes what the seeds have turned out to be, and asks the new ones at once.
+    /// Replaces the seeds with their resolved addresses, and immediately contacts the new seeds.
     ///
-    /// The time until this node may form a cluster begins anew: who was just found has to be heard.
+    /// The seed timeout restarts, so that newly found seeds have time to answer before this node
+    /// forms a cluster.
     pub(super) fn handle_found(&mut self, now: Instant, seeds: Vec<Address>, names: Vec<Address>) {
         self.names = names;
         if seeds == self.seeds {
             return;
         }
         if self.seeds.is_empty() && self.list.begun.is_empty() {
-            // The first that it hears of, as they are written.
+            // These are the first seeds that the node learns of, so treat them as the configured
+            // list.
             (self.is_listed, self.list.begun) = (seeds.contains(&self.own), seeds.clone());
         }
-        // Who has refused it may be off the list, and says so again if not.
+        // The seed that failed authentication may have been removed from the list. If not, the
+        // failure is reported again.
         self.is_unproven &= self.seeds.iter().all(|seed| seeds.contains(seed));
         let before = std::mem::replace(&mut self.seeds, seeds);
         if let Stage::Asking { since, free, .. } = &mut self.stage {
@@ -325,7 +336,7 @@ impl Joiner {
         }
     }
 
-    /// Takes the word of a member that it would let this node in.
+    /// Handles a member's offer of admission.
     pub(super) fn handle_ack(&mut self, now: Instant, from: &UniqueAddress, cluster: ClusterId) {
         if let Stage::Asking { .. } = self.stage {
             self.spend_order();
@@ -338,9 +349,11 @@ impl Joiner {
         }
     }
 
-    /// Takes the word of a member that it does not let this node in: there is a cluster, which is
-    /// asked again in each round. One that only knows this node by its own seeds may be another one
-    /// for good, and holds nothing up.
+    /// Handles a member's refusal. A refusal shows that a cluster exists, and the cluster is asked
+    /// again in each round.
+    ///
+    /// A member that knows this node only through the member's own seeds may belong to a
+    /// permanently separate cluster, so its refusal does not block formation.
     pub(super) fn handle_refused(&mut self, now: Instant, by: &UniqueAddress, why: &JoinRefusal) {
         if !self.asks(by.address()) || !self.may_hold_up(by.address()) {
             return;
@@ -354,7 +367,7 @@ impl Joiner {
         }
     }
 
-    /// Takes note of whether a node that looks for a cluster as well has the settings of this one.
+    /// Records whether the settings of another joining node match this node's settings.
     pub(super) fn handle_settings(&mut self, of: &Address, fit: bool, contrast: Option<String>) {
         if fit {
             self.unlike.remove(of);
@@ -366,13 +379,15 @@ impl Joiner {
         }
     }
 
-    /// Returns whether a node that looks for a cluster as well has other settings than this one.
+    /// Returns whether another joining node has different settings from this node.
     pub(super) fn has_met_unlike(&self) -> bool {
         !self.unlike.is_empty()
     }
 
-    /// Takes note of whether no seed that runs would answer, member or not, so that silence proves
-    /// nothing. Once that is mended, they have their time anew.
+    /// Records whether authentication fails with all running seeds. No seed can then answer,
+    /// whether member or not, so silence proves nothing.
+    ///
+    /// The seed timeout restarts when the failure is resolved.
     pub(super) fn handle_unproven(&mut self, now: Instant, is_unproven: bool) {
         let was_unproven = std::mem::replace(&mut self.is_unproven, is_unproven);
         if let (Stage::Asking { since, .. }, true) = (&mut self.stage, was_unproven && !is_unproven)
@@ -381,12 +396,12 @@ impl Joiner {
         }
     }
 
-    /// Returns whether that keeps this node from forming a cluster.
+    /// Returns whether an authentication failure prevents this node from forming a cluster.
     pub(super) fn waits_for_proof(&self) -> bool {
         self.is_unproven && (self.is_first() || self.goes_by_file()) && !self.goes_ahead
     }
 
-    /// Takes the word of a seed that it is no member.
+    /// Handles a seed's reply that the seed is not a member.
     pub(super) fn handle_nack(&mut self, now: Instant, from: &UniqueAddress) {
         self.take_answer(now, from, Answer::Free);
         match &mut self.stage {
@@ -399,7 +414,8 @@ impl Joiner {
             }
             Stage::Requested { of, .. } => {
                 if of.address() == from.address() {
-                    // That it lets nobody in does not say whether it counts for forming a cluster.
+                    // A rejected `Join` does not reveal whether the sender counts toward forming a
+                    // cluster.
                     self.answers_mut().forget_answers();
                     self.ask(now);
                 }
@@ -407,21 +423,23 @@ impl Joiner {
         }
     }
 
-    /// Goes on with a search that has ended, since this node may not form a cluster yet. It asks
-    /// again in the next round: at once, it would end here once more with the answers.
+    /// Resumes a finished search, because this node is not yet permitted to form a cluster.
+    ///
+    /// The seeds are asked again only in the next round. Asking immediately would produce the same
+    /// replies and loop back here.
     pub(super) fn handle_wait(&mut self, now: Instant) {
         if let Stage::Idle = self.stage {
             self.stage = Stage::Asking { since: now, next: self.next(now), free: BTreeSet::new() };
         }
     }
 
-    /// Ends the search: this node is a member, or has given up.
+    /// Ends the search, because this node has become a member or has stopped joining.
     pub(super) fn handle_end(&mut self) {
         self.stage = Stage::Idle;
         self.steps.clear();
     }
 
-    /// Does what is due.
+    /// Runs the timers that are due at `now`.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         let next_round = self.next(now);
         match &mut self.stage {
@@ -436,7 +454,7 @@ impl Joiner {
             }
             Stage::Requested { of, cluster, since, next } => {
                 if now.saturating_duration_since(*since) >= self.settings.retry_after {
-                    // Whoever answers now is there.
+                    // Discard old replies, so that only nodes that still answer count.
                     self.answers_mut().forget_answers();
                     self.ask(now);
                 } else if *next <= now {
@@ -447,12 +465,12 @@ impl Joiner {
         }
     }
 
-    /// Takes the next step.
+    /// Returns the next action to perform, if any.
     pub(super) fn poll_step(&mut self) -> Option<JoinStep> {
         self.steps.pop_front()
     }
 
-    /// Returns when the next step is due.
+    /// Returns when to call `handle_timeout` next, or `None` if no search is running.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         match &self.stage {
             Stage::Idle => None,
@@ -465,7 +483,7 @@ impl Joiner {
         }
     }
 
-    /// Returns the member whose Welcome is awaited, and its cluster.
+    /// Returns the member from which a `Welcome` is expected, and the member's cluster.
     pub(super) fn awaited(&self) -> Option<(&UniqueAddress, ClusterId)> {
         match &self.stage {
             Stage::Requested { of, cluster, .. } => Some((of, *cluster)),
@@ -473,24 +491,23 @@ impl Joiner {
         }
     }
 
-    /// Returns the cluster that this node was in before, if it is on its way back.
+    /// Returns this node's former cluster, if the node is rejoining.
     pub(super) fn former_cluster(&self) -> Option<ClusterId> {
         self.returning.as_ref().map(Returning::cluster)
     }
 
-    /// Returns what this node knows of the cluster that it was in before, also once it is a member
-    /// again.
+    /// Returns the rejoin state, which remains available after the node has become a member again.
     pub(super) fn before(&self) -> Option<&Returning> {
         self.returning.as_ref().or(self.left_behind.as_ref())
     }
 
-    /// Returns the card of a cluster that this node reaches, and is not in yet.
+    /// Returns the summary of a cluster that this node can reach but has not joined yet.
     pub(super) fn card_within_reach(&self, now: Instant) -> Option<&Card> {
         self.answers().card_within_reach(now)
     }
 
-    /// Returns whether a node that has refused this one is in no cluster any more, and no other one
-    /// refuses it.
+    /// Returns whether the node `by`, which refused this node, is no longer in a cluster, and no
+    /// other member still refuses this node.
     pub(super) fn is_refusal_over(&self, now: Instant, by: &Address) -> bool {
         let mut is_over = false;
         for (_, node, answer) in self.answers().fresh(now) {
@@ -503,18 +520,19 @@ impl Joiner {
         is_over
     }
 
-    /// Returns whether a node has answered lately, whatever it has said.
+    /// Returns whether `node` has recently sent a reply of any kind.
     pub(super) fn has_heard(&self, now: Instant, node: &Address) -> bool {
         self.answers().has_answered(now, node)
     }
 
-    /// Returns whether this node is on its way back, and asks one that has not answered lately.
+    /// Returns whether this node is rejoining and is contacting `node` without a recent reply.
     pub(super) fn misses_answer(&self, now: Instant, node: &Address) -> bool {
         let is_asking = self.returning.is_some() && matches!(self.stage, Stage::Asking { .. });
         is_asking && self.asks(node) && !self.has_heard(now, node)
     }
 
-    /// Says who is in no cluster either, and no company for this node all the same.
+    /// Appends diagnostic messages about the non-members that do not count toward forming a cluster
+    /// with this node.
     pub(super) fn add_uncounted(&self, now: Instant, remarks: &mut Vec<String>) {
         let (Some(returning), Stage::Asking { .. }) = (&self.returning, &self.stage) else {
             return;
@@ -547,8 +565,8 @@ impl Joiner {
         }
     }
 
-    /// Returns who has not said that it is in no cluster, of those that count for forming one. A
-    /// seed that had left before counts only if all seeds have to answer.
+    /// Returns the nodes that count toward forming a cluster but have not reported being
+    /// non-members. A seed that had left the former cluster counts only if all seeds must answer.
     pub(super) fn wanted(&self, now: Instant) -> Vec<Address> {
         let mut wanted = Vec::new();
         let Some(returning) = &self.returning else { return wanted };
@@ -567,7 +585,8 @@ impl Joiner {
         self.is_unlike && (self.goes_by_file() || self.is_first())
     }
 
-    /// Says which seeds keep this node from forming a cluster, since members have refused it.
+    /// Describes the seeds that this node must wait for before forming a cluster, after members
+    /// refused the node because of its settings.
     pub(super) fn awaited_seeds(&self, now: Instant) -> Option<String> {
         let mut silent = Vec::new();
         for seed in self.other_seeds() {
@@ -585,8 +604,8 @@ impl Joiner {
         })
     }
 
-    /// Says which seeds wait for their former cluster and do not count this first seed, which in
-    /// turn waits for them.
+    /// Describes a deadlock in which this first seed waits for another seed, which waits for its
+    /// former cluster and does not count this node because their settings differ.
     pub(super) fn unlike_seeds(&self, now: Instant) -> Option<String> {
         let Stage::Asking { free, .. } = &self.stage else { return None };
         for seed in self.other_seeds() {
@@ -605,8 +624,8 @@ impl Joiner {
         None
     }
 
-    /// Says what keeps nodes from forming a cluster although no member answers: the word of one, or
-    /// seeds that go by their former one.
+    /// Describes why no cluster is formed although no member answers: a cluster was heard of
+    /// recently, or seeds are waiting for their former cluster.
     pub(super) fn held_up_by(&self, now: Instant) -> Option<String> {
         let mut returning = Vec::new();
         for (_, node, answer) in self.answers().fresh(now) {
@@ -637,24 +656,24 @@ impl Joiner {
         self.seeds.iter().filter(|seed| **seed != self.own)
     }
 
-    /// Returns whether an address is that of a seed.
+    /// Returns whether `address` is a seed.
     pub(super) fn has_seed(&self, address: &Address) -> bool {
         self.seeds.contains(address)
     }
 
-    /// Returns whether nothing but an order has named a seed: it may be mistyped.
+    /// Returns whether a seed was listed only by a join command, and may therefore be mistyped.
     pub(super) fn is_only_told(&self, seed: &Address) -> bool {
         self.is_begun_by_order || self.only_told.contains(seed)
     }
 
-    /// Returns how far the search is.
+    /// Returns the progress of the search, or `None` if no search is running.
     pub(super) fn progress(&self, now: Instant) -> Option<JoinProgress> {
         let left = |at: Instant| at.saturating_duration_since(now);
         match &self.stage {
             Stage::Idle => None,
             Stage::Asking { .. } if self.returning.is_some() => {
                 let returning = self.returning.as_ref()?;
-                // Those whom a name has led to are among the others.
+                // Omit the seed names, because the nodes that they resolved to are listed already.
                 let mut asked = self.asked();
                 asked.retain(|it| !self.names.contains(it));
                 Some(JoinProgress::Returning {
@@ -670,7 +689,7 @@ impl Joiner {
                 seeds: self.other_seeds().cloned().collect(),
                 refused: self.answers.free(now).filter(|seed| free.contains(seed)).count(),
                 attempt: self.attempts,
-                // While members answer, that time begins anew again and again.
+                // Show no countdown while members answer, because each reply restarts the timeout.
                 forms_in: self.forms_at(*since).filter(|_| !self.hears_members(now)).map(left),
             }),
             Stage::Requested { of, since, .. } => Some(JoinProgress::Requested {
@@ -688,43 +707,46 @@ impl Joiner {
 
     fn ask_all(&mut self) {
         self.attempts = self.attempts.saturating_add(1);
-        // What waits from the round before is the same.
+        // Drop the steps left from the previous round, which would be duplicates.
         self.steps.clear();
         let asked = self.asked();
-        // Of very many each has its turn.
+        // If there are too many addresses for one round, rotate through them in batches.
         let groups = asked.chunks(MOST_ASKED);
         let turn = (self.attempts as usize - 1) % groups.len().max(1);
         let group = groups.into_iter().nth(turn).unwrap_or_default();
         self.steps.extend(group.iter().cloned().map(JoinStep::Ask));
     }
 
-    /// Returns whether an answer from an address is one to a question.
+    /// Returns whether this node has sent a request to `address`, so that a reply is expected.
     pub(super) fn has_asked(&self, address: &Address) -> bool {
         self.asks(address) || self.contacts.contains(address)
     }
 
-    /// Returns whether this node waits for former members, its own or those of a seed.
+    /// Returns whether this node is waiting for its own former members or for a seed's former
+    /// members.
     pub(super) fn waits_for_former_members(&self) -> bool {
         self.returning.is_some() || self.is_held_up && matches!(self.stage, Stage::Asking { .. })
     }
 
-    /// Returns whether these seeds are those that this node was named last, by an order that holds.
+    /// Returns whether `seeds` equals the most recently given seed list, and the list is not a
+    /// consumed formation command.
     pub(super) fn is_latest(&self, seeds: &[Address]) -> bool {
         let is_spent = self.list.is_told_to_form(&self.own) && !self.goes_ahead;
         self.list.latest() == seeds && !is_spent
     }
 
-    /// Returns whether this node forms no cluster as long as somebody there may be in one.
+    /// Returns whether a cluster at `seed` prevents this node from forming a cluster. Under a
+    /// formation command, only the seeds listed in the command do.
     fn may_hold_up(&self, seed: &Address) -> bool {
         !self.goes_ahead || self.list.told.contains(seed)
     }
 
-    /// Returns whether this node asks whoever is at an address to let it in.
+    /// Returns whether this node is currently asking `address` for admission.
     pub(super) fn asks(&self, address: &Address) -> bool {
         !matches!(self.stage, Stage::Idle) && self.asked().contains(address)
     }
 
-    /// Returns whom to ask: the seeds, in their order, then the others that this node knows.
+    /// Returns the addresses to contact: the seeds in order, followed by the other known nodes.
     fn asked(&self) -> Vec<Address> {
         let mut asked: Vec<_> = self.other_seeds().chain(&self.names).cloned().collect();
         let seeds = set_of(asked.iter().cloned());
@@ -739,7 +761,8 @@ impl Joiner {
         self.join_if_possible(now);
     }
 
-    /// Joins a cluster, or forms one as a node that was a member before, if enough has been heard.
+    /// Joins a cluster, or proposes a replacement cluster as a former member, if the replies so far
+    /// allow.
     fn join_if_possible(&mut self, now: Instant) {
         let Stage::Asking { .. } = self.stage else { return };
         let returning = self.returning.as_ref();
@@ -750,8 +773,9 @@ impl Joiner {
             if self.goes_by_file() {
                 self.unlike.iter().for_each(|node| _ = company.nodes.remove(node));
             }
-            // A file may be old, so it counts for nothing against those who have refused this node.
-            // A seed with other settings is no company, and says all the same that it is in none.
+            // A members file may be outdated, so the file cannot override a refusal. A seed with
+            // different settings does not count toward formation, but its reply still shows that
+            // the seed is in no cluster.
             let is_odd = |seed| self.unlike.contains(seed) && self.has_heard(now, seed);
             let misses_seed =
                 self.seeds.iter().any(|seed| !company.nodes.contains(seed) && !is_odd(seed));
@@ -774,7 +798,7 @@ impl Joiner {
         let is_complete = self.is_listed || waited >= self.settings.seed_timeout;
         let agrees =
             |seed: &Address| free.contains(seed) && !(self.is_unlike && self.unlike.contains(seed));
-        // One that is in none may reach a member.
+        // A seed that is not a member may still reach a member and forward the cluster's summary.
         let hears_cluster = self.answers.has_heard_of_cluster(now, self.settings.ask_interval * 3);
         let is_unanimous =
             self.is_first() && is_complete && !hears_cluster && self.other_seeds().all(agrees);
@@ -792,9 +816,11 @@ impl Joiner {
         self.goes_ahead || self.returning.is_none() && self.seeds.first() == Some(&self.own)
     }
 
-    /// Returns when silence is proof enough that there is no cluster.
+    /// Returns the time at which silence is sufficient evidence that no cluster exists, or `None`
+    /// if this node may not rely on silence.
     fn forms_at(&self, since: Instant) -> Option<Instant> {
-        // Beside a cluster that it reaches in part, a second one would do harm.
+        // An offer of admission restarts the timeout, so that no second cluster forms next to a
+        // partially reachable cluster.
         let since = self.invited.map_or(since, |at| at.max(since));
         let silent = since + self.settings.seed_timeout;
         let forgotten = self.heard.map(|at| at + self.settings.seed_timeout * HEARD_HOLDS);
@@ -802,7 +828,7 @@ impl Joiner {
         may_form.then(|| forgotten.map_or(silent, |at| at.max(silent)))
     }
 
-    /// Returns whether members have answered in the last rounds.
+    /// Returns whether a member has answered within the last three rounds.
     fn hears_members(&self, now: Instant) -> bool {
         let lately = self.settings.ask_interval * 3;
         self.heard.is_some_and(|at| now.saturating_duration_since(at) < lately)
@@ -813,11 +839,12 @@ impl Joiner {
     }
 }
 
-/// How many times `seed_timeout` the word of a member holds: 2 minutes by default.
+/// How long a member's reply prevents formation, as a multiple of `seed_timeout`. The result is 2
+/// minutes by default.
 const HEARD_HOLDS: u32 = 24;
-/// Nodes that are asked in one round.
+/// The maximum number of nodes contacted per round.
 const MOST_ASKED: usize = 64;
-/// Nodes with other settings that are remembered.
+/// The maximum number of nodes tracked as having different settings.
 const MOST_UNLIKE: usize = 1_024;
 
 #[cfg(test)]
@@ -836,7 +863,7 @@ mod tests {
         unique(n).address().clone()
     }
 
-    /// Begins as node `own` with these seeds.
+    /// Starts a joiner for node `own` with these seeds.
     fn begin(own: u16, seeds: &[u16]) -> (Joiner, Instant) {
         let now = Instant::now();
         let mut joiner = Joiner::new(address(own), JoinSettings::default());
@@ -848,7 +875,7 @@ mod tests {
         std::iter::from_fn(|| joiner.poll_step()).collect()
     }
 
-    /// Lets time pass and gives the steps taken meanwhile.
+    /// Advances time and returns the steps produced in the meantime.
     fn pass(joiner: &mut Joiner, from: Instant, until: Instant) -> Vec<JoinStep> {
         let mut all = steps(joiner);
         let mut now = from;
@@ -904,7 +931,7 @@ mod tests {
         let former = [1, 2, 3].map(address).into();
         let returning = super::Returning::new(address(1), CLUSTER, former, SECOND * 4);
         joiner.handle_return(now, Some(returning));
-        // Without a card, it is asked once more.
+        // The first `Ack` without a cluster summary only causes the member to be asked again.
         for _ in 0..2 {
             joiner.handle_ack(now, &unique(3), CLUSTER);
         }
@@ -950,7 +977,7 @@ mod tests {
         let (mut joiner, now) = begin(1, &[9]);
         joiner.handle_found(now, vec![address(1)], vec![address(9)]);
         assert!(!pass(&mut joiner, now, now + SECOND * 4).contains(&JoinStep::Form));
-        // Another place of the name is found late, and is heard first.
+        // The name later resolves to another address, which gets time to answer before formation.
         let late = now + SECOND * 4;
         joiner.handle_found(late, vec![address(1), address(2)], vec![address(9)]);
         assert_eq!(steps(&mut joiner), [JoinStep::Ask(address(2))]);

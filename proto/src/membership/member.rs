@@ -1,6 +1,6 @@
-//! Members: their status, the steps it can take, and who is older.
+//! Cluster members: statuses, status transitions and age order.
 //!
-//! Values only; the gossip of the cluster decides who changes them.
+//! This module defines only values. The gossip protocol determines which node may change them.
 //!
 //! ```text
 //!             ┌──────────────────────┐
@@ -10,8 +10,9 @@
 //!             └────────────┴─────────────────┘                        │
 //!   any of Joining ... Exiting ─────────────────────────▶ Down ───────┘
 //! ```
-//! Any other may become Removed at once as well, as when the observing node leaves the cluster. A
-//! step never leads back.
+//!
+//! Any other status may also change directly to `Removed`, for example when the observing node
+//! leaves the cluster. Transitions never lead backward.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -23,31 +24,33 @@ use serde::{Deserialize, Serialize};
 use super::profile::Profile;
 use crate::address::UniqueAddress;
 
-/// How far a member has come.
+/// The lifecycle status of a member.
 ///
-/// Ordered by how far along it is: of two reports about one member the greater is the later one.
-/// Travels on the wire by position, so the order is frozen.
+/// Statuses are ordered by progress: of two reports about the same member, the greater status is
+/// the later. Variants are encoded by position on the wire, so their order must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MemberStatus {
-    /// The node has asked to join; it takes no part in decisions.
+    /// The node has asked to join, and takes no part in decisions.
     Joining,
-    /// The member works although the cluster cannot converge; it does not lead while others are Up.
+    /// The member is working although the cluster cannot converge. A `WeaklyUp` member does not
+    /// lead while other members are `Up`.
     WeaklyUp,
-    /// The node is a full member with a place in the order of age.
+    /// The node is a full member and has a position in the age order.
     Up,
     /// The member has been asked to leave.
     Leaving,
-    /// The member hands over its duties and then stops.
+    /// The member is handing off its work, and then stops.
     Exiting,
-    /// The member was declared dead; it never comes back.
+    /// The member was declared dead. This incarnation never returns.
     Down,
-    /// The node is no member any more; seen in events only, never in the state.
+    /// The node is no longer a member. This status appears only in events, never in the cluster
+    /// state.
     Removed,
 }
 
 impl MemberStatus {
-    /// Every status, from the first to the last.
+    /// All statuses, in lifecycle order.
     pub const ALL: [Self; 7] = [
         Self::Joining,
         Self::WeaklyUp,
@@ -58,7 +61,8 @@ impl MemberStatus {
         Self::Removed,
     ];
 
-    /// Returns what the status may become; this is the whole table of transitions.
+    /// Returns the statuses that may directly follow this status. This method defines the complete
+    /// transition table.
     #[must_use]
     pub const fn successors(self) -> &'static [Self] {
         match self {
@@ -72,25 +76,25 @@ impl MemberStatus {
         }
     }
 
-    /// Returns whether the table has a step from here to `next`.
+    /// Returns whether the transition from this status to `next` is allowed.
     #[must_use]
     pub fn may_become(self, next: Self) -> bool {
         self.successors().contains(&next)
     }
 
-    /// Returns whether a member of this status must have seen a version for it to count as agreed.
+    /// Returns whether a member with this status must have seen a state for the state to converge.
     #[must_use]
     pub const fn takes_part(self) -> bool {
         matches!(self, Self::Up | Self::Leaving)
     }
 
-    /// Returns whether the member is on its way in: Joining or WeaklyUp.
+    /// Returns whether the status is `Joining` or `WeaklyUp`.
     #[must_use]
     pub const fn is_entering(self) -> bool {
         matches!(self, Self::Joining | Self::WeaklyUp)
     }
 
-    /// Returns whether only its removal is left: Exiting or Down.
+    /// Returns whether the status is `Exiting` or `Down`, so that the member only awaits removal.
     #[must_use]
     pub const fn is_ending(self) -> bool {
         matches!(self, Self::Exiting | Self::Down)
@@ -103,31 +107,32 @@ impl fmt::Display for MemberStatus {
     }
 }
 
-/// The place of a member in the order in which they came Up: the oldest has the smallest number.
+/// A member's position in the order in which members became `Up`. The oldest member has the
+/// smallest number.
 ///
-/// Numbers of removed members may be used again.
+/// The numbers of removed members may be reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct UpNumber(NonZeroU32);
 
 impl UpNumber {
-    /// The number of the first member of all.
+    /// The up number of the cluster's first member.
     pub const FIRST: Self = Self(NonZeroU32::MIN);
 
-    /// Wraps a number.
+    /// Creates an up number from its integer value.
     #[must_use]
     pub const fn new(number: NonZeroU32) -> Self {
         Self(number)
     }
 
-    /// Returns the number.
+    /// Returns the integer value.
     #[must_use]
     pub const fn get(self) -> u32 {
         self.0.get()
     }
 
-    /// Returns the number after this one; the last one is its own successor.
-    // Ties are broken by address, so even a forged last number leaves the order of age total.
+    /// Returns the next up number, saturating at the maximum.
+    // Ties are broken by address, so the age order stays total even if a peer forges the maximum.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -140,16 +145,16 @@ impl fmt::Display for UpNumber {
     }
 }
 
-/// One member of the cluster, as a node knows it.
+/// A cluster member, as seen by the local node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Which incarnation of which node.
+    /// The node's address and incarnation.
     node: UniqueAddress,
-    /// How far it has come.
+    /// The lifecycle status.
     status: MemberStatus,
-    /// When it came Up; None before that.
+    /// The position in the age order, or `None` if the member has never been `Up`.
     up_number: Option<UpNumber>,
-    /// What it says of itself.
+    /// The metadata that the member advertises, such as roles and data centre.
     profile: Arc<Profile>,
 }
 
@@ -163,8 +168,8 @@ impl Member {
     /// Rebuilds a member from its parts.
     ///
     /// # Errors
-    /// [`MemberError::Inconsistent`] if no such member can be: one that is Removed, Up without a
-    /// number, or numbered before it was Up.
+    /// Returns [`MemberError::Inconsistent`] if the status is `Removed`, is `Up` without an up
+    /// number, or is `Joining` or `WeaklyUp` with an up number.
     pub fn from_parts(
         node: UniqueAddress,
         status: MemberStatus,
@@ -174,7 +179,7 @@ impl Member {
         let is_possible = match status {
             MemberStatus::Joining | MemberStatus::WeaklyUp => up_number.is_none(),
             MemberStatus::Up => up_number.is_some(),
-            // A member may be asked to leave, or be downed, before and after it was Up.
+            // A member can leave or be downed either before or after becoming `Up`.
             MemberStatus::Leaving | MemberStatus::Exiting | MemberStatus::Down => true,
             MemberStatus::Removed => false,
         };
@@ -185,21 +190,22 @@ impl Member {
         }
     }
 
-    /// Moves the member to Up and gives it its place in the order of age.
+    /// Promotes the member to `Up` and assigns its position in the age order.
     ///
     /// # Errors
-    /// [`MemberError::Forbidden`] unless it is Joining or WeaklyUp.
+    /// Returns [`MemberError::Forbidden`] unless the member is `Joining` or `WeaklyUp`.
     pub fn promote(&mut self, number: UpNumber) -> Result<(), MemberError> {
         self.step(MemberStatus::Up)?;
         self.up_number = Some(number);
         Ok(())
     }
 
-    /// Moves the member to a status other than Up and Removed.
+    /// Moves the member to a status other than `Up` or `Removed`.
     ///
     /// # Errors
-    /// [`MemberError::Forbidden`] if the table has no such step, and always for Up, which needs a
-    /// number, and for Removed, which is no state of a member.
+    /// Returns [`MemberError::Forbidden`] if the transition is not allowed. `Up` is always rejected
+    /// because promotion needs an up number, and `Removed` because a stored member never has this
+    /// status.
     pub fn advance(&mut self, next: MemberStatus) -> Result<(), MemberError> {
         if matches!(next, MemberStatus::Up | MemberStatus::Removed) {
             return Err(MemberError::Forbidden { from: self.status, to: next });
@@ -207,50 +213,53 @@ impl Member {
         self.step(next)
     }
 
-    /// Returns which incarnation of which node this is.
+    /// Returns the member's address and incarnation.
     #[must_use]
     pub fn node(&self) -> &UniqueAddress {
         &self.node
     }
 
-    /// Returns how far it has come.
+    /// Returns the member's lifecycle status.
     #[must_use]
     pub fn status(&self) -> MemberStatus {
         self.status
     }
 
-    /// Returns its place in the order of age, if it has one.
+    /// Returns the member's position in the age order, or `None` if the member has never been `Up`.
     #[must_use]
     pub fn up_number(&self) -> Option<UpNumber> {
         self.up_number
     }
 
-    /// Returns what it says of itself.
+    /// Returns the metadata that the member advertises, such as roles and data centre.
     #[must_use]
     pub fn profile(&self) -> &Arc<Profile> {
         &self.profile
     }
 
-    /// Returns whether it came Up before `other`; never true across data centres.
+    /// Returns whether this member became `Up` before `other`. Always returns `false` for members
+    /// of different data centres.
     ///
-    /// Who is not Up yet is younger than all who are. Equal numbers are ordered by address.
+    /// A member that is not yet `Up` is younger than all members that are. Equal up numbers are
+    /// ordered by address.
     #[must_use]
     pub fn is_older_than(&self, other: &Self) -> bool {
         self.profile.data_centre() == other.profile.data_centre()
             && self.age_order(other) == Ordering::Less
     }
 
-    /// Orders members of one data centre from the oldest to the youngest.
+    /// Compares two members of the same data centre by age, oldest first.
     #[must_use]
     pub fn age_order(&self, other: &Self) -> Ordering {
         let rank = |member: &Self| (member.up_number.is_none(), member.up_number);
         rank(self).cmp(&rank(other)).then_with(|| self.node.cmp(&other.node))
     }
 
-    /// Combines two reports about the same node: further along, and older.
+    /// Merges two reports about the same node, keeping the later status and the smaller up number.
     ///
-    /// The number is taken apart from the status: one side may have seen it come Up while on the
-    /// other it went from Joining to Leaving, and its age must not change while it leaves.
+    /// The up number is merged independently of the status. One side may have seen the member
+    /// become `Up` while the other saw it go from `Joining` to `Leaving`, and a member's age must
+    /// not change while the member leaves.
     pub(super) fn merge(&self, other: &Self) -> Self {
         debug_assert_eq!(self.node, other.node, "only reports about one node can be merged");
         let numbers = [self.up_number, other.up_number];
@@ -258,7 +267,8 @@ impl Member {
             node: self.node.clone(),
             status: self.status.max(other.status),
             up_number: numbers.into_iter().flatten().min(),
-            // Profiles are fixed; should a peer lie about one, all at least choose the same.
+            // Profiles are immutable. If a peer forges a profile, taking the minimum at least makes
+            // all nodes choose the same profile.
             profile: Arc::clone((&self.profile).min(&other.profile)),
         }
     }
@@ -272,25 +282,25 @@ impl Member {
     }
 }
 
-/// Why a member cannot be, or become, what was asked. Nothing was changed.
+/// The error for an invalid member or status transition. The member is left unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MemberError {
-    /// A step that the table does not have: the caller's fault, or the member has moved on
-    /// meanwhile. The same step is refused again.
+    /// The transition is not allowed, either because of a caller error or because the member's
+    /// status has advanced in the meantime. Retrying the same transition fails again.
     #[error("a member cannot go from {from} to {to}")]
     Forbidden {
-        /// What it is.
+        /// The current status.
         from: MemberStatus,
-        /// What it should become.
+        /// The requested status.
         to: MemberStatus,
     },
-    /// Parts that contradict each other: the fault of whoever described the member.
+    /// The given status and up number do not describe a valid member.
     #[error("no member is {status} {}", numbered(*up_number))]
     Inconsistent {
-        /// The described status.
+        /// The given status.
         status: MemberStatus,
-        /// The described place in the order of age.
+        /// The given up number.
         up_number: Option<UpNumber>,
     },
 }

@@ -1,19 +1,19 @@
-//! Cluster membership: which nodes belong together, which of them can be reached, and who leads.
-//! The members agree on it by gossip, without a central server.
+//! Gossip-based cluster membership. The members agree on the member list, on reachability and on
+//! the leader without a central server.
 //!
-//! Users meet this module through `Cluster`, the handle that
-//! `Node::cluster` returns; what it returns is described here.
+//! Applications use this module through `Cluster`, the handle that `Node::cluster` returns. The
+//! module defines the types that the handle exposes.
 //!
-//! | to | look at |
+//! | To | See |
 //! |---|---|
-//! | know who is a member, and in which status | [`ClusterState`], [`Member`], [`MemberStatus`] |
-//! | follow changes | [`ClusterEvent`] |
-//! | say what a node is for, and where it runs | [`profile`] |
-//! | choose times and limits | [`settings`]: `local`, `lan` and `wan` |
-//! | choose who stays when the network breaks apart | [`downing`] |
-//! | find out why a node is not up, or is to be downed | [`explain`] |
+//! | List the members and their statuses | [`ClusterState`], [`Member`], [`MemberStatus`] |
+//! | Subscribe to changes | [`ClusterEvent`] |
+//! | Set the roles and the data centre of a node | [`profile`] |
+//! | Configure intervals, timeouts and limits | [`settings`]: `local`, `lan` and `wan` |
+//! | Choose the side that survives a network partition | [`downing`] |
+//! | Find out why a node is not up, or is about to be downed | [`explain`] |
 //!
-//! # The life of a member
+//! # Member lifecycle
 //!
 //! ```text
 //!                    leader, not converged        leader, converged
@@ -26,64 +26,66 @@
 //!   any of these ── the downing strategy ─────────────────────────────────▶ Down ┘
 //! ```
 //!
-//! **Joining.** A node asks its seeds, which are members or about to be. Only the first seed of the
-//! list may form a new cluster, so all nodes must name the same one first. Whoever is let in is
-//! Joining until all members know it, and then Up. A node with
-//! [settings that differ](event::JoinRefusal::Settings) from the cluster's is refused.
+//! **Joining.** A node contacts its seeds, which are current or prospective members. Only the first
+//! seed in the list may form a new cluster, so all nodes must list the same seed first. An admitted
+//! node is `Joining` until all members know about the node, and then becomes `Up`. A node whose
+//! [settings differ](event::JoinRefusal::Settings) from the cluster's is refused.
 //!
-//! **Convergence.** The leader is the first of the reachable members by address; there is no
-//! election. It moves members on only when all of them have seen the same state and none is
-//! unreachable. Until then joining members may become WeaklyUp, and so begin to work.
+//! **Convergence.** The leader is the reachable member with the lowest address; there is no
+//! election. The leader changes statuses only when all members have seen the same state and no
+//! member is unreachable. Until then, joining members may become `WeaklyUp` and start working.
 //!
-//! **Data centres.** Each has a leader, convergence and downing of its own. The oldest members of
-//! each watch those of the others, and [tell](ClusterEvent::DataCentreUnreachable) when a whole one
-//! is out of reach; that decides nothing.
+//! **Data centres.** Each data centre has its own leader, convergence and downing. The oldest
+//! members of each data centre monitor the oldest members of the others, and
+//! [report](ClusterEvent::DataCentreUnreachable) when a whole data centre is unreachable. The
+//! report does not trigger downing.
 //!
-//! **Leaving.** A member that is asked to leave becomes Exiting, hands over its duties and is
-//! removed. To come back its node has to be restarted.
+//! **Leaving.** A member that is asked to leave becomes `Exiting`, hands off its work and is
+//! removed. The node must be restarted to join again.
 //!
-//! **Coming back.** A node that was downed or removed [begins anew](ClusterEvent::Renewed) as
-//! another incarnation, and joins its former members. Two clusters that learn of each other become
-//! one in the same way: the nodes of the smaller one begin anew.
+//! **Rejoining.** A downed or removed node [rejoins](ClusterEvent::Renewed) its former members as a
+//! new incarnation. Two clusters that discover each other merge in the same way: the nodes of the
+//! smaller cluster rejoin as members of the larger cluster.
 //!
-//! **Unreachable.** Members send each other heartbeats. One that falls silent is
-//! [reported](ClusterEvent::Unreachable) as unreachable and stays a member: it may be slow, or cut
-//! off, and come back.
+//! **Failure detection.** Members exchange heartbeats. A member that stops answering is
+//! [reported](ClusterEvent::Unreachable) as unreachable. It remains a member, because it may only
+//! be slow or partitioned and may recover.
 //!
-//! **Downing.** A crashed node and one behind a broken network look the same from outside. When a
-//! member stays unreachable, a [downing strategy](downing) (a split-brain resolver) decides which
-//! side goes on; members on the other side become Down and are removed. Nodes that are told so end
-//! their [membership](StopCause::Downed).
+//! **Downing.** Other nodes cannot distinguish a crash from a network partition. When a member
+//! stays unreachable, a [downing strategy](downing) (a split-brain resolver) decides which side
+//! survives. The members on the other side become `Down` and are removed. A node [ends its
+//! membership](StopCause::Downed) when it learns of its downing.
 //!
-//! # Rules
+//! # Invariants
 //!
-//! 1. Each start of a node is an incarnation of its own, and a member of its own: a restarted node
-//!    is let in once its former incarnation is removed.
-//! 2. Any member may add a Joining one, make one Leaving, and down one. Only the leader does the
-//!    rest, and only on convergence; WeaklyUp is the exception.
-//! 3. A status moves along the table of [`MemberStatus::successors`] and never back; whoever merges
-//!    two states takes the status that is further along.
-//! 4. A removal leaves a tombstone, and only a tombstone is proof of one. Who has one never comes
-//!    back; tombstones are forgotten after a day, when no state from before can be left.
-//! 5. Whoever changes the state stamps it, once for each group of changes. States with the same
-//!    vector clock are the same but for the marks of who has seen them.
-//! 6. States are merged part by part, each part growing only, so that the order in which nodes
-//!    hear of changes does not matter.
-//! 7. An observer alone speaks for itself, and this node alone says what it has done and seen;
-//!    gossip that claims otherwise is refused.
-//! 8. It takes one observer for a node to count as unreachable, and all of them to take it back.
-//!    Unreachable members hold up convergence until they come back or are downed, unless only
-//!    another data centre cannot reach them.
-//! 9. Unreachable is an opinion, Down a decision. There is no message that downs a member, so a
-//!    peer can do so only by gossip as a member.
-//! 10. A node belongs to the cluster that its first member has named, and what carries another name
-//!     is refused. A node that is no member, although somebody takes it for one, says so. Whoever
-//!     speaks as a member of another cluster proves first that it is one.
-//! 11. Whatever comes from a peer is bounded and checked before it is believed, and refused as a
-//!     whole with a reason if it does not hold.
+//! 1. Each start of a node is a separate incarnation and a separate member. A restarted node is
+//!    admitted once its previous incarnation has been removed.
+//! 2. Any member may add a `Joining` member, or mark a member `Leaving` or `Down`. Only the leader
+//!    makes the other transitions, and only on convergence, except for `WeaklyUp`.
+//! 3. A status follows the transitions in [`MemberStatus::successors`] and never moves backward.
+//!    Merging two states keeps the later status.
+//! 4. A removal leaves a tombstone, which is the only proof of the removal. An incarnation with a
+//!    tombstone never returns. Tombstones expire after a day, when no older state can still exist.
+//! 5. A node that changes the state increments the vector clock, once for each batch of changes.
+//!    States with equal vector clocks differ only in the set of members that have seen them.
+//! 6. States are merged component by component, and each component only grows, so the order in
+//!    which nodes receive changes does not matter.
+//! 7. Only an observer may change its own reachability reports, and only the local node may record
+//!    its own changes and the versions it has seen. Gossip that violates this rule is refused.
+//! 8. A single observer is enough to mark a node unreachable, and every observer must withdraw its
+//!    report to clear the mark. Unreachable members block convergence until they recover or are
+//!    downed, unless only another data centre reports them.
+//! 9. Unreachability is a suspicion, whereas `Down` is a decision. No message downs a member
+//!    directly, so a peer can down a member only by gossiping as a member.
+//! 10. A cluster has an id, chosen by its first member, and messages with another id are refused. A
+//!     non-member that is mistaken for a member replies that it is not a member. A peer that speaks
+//!     for another cluster must first prove its membership there.
+//! 11. All input from a peer is bounded and validated before use. Invalid input is refused as a
+//!     whole, with a reason.
 //!
-//! This module has no IO and no clock, imports only words and bytes, and never sees a user's
-//! message: a task of the node hands it what arrives in gossip frames, and sends what it answers.
+//! This module performs no I/O, reads no clock, depends only on basic types and codecs, and never
+//! sees application messages. A task of the node passes in the contents of gossip frames and sends
+//! the replies.
 #![cfg_attr(not(test), warn(clippy::indexing_slicing))]
 
 pub mod downing;
@@ -94,8 +96,8 @@ pub mod profile;
 pub mod settings;
 pub mod state;
 
-// The machine of one node and what it is put together from. Public for the test kit, fuzzing and
-// tools; users of a node need none of it.
+// The state machine and its components. These modules are public for the test kit, fuzzing and
+// tools; applications do not need them.
 #[doc(hidden)]
 mod answers;
 pub mod card;

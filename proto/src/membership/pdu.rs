@@ -1,9 +1,10 @@
-//! The messages that nodes send each other about membership, and their wire format.
+//! Membership protocol messages (PDUs) and their wire format.
 //!
-//! Serde types in bincode's standard configuration, one PDU per gossip frame. The order of variants
-//! and fields is the wire format and is frozen by golden bytes; new variants go to the end. A PDU
-//! travels inside an association of two nodes of one system, so a receiver compares `from` with the
-//! peer it has shaken hands with before it believes anything.
+//! PDUs are serde types encoded with bincode's standard configuration, one PDU per gossip frame.
+//! The order of variants and fields defines the wire format and is pinned by golden bytes, so new
+//! variants must be appended. A PDU travels over an association between two nodes of the same
+//! system, and the receiver checks `from` against the peer's handshake identity before trusting the
+//! contents.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,7 @@ pub use super::shared::{Admission, SharedSettings, TooManySettings};
 use crate::address::UniqueAddress;
 use crate::codec::{Bincode, Codec, CodecFault};
 
-/// One message of the membership protocol.
+/// A message of the membership protocol.
 ///
 /// ```text
 ///   joining    node                                  seed
@@ -45,126 +46,133 @@ use crate::codec::{Bincode, Codec, CodecFault};
 ///              |=== Move ======> members of the smaller one, which join the larger one
 /// ```
 ///
-/// Nodes of the first version know the PDUs up to `ExitingConfirmed`, so the others go only to
-/// those that have said in an `InitJoin` or by their profile that they know them.
+/// Legacy nodes, which run the first version of the protocol, understand only the variants up to
+/// `ExitingConfirmed`. Later variants are sent only to nodes that have advertised support in an
+/// `InitJoin` or in their profile.
 ///
-/// From whom each of them is believed is said in one place, `machine/trust.rs`.
+/// `machine/trust.rs` defines the accepted senders of every PDU.
 ///
-/// There is no PDU by which one node downs another: that is decided on each node by itself, and
-/// spreads as gossip.
+/// No PDU downs another node. Each node makes downing decisions locally, and the result spreads by
+/// gossip.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MembershipPdu {
-    /// The question to a seed whether it can let a node in.
+    /// Asks a seed whether the sender can be admitted.
     InitJoin {
-        /// Who asks.
+        /// The sender.
         from: UniqueAddress,
-        /// The cluster it belongs to, if it only wants to know of others; none if it wants in.
+        /// The sender's cluster if the sender is only probing for other clusters, or `None` if the
+        /// sender wants to join.
         cluster: Option<ClusterId>,
-        /// Settings that all members must share.
+        /// The sender's values for the settings that all members must share.
         settings: SharedSettings,
     },
-    /// The answer of a seed that is a member: of which cluster, and whether it lets the node in.
-    /// Also tells a node that takes itself for a member, of this or another cluster, that it is
-    /// none as far as the sender knows.
+    /// The reply of a seed that is a member, with its cluster and its admission decision.
+    ///
+    /// This PDU also tells a node that considers itself a member, of this or another cluster, that
+    /// the sender does not know the node as a member.
     InitJoinAck {
         /// The seed.
         from: UniqueAddress,
-        /// Its cluster.
+        /// The seed's cluster.
         cluster: ClusterId,
         /// Whether the node may join.
         admission: Admission,
     },
-    /// The answer of a seed that is no member, or not for long.
+    /// The reply of a seed that is not a member, or whose membership is about to end.
     InitJoinNack {
         /// The seed.
         from: UniqueAddress,
     },
-    /// The request to be added; repeated until the Welcome is there.
+    /// Asks a member to add the sender. The request is repeated until a `Welcome` arrives.
     Join {
-        /// Who joins.
+        /// The joining node.
         from: UniqueAddress,
-        /// Which cluster.
+        /// The cluster to join.
         cluster: ClusterId,
-        /// What it says of itself.
+        /// The profile of the joining node.
         profile: Profile,
     },
-    /// The news that the node is a member, with the state of the cluster.
+    /// Confirms that the receiver is a member, and carries the cluster state.
     Welcome {
-        /// The member that has added it.
+        /// The member that added the receiver.
         from: UniqueAddress,
-        /// Its cluster.
+        /// The sender's cluster.
         cluster: ClusterId,
-        /// The state with the new member in it, unchecked.
+        /// The cluster state, including the new member. The state has not been validated.
         gossip: Box<GossipForm>,
     },
     /// The version of the sender's state.
     Status(Status),
     /// The sender's state.
     Gossip(Envelope),
-    /// The request for a sign of life.
+    /// A heartbeat request.
     Heartbeat(Beat),
-    /// The sign of life: the beat with the answering node in it.
+    /// A heartbeat reply: the request's `Beat`, with the replying node as its sender.
     HeartbeatReply(Beat),
-    /// The withdrawal of a Join: the node has given up before it was welcomed.
+    /// Withdraws a `Join`, because the node stopped joining before receiving a `Welcome`.
     Leave {
-        /// Which incarnation.
+        /// The incarnation that withdraws.
         node: UniqueAddress,
     },
-    /// The news that an Exiting member has done its tasks and may be removed at once.
+    /// Confirms that an `Exiting` member has finished its handoff and may be removed immediately.
     ExitingConfirmed {
-        /// Which incarnation.
+        /// The exiting incarnation.
         node: UniqueAddress,
     },
-    /// What a cluster says of itself, to a node of another cluster or of none; a member also passes
-    /// on to its own speaker what it has heard of another cluster, and a node that is in none, but
-    /// reaches a member, to others that are in none.
+    /// A cluster summary, sent to a node of another cluster or to a non-member.
+    ///
+    /// A member also forwards the summary of another cluster to its own cluster's speaker. A
+    /// non-member that reaches a member forwards the summary to other non-members.
     Card {
-        /// Who tells it.
+        /// The sender.
         from: UniqueAddress,
-        /// What it says.
+        /// The cluster summary.
         card: Card,
     },
-    /// The answer of a node that was in a cluster, is in none now, and looks for one.
+    /// The reply of a former member that is currently in no cluster and is trying to rejoin.
     Returning {
-        /// Which node.
+        /// The rejoining node.
         from: UniqueAddress,
-        /// The cluster that it was in; all bits are set if the receiver was no member of that, and
-        /// all but the lowest if the sender knows so only from before it was started.
+        /// The sender's former cluster.
+        ///
+        /// If the receiver was not a member of the former cluster, all bits are set. If the sender
+        /// knows this only from before its restart, all bits but the lowest are set.
         cluster: ClusterId,
     },
-    /// The offer of a cluster to give itself up for the receiver's.
+    /// Offers to dissolve the sender's cluster and merge into the receiver's cluster.
     Offer {
-        /// Who speaks for it.
+        /// The speaker of the offering cluster.
         from: UniqueAddress,
         /// The receiver's cluster.
         to: ClusterId,
-        /// The cluster that offers it.
+        /// The summary of the offering cluster.
         card: Card,
-        /// Who was removed from it, and when.
+        /// The tombstones of the offering cluster: the removed members and their removal times.
         removed: Vec<(UniqueAddress, RemovalTime)>,
     },
-    /// The acceptance of an offer: this cluster will not give itself up in the next seconds.
+    /// Accepts an `Offer`, and promises that the sender's cluster will not dissolve in the next few
+    /// seconds.
     Promise {
-        /// Who speaks for it.
+        /// The speaker of the promising cluster.
         from: UniqueAddress,
-        /// The cluster that has offered to give itself up.
+        /// The cluster that offered to dissolve.
         to: ClusterId,
-        /// The cluster that promises.
+        /// The summary of the promising cluster.
         card: Card,
     },
-    /// The news to the members of a cluster that it gives itself up.
+    /// Tells the members of a cluster that the cluster is dissolving.
     Move {
-        /// Who tells it.
+        /// The sender.
         from: UniqueAddress,
-        /// The cluster that ends.
+        /// The dissolving cluster.
         cluster: ClusterId,
-        /// The one to join.
+        /// The summary of the cluster to join.
         into: Card,
     },
 }
 
 impl MembershipPdu {
-    /// Returns who says that it has sent this.
+    /// Returns the claimed sender of this PDU.
     #[must_use]
     pub fn sender(&self) -> &UniqueAddress {
         match self {
@@ -185,7 +193,7 @@ impl MembershipPdu {
         }
     }
 
-    /// Returns the cluster that the receiver has to belong to for this to mean anything to it.
+    /// Returns the cluster that the receiver must belong to for this PDU to apply, if any.
     #[must_use]
     pub fn fence(&self) -> Option<ClusterId> {
         match self {
@@ -207,7 +215,8 @@ impl MembershipPdu {
         }
     }
 
-    /// Cuts lists that are longer than any node sends: some of what a PDU says is kept.
+    /// Truncates lists that are longer than a correct node would send, because the receiver retains
+    /// parts of a PDU in memory.
     #[must_use]
     pub(super) fn bounded(mut self) -> Self {
         match &mut self {
@@ -229,30 +238,31 @@ impl MembershipPdu {
     }
 }
 
-/// One heartbeat, or its echo.
+/// The payload of a heartbeat request or reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beat {
-    /// Who sends it.
+    /// The sender.
     pub from: UniqueAddress,
-    /// Its cluster.
+    /// The sender's cluster.
     pub cluster: ClusterId,
-    /// The number of the asking node's round of heartbeats; from 2^63 on one that was drawn at
-    /// random, for a node that has to prove that it is in this cluster.
+    /// The requester's heartbeat round number. Values from 2^63 upward are random challenges, which
+    /// ask a node to prove its membership in `cluster`.
     pub sequence: u64,
 }
 
 impl Beat {
-    /// Returns whether a node is to prove, or proves, that it is in the cluster.
+    /// Returns whether this heartbeat is a membership challenge or the response to a challenge.
     #[doc(hidden)]
     pub fn is_proof(&self) -> bool {
         self.sequence >= FIRST_PROOF
     }
 }
 
-/// Appends a PDU to `out`.
+/// Encodes a PDU and appends the bytes to `out`.
 ///
 /// # Errors
-/// [`PduError::Unsendable`]; `out` is then as it was.
+/// Returns [`PduError::Unsendable`] if serialization fails, or `PduError::TooLong` if the encoding
+/// exceeds `MAX_PDU`. In both cases, `out` is left unchanged.
 pub fn encode(pdu: &MembershipPdu, out: &mut Vec<u8>) -> Result<(), PduError> {
     let start = out.len();
     let encoded = Bincode::encode(pdu, out).map_err(PduError::Unsendable);
@@ -264,10 +274,10 @@ pub fn encode(pdu: &MembershipPdu, out: &mut Vec<u8>) -> Result<(), PduError> {
     checked.inspect_err(|_| out.truncate(start))
 }
 
-/// Reads the one PDU that fills `bytes`.
+/// Decodes a single PDU, which must occupy all of `bytes`.
 ///
 /// # Errors
-/// [`PduError`] says what is wrong with them.
+/// Returns [`PduError`] if the input is too long or malformed.
 pub fn decode(bytes: &[u8]) -> Result<MembershipPdu, PduError> {
     if bytes.len() > MAX_PDU {
         return Err(PduError::TooLong { length: bytes.len() });
@@ -275,8 +285,8 @@ pub fn decode(bytes: &[u8]) -> Result<MembershipPdu, PduError> {
     Bincode::decode(bytes).map_err(PduError::Malformed)
 }
 
-/// Returns whether a PDU is the answer of a node that it is no member, to a question or to a
-/// heartbeat. Long ones are not read.
+/// Returns whether `bytes` is the reply of a non-member to an `InitJoin` or to a heartbeat. Returns
+/// `false` without decoding if the input is longer than 1,024 bytes.
 #[doc(hidden)]
 #[must_use]
 pub fn says_no_member(bytes: &[u8]) -> bool {
@@ -284,29 +294,32 @@ pub fn says_no_member(bytes: &[u8]) -> bool {
     bytes.len() <= 1_024 && matches!(decode(bytes), Ok(InitJoinNack { .. } | Leave { .. }))
 }
 
-/// Why a PDU was not written or not read. The same one fails again.
+/// The error for a PDU that cannot be encoded or decoded. Retrying with the same input fails again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PduError {
-    /// A PDU that is longer than any may be. On the way in the peer's fault; on the way out the
+    /// The PDU exceeds the maximum size. When decoding, the peer is at fault. When encoding, the
     /// cluster has grown too large, and nothing was sent.
     #[error("a message of {length} bytes is longer than {MAX_PDU}")]
     TooLong {
-        /// Its length in bytes.
+        /// The length of the PDU in bytes.
         length: usize,
     },
-    /// A PDU that cannot be written: this node's fault; nothing was sent.
+    /// The PDU could not be serialized because of a local error. Nothing was sent.
     #[error("the message cannot be written: {0}")]
     Unsendable(#[source] CodecFault),
-    /// Bytes that are no PDU of this version, or more than one: the peer's fault.
+    /// The peer sent bytes that are not exactly one PDU of this protocol version.
     #[error("the bytes are no message of a cluster: {0}")]
     Malformed(#[source] CodecFault),
 }
 
-/// The least number that is drawn for a proof. No node lives for so many rounds of heartbeats.
+/// The smallest sequence number of a membership challenge. No node runs long enough for its
+/// heartbeat rounds to reach this number.
 pub(super) const FIRST_PROOF: u64 = 1 << 63;
-/// Bytes in a PDU (8 MiB): the largest cluster with the longest addresses needs about 6 MiB, a
-/// usual one of 1 000 members about 50 KiB.
+/// The maximum size of a PDU in bytes (8 MiB).
+///
+/// The largest cluster with the longest addresses needs about 6 MiB. A typical cluster of 1,000
+/// members needs about 50 KiB.
 pub const MAX_PDU: usize = 8 * 1024 * 1024;
 
 #[cfg(test)]
@@ -341,7 +354,7 @@ mod tests {
         pairs.collect::<std::collections::BTreeMap<_, _>>().try_into().unwrap()
     }
 
-    /// Builds a small state in which nothing is empty.
+    /// Builds a small state in which every component is non-empty.
     fn state() -> Gossip {
         let mut state = gossip(&[1, 2, 3]);
         bring(&mut state, 2, MemberStatus::Leaving);
@@ -398,7 +411,7 @@ mod tests {
         Card { cluster, speaker, size: 1, contacts, stance: Stance::Fixed }
     }
 
-    /// Writes bytes as text, with letters where they are letters.
+    /// Formats bytes as text, escaping the bytes that are not printable ASCII.
     fn readable(bytes: &[u8]) -> String {
         bytes.escape_ascii().to_string()
     }
@@ -479,7 +492,8 @@ mod tests {
         #[test]
         fn no_bytes_upset_a_reader(bytes in vec(any::<u8>(), 0..400), kind in 0..17u8) {
             read_deeply(&bytes);
-            // Most first bytes are no kind of PDU, so also take one that mostly is.
+            // A random first byte is rarely a valid variant tag, so also try a prefix that is
+            // usually valid.
             read_deeply(&[&[kind], bytes.as_slice()].concat());
         }
 
@@ -507,7 +521,8 @@ mod tests {
         }
     }
 
-    /// Reads a PDU and, where it carries a state, that as well; any outcome but a panic will do.
+    /// Decodes a PDU and validates the embedded state, if any. Any outcome except a panic is
+    /// acceptable.
     fn read_deeply(bytes: &[u8]) {
         let gossip = match decode(bytes) {
             Ok(MembershipPdu::Welcome { gossip, .. }) => gossip,
@@ -519,15 +534,16 @@ mod tests {
         }
     }
 
-    /// Node 1 in the bytes of a PDU; 0xfd announces the eight bytes of its uid.
+    /// The encoding of node 1. The byte 0xfd introduces the eight bytes of the UID.
     const ADA: &str = r"\x11mem://Test@node:1\xfd\x00\x00\x00\x00\x01\x00\x00\x00";
-    /// Node 2.
+    /// The encoding of node 2.
     const BOB: &str = r"\x11mem://Test@node:2\xfd\x00\x00\x00\x00\x02\x00\x00\x00";
-    /// Node 3.
+    /// The encoding of node 3.
     const CYD: &str = r"\x11mem://Test@node:3\xfd\x00\x00\x00\x00\x03\x00\x00\x00";
-    /// Node 1 as a key: its hash, low byte first.
+    /// The key of node 1: its hash, in little-endian order.
     const KEY: &str = r"\xfdK\xe23T4vO\xba";
-    /// The small state, one list a line: profiles, members, marks, observers, clock, tombstones.
+    /// The encoding of `state()`, with one list per line: profiles, members, seen marks, observers,
+    /// vector clock and tombstones.
     const STATE: [&str; 6] = [
         r"\x01\x00\x050.0.0\x07default",
         r"\x02ADA\x02\x01\x01\x00BOB\x03\x01\x02\x00",
@@ -536,7 +552,7 @@ mod tests {
         r"\x01KEY\x01",
         r"\x01CYD\xfb\xe8\x03",
     ];
-    /// One PDU of each kind, in the order of their variants.
+    /// The encoding of one PDU of each variant, in declaration order.
     const GOLDEN: [&str; 16] = [
         r"\x00ADA\x00\x01\x05codec\x02v1",
         r"\x01ADA\x07\x01\x01\x05codec",
