@@ -1,4 +1,5 @@
-//! Questions to another member, which this node asks for those who do not reach it.
+//! Query forwarding: this node queries another member on behalf of a caller that cannot reach the
+//! member.
 
 use super::answer::{log_order, log_refusal, members, order_to};
 use super::client::{AdminError, ask_admin};
@@ -9,17 +10,18 @@ use crate::compat::phrase::TAKES_NO_QUESTIONS;
 use crate::membership::{Member, MemberStatus};
 use crate::node::WeakNode;
 
-/// Asks another member, and returns its answer as it came, or says in words why there is none.
+/// Forwards a query to another member, and returns the response unchanged, or an error message.
 ///
-/// No other node is asked, nor dialled: it would take the question for one of this node's own, and
-/// whoever really asks could be one that it refuses.
+/// Nodes outside the cluster are neither queried nor dialled. Such a node would attribute the query
+/// to this node, although the node might refuse the original caller.
 pub(super) async fn pass_on(
     node: &WeakNode,
     to: &Address,
     question: &Question,
     by: &str,
 ) -> Result<String, String> {
-    // Not held while it waits: a node ends with its last handle.
+    // The handle is not held while waiting, because a node stops only when its last handle is
+    // dropped.
     let (there, by_way_of, is_logged) = {
         let here = node.upgrade().ok_or("the node has stopped")?;
         if !members(&here).iter().any(|member| member.node().address() == to) {
@@ -33,7 +35,8 @@ pub(super) async fn pass_on(
     };
     let answer = match ask_admin(&there, (None, question.is_order().then_some(by)), question).await
     {
-        // Whoever asks is not this node, and can do no more than ask through another member.
+        // The original caller is not this node, and can only retry through another member, so the
+        // error is reworded for the caller.
         Err(AdminError::NotAllowed { node: name }) => Err(match why_no_member(node, to).await {
             Some(why) => format!("{name} {why}"),
             None => format!("{name} {TAKES_NO_QUESTIONS} of the member {by_way_of}"),
@@ -43,7 +46,8 @@ pub(super) async fn pass_on(
     answer.inspect_err(|why| log_refusal(is_logged, by, why))
 }
 
-/// Says that a node is out of the cluster, if so: then it refuses what it has taken as a member.
+/// Returns a message if `other` is no longer in the cluster. A former member refuses queries that
+/// it accepted as a member.
 async fn why_no_member(node: &WeakNode, other: &Address) -> Option<&'static str> {
     let (members, cluster) = node.upgrade().map(|here| (members(&here), here.cluster()))?;
     let lives = |it: &Member| it.node().address() == other && it.status() != MemberStatus::Down;

@@ -1,4 +1,4 @@
-//! Replies that are plain values, as JSON: every node knows their types.
+//! JSON conversion of replies with primitive types, which every node knows.
 
 use serde_json::Value;
 
@@ -15,7 +15,10 @@ macro_rules! plain {
 }
 
 impl Encoded {
-    /// Returns the message as JSON, if it is JSON or a plain value: a number, a text, `()`.
+    /// Returns the message as JSON, if the message is encoded as JSON or is a primitive value: a
+    /// number, a `bool`, a `String` or `()`.
+    ///
+    /// Returns `None` for any other message, or if the payload cannot be decoded.
     #[must_use]
     pub fn to_json(&self) -> Option<Value> {
         if self.wire_name.starts_with("json:") {

@@ -1,4 +1,4 @@
-//! The questions to a node, as they travel.
+//! Wire format of admin queries and commands.
 
 use std::time::Duration;
 
@@ -9,21 +9,23 @@ use crate::compat::phrase;
 use crate::event::OneLine;
 use crate::path::{ActorPath, PathError};
 
-/// A question, to the node that gets it or to another one through it.
+/// A query, addressed either to the receiving node or to another node through the receiving node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Asked {
-    /// The address of the node that is meant; none for the one that gets it.
+    /// The address of the target node, or `None` for the receiving node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) of: Option<String>,
     pub(super) question: Question,
-    /// Who has given it to the member that passes it on, as that member says.
+    /// The original caller of a forwarded command, as claimed by the forwarding member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) by: Option<String>,
 }
 
 impl Asked {
-    /// Reads a question to the node with an address. Returns it with the other node that is meant,
-    /// if one is; or says in words what is wrong with it.
+    /// Parses a query received by the node with the address `own`.
+    ///
+    /// Returns the query, together with its target if the target is another node. Returns an error
+    /// message if the query is too long or invalid.
     pub(super) fn read(text: &str, own: &Address) -> Result<(Option<Address>, Self), String> {
         if text.len() > LONGEST {
             return Err(format!("a question of more than {LONGEST} bytes"));
@@ -36,9 +38,11 @@ impl Asked {
         Ok((Some(of).filter(|of| of != own), asked))
     }
 
-    /// Returns who asks, for the log: the peer, and for whom it says that it does.
+    /// Describes the caller for the log: the peer and, for a forwarded command, the original caller
+    /// that the peer claims.
     pub(super) fn who(&self, peer: String) -> String {
-        // Recordings are counted by who asks for them, which nobody may choose.
+        // Recordings are tracked per caller, so a peer must not be able to choose its name for a
+        // query.
         match self.by.as_ref().filter(|_| self.question.is_order()) {
             Some(by) => {
                 let by: String = by.chars().take(LONGEST_NAME).collect();
@@ -49,17 +53,18 @@ impl Asked {
     }
 }
 
-/// What is asked, or to be done.
+/// An admin query or command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Question {
-    /// Who it is, and its cluster.
+    /// The node's identity and its view of the cluster.
     Node,
-    /// The diagnostics as lines of text, which is all that older clients understand.
+    /// The diagnostics as lines of text, the only format that older clients understand.
     Problems,
     /// The node's active problems.
     Diagnostics,
-    /// The other clusters that the node knows, including those about to merge with its own.
+    /// The other clusters known to the node, including clusters about to merge with the node's
+    /// cluster.
     OtherClusters,
     /// The node's stores and journals.
     Stores,
@@ -67,59 +72,61 @@ pub(super) enum Question {
     Explain,
     Links,
     Groups,
-    /// What it has of each kind of entities.
+    /// The node's metrics for each entity kind.
     Entities,
-    /// Which node has an entity.
+    /// The node that owns an entity.
     Home {
         kind: String,
         key: String,
     },
     Counts,
-    /// What has happened since an entry; waits for something if there is nothing.
+    /// The events after a given entry. Waits for an event if there is none.
     Events(Since),
     DeadLetters(Since),
-    /// What the association with a node carries from now on; recording ends when nobody asks any
-    /// more.
+    /// The messages that the association with a peer carries from now on. The recording ends when
+    /// no caller polls any more.
     Messages {
         with: String,
-        /// Whether the messages themselves are wanted, and not only what and how large they are.
+        /// Whether to include the payloads, in addition to the type and size of each message.
         #[serde(default)]
         payloads: bool,
         since: Since,
     },
-    /// The records that followers of its journals have failed with too often.
+    /// The parked records of the node's journals, on which a follower has failed too often.
     SetAside,
-    /// Give them those of a journal once more, or one of them.
+    /// Retries all parked records of a journal, or only the record with the given number.
     TryAgain {
         journal: String,
         number: Option<u64>,
     },
-    /// Keep nothing of a journal any more for a follower that is gone for good.
+    /// Stops retaining a journal's records for a follower that is permanently gone.
     Forget {
         journal: String,
         follower: String,
     },
-    /// Nothing but an answer.
+    /// Requests an empty response.
     Ping,
-    /// Leave the cluster in order.
+    /// Leaves the cluster gracefully.
     Leave,
-    /// Join a cluster through these seeds, or form one if it is the first of them.
+    /// Joins a cluster through the seeds, or forms a cluster if the node is the first seed.
     Join {
         seeds: Vec<String>,
     },
-    /// Declare a member dead.
+    /// Downs a member.
     Down {
         node: String,
-        /// Whether the answer is to say what comes of it; who does not ask for that expects none.
+        /// Whether the response should include warnings about the consequences. A client that does
+        /// not set the flag expects no warnings.
         #[serde(default)]
         warn: bool,
     },
 }
 
 impl Question {
-    /// Returns whether the node does something, so that it matters if it got the question.
+    /// Returns whether the query is a command. A command has side effects, so the caller needs to
+    /// know whether the node received the command.
     pub(super) fn is_order(&self) -> bool {
-        // A recording is no command, because it ends by itself.
+        // A recording does not count as a command, because a recording ends automatically.
         matches!(
             self,
             Self::Join { .. }
@@ -130,8 +137,8 @@ impl Question {
         )
     }
 
-    /// Returns whether the answer waits for something to happen. Who waits no more may be
-    /// forgotten: what the node was told to do goes on.
+    /// Returns whether the response waits for an event. The node can abandon such a response when
+    /// the caller stops waiting; a command that has started still runs to completion.
     pub(super) fn waits(&self) -> bool {
         match self {
             Self::Events(since) | Self::DeadLetters(since) | Self::Messages { since, .. } => {
@@ -143,10 +150,11 @@ impl Question {
     }
 }
 
-/// From where on, and how long to wait.
+/// The start position and the maximum wait of a long poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Since {
-    /// The number of the last entry that is known; none for all that is remembered.
+    /// The number of the last entry that the caller has seen, or `None` to get all retained
+    /// entries.
     pub(super) after: Option<u64>,
     pub(super) wait_ms: u64,
 }
@@ -157,24 +165,25 @@ impl Since {
     }
 }
 
-/// Says where JSON is not what was expected, without a word of what is there.
+/// Describes a JSON parse error by its position, without quoting any of the input.
 pub(super) fn misread(error: &serde_json::Error) -> String {
     let what = if error.is_data() { "another type was expected" } else { "it is no whole JSON" };
     format!("{what} at column {}", error.column())
 }
 
-/// Returns where the node at an address takes questions.
+/// Returns the path of the admin service on the node with the given address.
 pub(super) fn path_at(address: &Address) -> Result<ActorPath, PathError> {
     PATH.parse::<ActorPath>()?.at(address)
 }
 
-/// Where a node takes questions.
+/// The local path of the admin service.
 pub(super) const PATH: &str = crate::node::losses::QUESTIONS;
-/// The version of this node, which says so where it does not know a question.
+/// This node's tellwire version, which is included in the error for an unknown query.
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// Bytes of a question: more than as many seeds as there may be.
+/// The maximum size of a query in bytes, which exceeds the size of the longest allowed seed list.
 const LONGEST: usize = 64 * 1024;
-/// Letters of who has given an order: an address, and the owner of a certificate.
+/// The maximum length, in characters, of the name of a command's original caller. The name consists
+/// of an address and a certificate's owner.
 const LONGEST_NAME: usize = 300;
-/// How long a question waits for something to happen, at most.
+/// The maximum time that a long poll waits for a new entry.
 const LONGEST_WAIT: Duration = Duration::from_secs(30);

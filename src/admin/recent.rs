@@ -1,4 +1,5 @@
-//! What has happened to a node lately: events and dead letters, which it remembers whoever asks.
+//! History of a node's recent events and dead letters. The history is kept whether or not a client
+//! queries it.
 
 mod troubles;
 
@@ -21,28 +22,30 @@ use crate::node::cluster::ClusterUpdate;
 use crate::node::diagnostics::{HandshakeFailure, MAX_PER_ORIGIN};
 use crate::node::{Node, Observed, WeakNode};
 
-/// What is remembered of one node.
+/// The recent history of a node.
 pub(super) struct Records {
     pub(super) events: Record<RecentEntry>,
     pub(super) dead_letters: Record<RecentEntry>,
     pub(super) recorders: Recorders,
-    /// The lines about orders, whose number nothing else that is logged reduces.
+    /// Throttles the log lines about commands. The throttle is separate, so that other log lines
+    /// cannot use up the limit.
     pub(super) orders: Throttle,
-    /// The lines about orders with an effect, for which a flood of idle ones has left no room.
+    /// Throttles the log lines about commands that had an effect, when a flood of ineffective
+    /// commands has exhausted `orders`.
     pub(super) deeds: Throttle,
-    /// The actors of the node for which messages wait.
+    /// The local actors that have queued messages.
     pub(super) awaited: Awaited,
-    /// What went wrong lately.
+    /// Recent failures that are not resolved yet.
     pub(super) troubles: Troubles,
-    /// When the node started.
+    /// The time at which the node started.
     pub(super) since: Instant,
-    /// Keeps failures that recur from displacing the other events.
+    /// Prevents recurring failures from displacing other events.
     repeats: Throttle,
     clock: WallClock,
 }
 
 impl Records {
-    /// Returns what is remembered of a node, which begins with the first call.
+    /// Returns the history of a node. The first call starts the collection.
     pub(super) fn of(node: &Node) -> Arc<Self> {
         let core = node.core();
         core.slots.get_or(|| {
@@ -77,7 +80,8 @@ impl Records {
             let (mut has_cluster, mut looks) = (true, interval(LOOK_EVERY));
             looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
-                // Biased, but each is bounded: what is not taken in time is counted as missed.
+                // The select is biased, but every stream is bounded: items that are not received in
+                // time are counted as missed.
                 tokio::select! { biased;
                     update = cluster.next(), if has_cluster => match update {
                         Some(ClusterUpdate::Event(event)) => self.changed(&event, &weak),
@@ -93,7 +97,7 @@ impl Records {
                         None => return,
                     },
                     Some(failure) = poll_fn(|cx| handshakes.poll_observed(cx)) => {
-                        // The stream of events counts the failures that are missed.
+                        // Missed failures are already counted by the event stream.
                         if let Observed::Item(failure) = failure {
                             self.take_handshake(&failure);
                         }
@@ -114,7 +118,7 @@ impl Records {
 
     fn take(&self, event: &NodeEvent) {
         let is_repeat = match event {
-            // These arrive in their typed form too.
+            // Refusals also arrive as a typed `HandshakeFailure`, which `take_handshake` records.
             NodeEvent::HandshakeRefused { .. } => true,
             NodeEvent::GaveUp { peer, .. } if !peer.is_nowhere() => {
                 self.repeats.admit_once(("gave up", peer)).is_none()
@@ -122,7 +126,7 @@ impl Records {
             NodeEvent::QuarantinedBy { peer } => self.repeats.admit_once(peer).is_none(),
             _ => false,
         };
-        // Each use of the command line is a client.
+        // Every run of the command-line tool connects as a client, so client events are omitted.
         if is_repeat || is_of_client(event) {
             return;
         }
@@ -142,13 +146,14 @@ impl Records {
         record.add(0, |number| RecentEntry { number, time_ms, ..entry });
     }
 
-    /// Remembers a failed handshake, unless enough similar ones are remembered. Anybody can
-    /// provoke failures, so their number is limited for each origin and for each cause.
+    /// Records a failed handshake, unless the history contains enough similar failures. Any remote
+    /// host can provoke failures, so their number is limited per origin and per cause.
     fn take_handshake(&self, failure: &HandshakeFailure) {
         let peer = failure.origin().map(str::to_owned);
         let cause = Some(failure.error.code());
         let now = self.clock.ms();
-        // An entry from the future was made while the clock was wrong.
+        // An entry with a future timestamp was created while the clock was wrong, and does not
+        // count.
         let lately = now.saturating_sub(LATELY.as_secs() * 1_000)..=now;
         let count = |is_counted: &dyn Fn(&RecentEntry) -> bool| {
             let is_alike = |old: &RecentEntry| old.cause == cause && lately.contains(&old.time_ms);
@@ -205,11 +210,12 @@ fn entry(variant: &str, mut text: String) -> RecentEntry {
     RecentEntry { kind: label(variant), text, ..RecentEntry::default() }
 }
 
-/// Orders that are logged in a second: more than any operator gives.
+/// The maximum number of commands logged per second, which is more than any operator issues.
 const MOST_ORDERS: u32 = 100;
-/// Entries of one kind that a node remembers.
+/// The maximum number of retained events, and of retained dead letters.
 const MOST_ENTRIES: usize = 1_000;
-/// The number of failed handshakes with one cause among the events of a quarter of an hour.
+/// The maximum number of failed handshakes with the same cause among the events of the last 15
+/// minutes.
 const MAX_REFUSALS_PER_CAUSE: usize = 32;
-/// Letters of one entry.
+/// The maximum length of an entry's text, in characters.
 const LONGEST_TEXT: usize = 1_000;

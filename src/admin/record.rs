@@ -1,5 +1,7 @@
-//! The latest entries of one kind, each with a number, so that a question can wait for the next one
-//! and none is lost between two questions.
+//! Bounded buffer of numbered entries, with long polling.
+//!
+//! The sequence numbers let a query wait for the next entry, and resume where the previous query
+//! ended.
 
 use std::collections::VecDeque;
 
@@ -9,19 +11,19 @@ use tokio::time::timeout;
 
 use super::question::Since;
 
-/// The latest entries of one kind.
+/// A bounded buffer of the most recent entries of type `T`.
 pub(super) struct Record<T> {
     entries: Mutex<Entries<T>>,
     added: Notify,
-    /// How many are kept.
+    /// The maximum number of retained entries.
     most: usize,
 }
 
 struct Entries<T> {
     latest: VecDeque<Entry<T>>,
-    /// The number of the last one.
+    /// The sequence number of the latest entry.
     last: u64,
-    /// Bytes of all of them.
+    /// The total size of the retained entries, in bytes.
     bytes: usize,
 }
 
@@ -31,12 +33,12 @@ struct Entry<T> {
     content: T,
 }
 
-/// What came after an entry.
+/// The entries that follow a given sequence number.
 pub(super) struct Found<T> {
     pub(super) entries: Vec<T>,
-    /// How many are forgotten.
+    /// The number of entries that were evicted or skipped.
     pub(super) missed: u64,
-    /// The number to ask after next.
+    /// The sequence number from which the next query resumes.
     pub(super) last: u64,
 }
 
@@ -46,14 +48,15 @@ impl<T: Clone> Record<T> {
         Self { entries: Mutex::new(entries), added: Notify::new(), most }
     }
 
-    /// Adds an entry of so many bytes, which learns its number.
+    /// Appends an entry with a size of `bytes`. The closure receives the sequence number and builds
+    /// the entry.
     pub(super) fn add(&self, bytes: usize, entry: impl FnOnce(u64) -> T) {
         let mut entries = self.entries.lock();
         entries.last += 1;
         entries.bytes += bytes;
         let number = entries.last;
         entries.latest.push_back(Entry { number, bytes, content: entry(number) });
-        // The newest stays, however large it is.
+        // The newest entry is always retained, regardless of its size.
         while entries.latest.len() > 1
             && (entries.latest.len() > self.most || entries.bytes > MOST_BYTES)
         {
@@ -64,17 +67,18 @@ impl<T: Clone> Record<T> {
         self.added.notify_waiters();
     }
 
-    /// Counts such entries.
+    /// Counts the retained entries that match a predicate.
     pub(super) fn count(&self, is: impl Fn(&T) -> bool) -> usize {
         self.entries.lock().latest.iter().filter(|entry| is(&entry.content)).count()
     }
 
-    /// Counts entries that came too fast.
+    /// Advances the sequence number past entries that arrived too fast to be recorded.
     pub(super) fn skip(&self, missed: u64) {
         self.entries.lock().last += missed;
     }
 
-    /// Returns what came after an entry, waiting for some if there is none.
+    /// Returns the entries after `since.after`. If there are none, waits up to `since.wait()` for
+    /// an entry.
     pub(super) async fn after(&self, since: Since) -> Found<T> {
         let waiting = async {
             loop {
@@ -93,13 +97,13 @@ impl<T: Clone> Record<T> {
 
 impl<T: Clone> Entries<T> {
     fn after(&self, known: Option<u64>) -> Found<T> {
-        // One that is known by a larger number was another incarnation's.
+        // A sequence number beyond the latest entry comes from another incarnation of the node.
         let after = known.filter(|known| *known <= self.last).unwrap_or(0);
         let (mut entries, mut last, mut bytes) = (Vec::new(), self.last, 0);
         for entry in self.latest.iter().filter(|entry| entry.number > after) {
             bytes += entry.bytes;
             if bytes > MOST_TOLD && !entries.is_empty() {
-                // The rest is for the next question.
+                // The next query returns the remaining entries.
                 last = entry.number - 1;
                 break;
             }
@@ -110,9 +114,9 @@ impl<T: Clone> Entries<T> {
     }
 }
 
-/// Bytes of all entries of one kind that are kept.
+/// The maximum total size of a buffer's entries, in bytes.
 const MOST_BYTES: usize = 8 * 1024 * 1024;
-/// Bytes in one answer, beyond its first entry.
+/// The maximum size of a response, in bytes. The first entry is included regardless of its size.
 const MOST_TOLD: usize = 1024 * 1024;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! The figures of a node for the recorder that the program has, through the `metrics` facade.
+//! Metrics export to the application's recorder, through the `metrics` facade.
 //!
-//! A recorder has each figure once, however many nodes the process has or had. So it is given the
-//! sums.
+//! A recorder holds a single value per metric, regardless of how many nodes the process has or had.
+//! The recorder therefore receives the sums over all nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::figures::{Figure, Value, figures};
 use crate::node::{NodeBuilder, RoundTrips};
 
-/// What one node has in the sums.
+/// A single node's contribution to the sums.
 #[derive(Default)]
 struct Part {
     counted: BTreeMap<Key, u64>,
@@ -23,16 +23,19 @@ struct Part {
     round_trips: RoundTrips,
 }
 
-/// The name of a figure, and its label if it has one.
+/// The name of a metric, and its label, if any.
 type Key = (&'static str, Vec<(&'static str, String)>);
 
-/// The sums over all nodes of the process, which are as many as there are figures and labels.
+/// The sums over all nodes of the process, with an entry for each metric and label.
 static SUMS: Mutex<BTreeMap<Key, u64>> = Mutex::new(BTreeMap::new());
 
 impl NodeBuilder {
-    /// Gives the figures of the node to the recorder of the [`metrics`] facade, once in such a
-    /// time, and from the start on. Tells cost no more for it. The recorder is the program's own,
-    /// and gets the sums over all nodes of the process that do this.
+    /// Publishes the node's metrics to the recorder of the [`metrics`] facade, at startup and then
+    /// at the interval `every`.
+    ///
+    /// The application installs the recorder, which receives the sums over all nodes of the process
+    /// that use this option. Publishing adds no cost to tells. An interval below 100 ms is raised
+    /// to 100 ms.
     pub fn metrics(self, every: Duration) -> Self {
         self.before_opening(move |node| {
             let weak = node.downgrade();
@@ -84,7 +87,7 @@ impl Part {
                 rows.into_iter()
                     .for_each(|(of, value)| self.gauge((name, vec![(label, of)]), value));
             }
-            // A recorder would keep each name for ever.
+            // Only the count is exported, because a recorder would retain each name forever.
             Value::Names(_, names) => self.gauge((name, Vec::new()), names.len() as u64),
             Value::Times(times) => {
                 for (bound, count) in new_within(&self.round_trips, &times) {
@@ -108,7 +111,8 @@ impl Part {
 
 impl Drop for Part {
     fn drop(&mut self) {
-        // What a node has counted remains when it is gone, and nothing waits there any more.
+        // The counters of a stopped node stay in the sums. Its gauges drop to zero, because the
+        // node has nothing queued any more.
         self.gauged.iter().for_each(|(key, value)| set(key, *value, 0));
     }
 }
@@ -118,17 +122,18 @@ fn set(key: &Key, before: u64, now: u64) {
     add(key, before, now, |sum| gauge!(key.0, &key.1).set(sum as f64));
 }
 
-/// Changes the part of one node in a sum, and gives the sum out.
+/// Updates a node's contribution to a sum, and passes the new sum to `give`.
 fn add(key: &Key, before: u64, now: u64, give: impl FnOnce(u64)) {
     let mut sums = SUMS.lock();
     let sum = sums.entry(key.clone()).or_default();
     *sum = (*sum + now).saturating_sub(before);
-    // Before another node gives out a later one.
+    // The sum is published under the lock, so that it cannot overwrite a newer sum from another
+    // node.
     give(*sum);
 }
 
-/// Returns how many round trips each bound has got since, without those of shorter ones. What took
-/// longer than all bounds counts as twice the last one.
+/// Returns the number of new round trips in each histogram bucket, excluding the round trips of
+/// lower buckets. A round trip above the last bound is recorded as twice the last bound.
 fn new_within(before: &RoundTrips, now: &RoundTrips) -> Vec<(Duration, usize)> {
     let last = now.within.last().map_or(Duration::ZERO, |(bound, _)| *bound);
     let beyond = (last * 2, now.count);
@@ -146,7 +151,7 @@ fn new_within(before: &RoundTrips, now: &RoundTrips) -> Vec<(Duration, usize)> {
     new
 }
 
-/// The shortest time between two rounds.
+/// The minimum interval between two exports.
 const SHORTEST: Duration = Duration::from_millis(100);
 
 #[cfg(test)]

@@ -1,115 +1,116 @@
-//! Messages that an association has carried, with their times: as a node answers, and as a file
-//! keeps them.
+//! Message recordings: the timestamped messages of an association, as returned by a node and as
+//! stored in a file.
 //!
-//! A file has a JSON document on each line: a [`RecordingHead`], then the messages.
+//! A file contains a JSON document per line: a [`RecordingHead`], followed by the messages.
 
 use serde::{Deserialize, Serialize};
 
 use super::record::Found;
 use super::report::address_of;
 
-/// What an association has carried since the last question.
+/// The messages that an association has carried since the previous query.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Recording {
-    /// The messages, the oldest first.
+    /// The messages, oldest first.
     pub messages: Vec<RecordedMessage>,
-    /// How many came too fast to be recorded.
+    /// The number of messages that arrived too fast to be recorded.
     pub missed: u64,
-    /// The number of the last message; the next question asks after it.
+    /// The sequence number of the last message, from which the next query resumes.
     pub last: u64,
 }
 
-/// A message that an association has carried.
+/// A recorded message of an association.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct RecordedMessage {
-    /// When it passed, in milliseconds since 1970.
+    /// The time at which the message was sent or received, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Which way it went, as the node sees it that was asked.
+    /// The direction of the message, as seen by the recording node.
     pub way: Way,
-    /// What it is.
+    /// The kind of the message.
     pub kind: MessageKind,
-    /// What an ask and its reply have in common.
+    /// The correlation number that an ask shares with its reply, in hexadecimal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ask: Option<String>,
-    /// The actor that it is for.
+    /// The path of the receiving actor.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// The key of the entity that it is for, if it was recorded with payloads.
+    /// The key of the receiving entity, if the recording includes payloads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub entity: Option<String>,
-    /// The actor that has sent it, if it said so.
+    /// The path of the sending actor, if the message names a sender.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sender: Option<String>,
-    /// Its wire name: `json:shop.v1.AddItem`, say.
+    /// The wire name of the message, such as `json:shop.v1.AddItem`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wire_name: Option<String>,
-    /// Its size in bytes.
+    /// The size of the payload, in bytes.
     pub size: u64,
-    /// How many messages are missing in a gap.
+    /// For a gap, the number of missing messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missed: Option<u64>,
-    /// The message as it travelled, where that is JSON, or why an ask has no reply.
+    /// The payload, if the message is encoded as JSON. For a failure, the reason why the ask has no
+    /// reply.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
-    /// The message in hexadecimal digits, in any other format.
+    /// The payload in hexadecimal, if the payload is not stored in `text`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hex: Option<String>,
 }
 
-/// The first line of a file.
+/// The header in the first line of a recording file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct RecordingHead {
-    /// The version of the format, which is 1.
+    /// The version of the file format, currently 1.
     pub recording: u32,
-    /// The node that was asked.
+    /// The recording node.
     pub node: String,
-    /// Its peer.
+    /// The peer of the recorded association.
     pub with: String,
 }
 
-/// Which way a message went.
+/// The direction of a recorded message.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Way {
-    /// To the node that was asked.
+    /// From the peer to the recording node.
     #[default]
     Received,
-    /// To its peer.
+    /// From the recording node to the peer.
     Sent,
 }
 
-/// What a message is.
+/// The kind of a recorded message.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum MessageKind {
-    /// A tell.
+    /// A message that expects no reply.
     #[default]
     Tell,
-    /// A tell that waits for a reply.
+    /// A message that expects a reply.
     Ask,
     /// The reply to an ask.
     Reply,
-    /// Why an ask has none, in words.
+    /// The failure of an ask, with the reason as text.
     Failure,
-    /// No message, but the place of some that are missing.
+    /// A placeholder for messages that are missing from the recording.
     Gap,
 }
 
 impl RecordingHead {
-    /// Begins a file about an association.
+    /// Creates the header for a recording of the association between `node` and its peer `with`.
     #[must_use]
     pub fn new(node: impl Into<String>, with: impl Into<String>) -> Self {
         Self { recording: 1, node: node.into(), with: with.into() }
     }
 
-    /// Returns the address of the node that was asked, without its incarnation.
+    /// Returns the address of the recording node, without the incarnation.
     #[must_use]
     pub fn address(&self) -> &str {
         address_of(&self.node)
@@ -117,7 +118,7 @@ impl RecordingHead {
 }
 
 impl RecordedMessage {
-    /// Returns the message as it travelled, if it was recorded with payloads.
+    /// Returns the encoded payload, if the recording includes payloads.
     #[must_use]
     pub fn payload(&self) -> Option<Vec<u8>> {
         match (&self.text, &self.hex) {
@@ -127,25 +128,27 @@ impl RecordedMessage {
         }
     }
 
-    /// Makes the entry that stands for messages which were not recorded; 0 if nobody knows how
-    /// many.
+    /// Creates a placeholder for `missed` messages that were not recorded. Pass 0 if the number is
+    /// unknown.
     #[must_use]
     pub fn gap(missed: u64) -> Self {
         Self { kind: MessageKind::Gap, missed: Some(missed), ..Self::default() }
     }
 
-    /// Takes away what the message says. A failure without a size is in the words of the node.
+    /// Removes the payload and the entity key. A failure of size 0 keeps its text, because the text
+    /// comes from the node and not from an actor.
     pub(super) fn strip(&mut self) {
         if self.kind != MessageKind::Failure || self.size > 0 {
             (self.text, self.hex, self.entity) = (None, None, None);
         }
     }
 
-    /// Adds the message as it travelled.
+    /// Stores the encoded payload, as text or in hexadecimal.
     pub(super) fn put(&mut self, payload: &[u8]) {
         let is_json = self.wire_name.as_ref().is_some_and(|name| name.starts_with("json:"));
         match std::str::from_utf8(payload) {
-            // In JSON, a letter below the space may take six bytes.
+            // JSON escapes a control character with up to six bytes, so such payloads are stored in
+            // hexadecimal.
             Ok(text) if is_json && text.bytes().all(|byte| byte >= b' ' || byte == b'\n') => {
                 self.text = Some(text.to_owned());
             }
@@ -154,7 +157,7 @@ impl RecordedMessage {
     }
 }
 
-/// Fast enough for the task that reads the link.
+/// Encodes bytes as hexadecimal, fast enough to run on the link's reader task.
 fn to_hex(bytes: &[u8]) -> String {
     let mut hex = String::with_capacity(2 * bytes.len());
     for byte in bytes {

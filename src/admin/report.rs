@@ -1,6 +1,6 @@
-//! What a node says of itself, in Rust and in JSON.
+//! Reports that a node returns for admin queries, as Rust types and as JSON.
 //!
-//! Each field has a default: a node of another version may say more or less.
+//! Every field has a default, because a node of another version may report more or fewer fields.
 
 use std::collections::BTreeMap;
 
@@ -8,35 +8,36 @@ use serde::{Deserialize, Serialize};
 
 use crate::diagnostic::{Code, Diagnostic};
 
-/// A node, and its cluster as it sees it.
+/// The status of a node, and the node's view of its cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct NodeReport {
-    /// The node, with its incarnation.
+    /// The node's address and incarnation.
     pub node: String,
-    /// The version of tellwire that it has.
+    /// The tellwire version that the node runs.
     pub tellwire: String,
-    /// How far it is as a member, in words.
+    /// The node's membership phase, as text.
     pub phase: String,
-    /// Whether it takes part: it is Up in a cluster, or alone by choice, and does not stop.
+    /// Whether the node is ready: either `Up` in a cluster or deliberately standalone, and not
+    /// shutting down.
     pub is_ready: bool,
-    /// Its cluster; none if it is in none.
+    /// The node's cluster, or `None` if the node is not in a cluster.
     pub cluster: Option<String>,
-    /// Who leads its data centre.
+    /// The leader of the node's data centre.
     pub leader: Option<String>,
-    /// All members that it knows, itself included.
+    /// All members that the node knows, including the node itself.
     pub members: Vec<MemberReport>,
     /// The [`diagnostics`](Self::diagnostics) as text, with one line for each cause.
     pub problems: Vec<String>,
     /// The node's active problems.
     pub diagnostics: Vec<Diagnostic>,
-    /// The pending decision about unreachable members, if there is one.
+    /// The pending downing decision about unreachable members, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub downing: Option<DowningReport>,
 }
 
-/// What downing will decide, unless reachability changes first.
+/// The expected outcome of downing, unless reachability changes first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -52,7 +53,7 @@ pub struct DowningReport {
 #[serde(default)]
 pub(super) struct StoreReport {
     pub(super) name: String,
-    /// Why the store cannot be written.
+    /// The reason why the store cannot be written, if any.
     pub(super) error: Option<String>,
     /// The number of open journals, which may exceed the length of `journals`.
     pub(super) all_journals: usize,
@@ -79,18 +80,20 @@ pub(super) struct ConsumerReport {
 }
 
 impl NodeReport {
-    /// Returns the address of the node, without its incarnation.
+    /// Returns the address of the node, without the incarnation.
     #[must_use]
     pub fn address(&self) -> &str {
         address_of(&self.node)
     }
 
-    /// Counts the members that are up and reachable. A member counts as reachable if only one other
-    /// member reports it as unreachable, unless that member is this node or reaches no member.
+    /// Counts the members that are `Up` and reachable.
+    ///
+    /// A member that only a single observer reports as unreachable still counts as reachable,
+    /// unless the observer is this node or reaches no other member.
     #[must_use]
     pub fn members_up(&self) -> usize {
         let reaches_some = |by: &String| {
-            // Newcomers say nothing yet.
+            // New members do not report on reachability yet.
             let is_new = |it: &MemberReport| matches!(&*it.status, "Joining" | "WeaklyUp");
             let reached = self.members.iter().filter(|it| !it.unreachable_by.contains(by));
             reached.filter(|it| !is_new(it)).count() > 1
@@ -103,167 +106,169 @@ impl NodeReport {
     }
 }
 
-/// A member, as another one sees it.
+/// A cluster member, as seen by the reporting node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct MemberReport {
-    /// The member, with its incarnation.
+    /// The member's address and incarnation.
     pub node: String,
-    /// Its status: `Up`, say.
+    /// The member's status, such as `Up`.
     pub status: String,
-    /// Whether nobody says that it cannot be reached.
+    /// Whether no member reports this member as unreachable.
     pub is_reachable: bool,
-    /// Who says so.
+    /// The members that report this member as unreachable.
     pub unreachable_by: Vec<String>,
-    /// Whether it has come up before all others.
+    /// Whether the member became `Up` before all other members.
     pub is_oldest: bool,
-    /// Its roles.
+    /// The member's roles.
     pub roles: Vec<String>,
-    /// The version of the application on it.
+    /// The version of the application that the member runs.
     pub app_version: String,
-    /// Its data centre.
+    /// The member's data centre.
     pub data_centre: String,
 }
 
 impl MemberReport {
-    /// Returns the address of the member, without its incarnation.
+    /// Returns the address of the member, without the incarnation.
     #[must_use]
     pub fn address(&self) -> &str {
         address_of(&self.node)
     }
 
-    /// Returns whether the member can be asked what it knows. One that is not up yet, or was
-    /// declared dead, does not take the others for members, and would refuse.
+    /// Returns whether the member is expected to answer forwarded queries.
+    ///
+    /// A node that is still joining, or that was downed, does not regard the other nodes as
+    /// members, and would refuse their queries.
     #[must_use]
     pub fn takes_questions(&self) -> bool {
         self.is_reachable && matches!(&*self.status, "WeaklyUp" | "Up" | "Leaving")
     }
 }
 
-/// The association of a node with another one.
+/// The status and counters of the association with a peer.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct LinkReport {
-    /// The address of the other one.
+    /// The peer's address.
     pub peer: String,
-    /// The state: `up`, say.
+    /// The state of the association, such as `up`.
     pub state: String,
-    /// The latest round trip, in milliseconds.
+    /// The latest round-trip time, in milliseconds.
     pub round_trip_ms: Option<f64>,
-    /// Tells and replies to the peer since it is known.
+    /// The number of tells and replies sent to the peer since the peer became known.
     pub sent: u64,
-    /// Tells and replies from its present incarnation.
+    /// The number of tells and replies received from the peer's current incarnation.
     pub received: u64,
-    /// Tells that the peer has refused.
+    /// The number of tells that the peer has refused.
     pub refused: u64,
-    /// Tells and replies that broken links may have swallowed.
+    /// The number of tells and replies that may have been lost on broken links.
     pub lost: u64,
-    /// Tells and replies that wait here.
+    /// The number of tells and replies queued for the peer.
     pub queued: u64,
-    /// Their size in bytes.
+    /// The size of the queued messages, in bytes.
     pub queued_bytes: u64,
-    /// Asks that wait for a reply.
+    /// The number of asks that are waiting for a reply from the peer.
     pub waiting_asks: u64,
-    /// What went wrong last, in words.
+    /// The most recent failure, as text.
     pub last_failure: Option<String>,
 }
 
-/// A group, and who is in it.
+/// A group and its members.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct GroupReport {
-    /// Its name.
+    /// The group's name.
     pub name: String,
-    /// How many members it has.
+    /// The number of actors in the group.
     pub size: usize,
-    /// The first hundred of them.
+    /// The first 100 actors in the group.
     pub members: Vec<String>,
 }
 
-/// The entities of one kind, as a node has to do with them.
+/// A node's metrics for an entity kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct EntitiesReport {
-    /// The kind.
+    /// The name of the kind.
     pub kind: String,
-    /// How many of them are on the node.
+    /// The number of entities of the kind on the node.
     pub here: u64,
-    /// How many of the kind's shards are on the node.
+    /// The number of the kind's shards on the node.
     pub shards: u64,
-    /// How many shards the kind has; 0 if the node knows of nobody who runs it.
+    /// The total number of shards of the kind, or 0 if the node knows no host for the kind.
     pub all_shards: u64,
-    /// How many shards are on their way from the node to another one.
+    /// The number of shards that the node is handing off to another node.
     pub moving: u64,
-    /// How many tells wait on the node until the home of their entity can be reached.
+    /// The number of tells buffered on the node until the host of their entity is reachable.
     pub waiting: u64,
 }
 
-/// A record that a follower has failed with too often.
+/// A parked journal record: a record on which a follower has failed too often.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct AsideReport {
-    /// Its journal.
+    /// The name of the journal.
     pub journal: String,
     /// The name of the follower.
     pub follower: String,
-    /// Its number in the journal.
+    /// The record's number in the journal.
     pub number: u64,
-    /// When it was set aside, in milliseconds since 1970.
+    /// The time at which the record was parked, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// What was wrong at last.
+    /// The error of the last attempt.
     pub why: String,
 }
 
-/// What a node has counted since its start.
+/// A node's counters since startup, and its current queue lengths.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Counts {
-    /// Seconds since its start.
+    /// The node's uptime, in seconds.
     pub running_for: u64,
-    /// Tells and asks sent.
+    /// The number of tells and asks sent.
     pub tells_sent: u64,
-    /// Tells and asks received.
+    /// The number of tells and asks received.
     pub tells_received: u64,
-    /// Those that a mailbox took.
+    /// The number of received tells and asks that a mailbox accepted.
     pub delivered: u64,
-    /// Replies sent.
+    /// The number of replies sent.
     pub replies_sent: u64,
-    /// Replies received.
+    /// The number of replies received.
     pub replies_received: u64,
-    /// Bytes written to links.
+    /// The number of bytes written to links.
     pub bytes_sent: u64,
-    /// Bytes read from links.
+    /// The number of bytes read from links.
     pub bytes_received: u64,
-    /// Tells and replies that wait to be sent.
+    /// The number of tells and replies queued for sending.
     pub queued: u64,
-    /// Asks that wait for a reply.
+    /// The number of asks that are waiting for a reply.
     pub waiting_asks: u64,
-    /// The slowest of the latest round trips to peers, in milliseconds.
+    /// The highest of the latest round-trip times to all peers, in milliseconds.
     pub slowest_round_trip_ms: Option<f64>,
-    /// Dead letters, by reason.
+    /// The number of dead letters, by reason.
     pub dead_letters: BTreeMap<String, u64>,
-    /// Asks that have ended without a reply, by reason.
+    /// The number of asks that ended without a reply, by reason.
     pub unanswered_asks: BTreeMap<String, u64>,
-    /// Handshakes that were refused.
+    /// The number of refused handshakes.
     pub handshakes_refused: u64,
 }
 
-/// What has happened lately.
+/// A node's recent events or dead letters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Recent {
-    /// The entries, the oldest first.
+    /// The entries, oldest first.
     pub entries: Vec<RecentEntry>,
-    /// How many have been forgotten since the one that was asked after.
+    /// The number of entries after the requested position that are no longer available.
     pub missed: u64,
-    /// The number of the last entry; the next question asks after it.
+    /// The sequence number of the last entry, from which the next query resumes.
     pub last: u64,
 }
 
@@ -272,24 +277,24 @@ pub struct Recent {
 #[serde(default)]
 #[non_exhaustive]
 pub struct RecentEntry {
-    /// Its number, which grows by one.
+    /// The entry's sequence number, which increases by 1 per entry.
     pub number: u64,
-    /// When it happened, in milliseconds since 1970.
+    /// The time of the entry, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// The kind of event, or the reason of the dead letter: `up`, `unknown_path`.
+    /// The kind of event or the reason for the dead letter, such as `up` or `unknown_path`.
     pub kind: String,
-    /// All of it, in words.
+    /// The full description, as text.
     pub text: String,
-    /// How many tells a dead letter stands for.
+    /// For a dead letter, the number of tells that the entry represents.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub count: Option<u64>,
-    /// Whom a dead letter was for.
+    /// For a dead letter, the intended recipient.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// What it was.
+    /// For a dead letter, the manifest of the message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub manifest: Option<String>,
-    /// The node at the other end.
+    /// The peer involved, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
     /// The cause of a refused handshake.
@@ -297,12 +302,12 @@ pub struct RecentEntry {
     pub cause: Option<Code>,
 }
 
-/// Returns the address of a node that is named with its incarnation.
+/// Strips the incarnation from a node's name, and returns the address.
 pub(super) fn address_of(node: &str) -> &str {
     node.split('#').next().unwrap_or(node)
 }
 
-/// Returns the name of a variant as labels have it: `unknown_path` for `UnknownPath`.
+/// Converts a variant's name to a snake-case label, such as `UnknownPath` to `unknown_path`.
 pub(super) fn label(variant: &str) -> String {
     let name = variant.split([' ', '(', '{']).next().unwrap_or_default();
     let mut label = String::with_capacity(name.len() + 4);

@@ -1,5 +1,7 @@
-//! Actors that do not answer: those that have let asks of this node go by, and those of this node
-//! that go on with what they took while messages wait.
+//! Detection of unresponsive actors.
+//!
+//! An actor is unresponsive if asks from this node to the actor have timed out, or if the actor is
+//! local and stays busy with earlier messages while new messages are queued.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,23 +17,26 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::path::ActorPath;
 
-/// The actors and entities of a node for which messages wait.
+/// Tracks the progress of the local actors and entities that have queued messages.
 #[derive(Default)]
 pub(super) struct Awaited(Mutex<Seen>);
 
 #[derive(Default)]
 struct Seen {
     looks: u64,
-    /// Whether asks waited at the last look. While an operator asks, one always does.
+    /// Whether any asks were pending at the last poll. An operator's query is itself an ask, so an
+    /// ask is always pending during a query.
     has_asks: bool,
-    /// How often each has taken some, and since when that is the same.
+    /// For each actor, how often the actor has taken messages from its mailbox, and when the count
+    /// last changed.
     actors: HashMap<Box<str>, (u64, Instant)>,
-    /// Of each kind the path, and the key that has not taken any for longest.
+    /// For each entity kind, the kind's path, the key that has been stalled longest, and the start
+    /// of the stall.
     entities: Vec<(String, Arc<str>, Instant)>,
 }
 
 impl Awaited {
-    /// Looks which actors get on.
+    /// Polls the mailboxes to find out which actors are making progress.
     pub(super) fn look(&self, core: &Core) {
         let (now, mut seen) = (now(), self.0.lock());
         seen.looks += 1;
@@ -72,10 +77,10 @@ impl Awaited {
     }
 }
 
-/// Returns the actors that do not answer, as far as a node knows.
+/// Returns a diagnostic for each actor that this node knows to be unresponsive.
 pub(super) fn silent_actors(node: &Node, awaited: &Awaited) -> Vec<Diagnostic> {
     let core = node.core();
-    // Of a node that is away no actor answers.
+    // Only connected peers count, because no actor of a disconnected peer can answer.
     let mut peers = core.peers.linked();
     peers.push(Arc::clone(core.peers.own()));
     let of_peer = peers.iter().flat_map(|peer| {
@@ -86,7 +91,8 @@ pub(super) fn silent_actors(node: &Node, awaited: &Awaited) -> Vec<Diagnostic> {
             unresponsive(&peer.address, &actor.path).with_detail(detail)
         })
     });
-    // Of two signs the first one stays, and that may have a key.
+    // Deduplication keeps the first diagnostic for an actor. Stalled queues come first, because
+    // their diagnostics may name an entity key.
     let mut all = awaited.stuck(core);
     all.extend(of_peer);
     all.sort_by(|one, other| one.subject.name.cmp(&other.subject.name));
@@ -101,8 +107,8 @@ fn unresponsive(node: &Address, path: &str) -> Diagnostic {
     Diagnostic::new(code, subject, "does not answer").on_node(node)
 }
 
-/// Returns whether an actor is a singleton that has ended there, as far as its group knows: then it
-/// is for others to answer.
+/// Returns whether `path` names a singleton that, according to its group, no longer runs on `host`.
+/// Another node is then responsible for answering.
 fn runs_elsewhere(node: &Node, host: &Address, path: &str) -> bool {
     let name = path.strip_prefix(SINGLETONS).filter(|_| node.cluster().phase() == Phase::Member);
     let Some(name) = name else { return false };
@@ -111,15 +117,16 @@ fn runs_elsewhere(node: &Node, host: &Address, path: &str) -> bool {
     !members.iter().any(is_there)
 }
 
-/// Where singletons run.
+/// The path prefix of singletons.
 const SINGLETONS: &str = "/singleton/";
-/// The time between two looks.
+/// The polling interval.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long an actor may be busy with what it took while asks wait.
+/// How long an actor may stay busy with earlier messages while asks are pending.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The same while none does, and for entities.
+/// How long an actor may stay busy while no asks are pending. Entities always use this limit.
 const LONG_PATIENCE: Duration = Duration::from_secs(30);
-/// Only one of so many looks is for those: it goes through all actors and entities.
+/// The number of polls per full scan for `LONG_PATIENCE`. Full scans are less frequent because they
+/// visit all actors and entities.
 const THOROUGH_EVERY: u64 = 4;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Records what associations carry, for as long as somebody asks.
+//! Message capture: records the traffic of an association for as long as a client keeps polling.
 //!
 //! ```text
 //!   link ── frames ─▶ Tap ─▶ Recorder ── messages ─▶ Record ◀── questions
@@ -21,45 +21,50 @@ use crate::node::peer::tap::{Heard, Listener};
 use crate::node::{HEADER_ROOM, Node, Reassembly};
 use crate::wire::{RawFrame, TextId, TextRef};
 
-/// The associations of a node that are recorded.
+/// The active recorders of a node, by peer address.
 #[derive(Default)]
 pub(super) struct Recorders(Mutex<HashMap<Address, Weak<Recorder>>>);
 
-/// Records what one association carries.
+/// Records the messages of a single association.
 pub(super) struct Recorder {
     pub(super) messages: Record<RecordedMessage>,
     state: Mutex<State>,
-    /// The largest frame.
+    /// The maximum size of a reassembled frame, in bytes.
     limit: usize,
     clock: WallClock,
 }
 
 struct State {
     asked: Instant,
-    /// When somebody last asked for payloads.
+    /// The time of the latest query that requested payloads.
     wanted: Option<Instant>,
-    /// Who asks, and when each has last asked for messages with payloads, and for any.
+    /// For each caller, the time of the latest query with payloads, and the time of the latest
+    /// query of any kind.
     askers: HashMap<String, [Option<Instant>; 2]>,
-    /// Large messages whose last chunk is still to come.
+    /// Chunked messages whose last chunk has not arrived yet.
     received: Reassembly,
     sent: Reassembly,
-    /// The latest questions to an operator's service, whose answers would record themselves.
+    /// The correlation numbers of recent admin queries. Their responses are skipped, because a
+    /// recording would otherwise record itself.
     questions: VecDeque<u64>,
-    /// The last ask that has failed in words: a reason for peers that know no words follows.
+    /// The latest ask that failed with an error text. A frame with a reason code follows, for peers
+    /// that do not support error texts.
     explained: Option<u64>,
 }
 
-/// What a frame says to an actor, or to who has asked one.
+/// The content of a frame addressed to an actor or to the sender of an ask.
 struct Said<'a> {
     message: RecordedMessage,
-    /// The ask that it is, or answers.
+    /// The correlation number, if the frame is an ask or the response to an ask.
     ask: Option<u64>,
     payload: &'a [u8],
 }
 
 impl Recorders {
-    /// Returns the recorder of an association, which begins with the first call, and whether this
-    /// one is an order: whoever asks gets something that he did not before.
+    /// Returns the recorder of an association. The first call starts the recording.
+    ///
+    /// The returned flag is true if the caller gains access to data that the caller was not already
+    /// receiving. Such a query is logged like a command.
     pub(super) fn of(
         &self,
         node: &Node,
@@ -94,19 +99,21 @@ impl Recorders {
         }
         let is_new = state.note(by, has_payloads, now);
         drop(state);
-        // Each time: the node may have forgotten an idle peer, and know it anew.
+        // The tap is opened on every query, because the node may have evicted an idle peer and
+        // created the peer again.
         peer.tap.open(Arc::clone(&recorder) as _);
         Ok((recorder, is_new))
     }
 }
 
 impl State {
-    /// Notes who asks; returns whether he has not asked for as much lately.
+    /// Records a caller's query. Returns `true` unless the caller has recently requested at least
+    /// the same level of detail.
     fn note(&mut self, by: &str, has_payloads: bool, now: Instant) -> bool {
         let is_recent = |at: &Option<Instant>| at.is_some_and(|at| now - at <= PATIENCE);
         self.askers.retain(|_, asked| asked.iter().any(is_recent));
         if self.askers.len() >= MOST_ASKERS && !self.askers.contains_key(by) {
-            // Rather a line too many than one too few.
+            // An extra log line is better than a missing line.
             return true;
         }
         let [with_payloads, any] = self.askers.entry(by.to_owned()).or_default();
@@ -115,8 +122,8 @@ impl State {
         !is_recent(&before)
     }
 
-    /// Returns whether a frame gives the reason of an ask whose failure was told in words just
-    /// before.
+    /// Returns whether a frame carries the reason code for an ask whose error text was just
+    /// recorded.
     fn is_explained(&mut self, frame: &ClusterFrame<'_>) -> bool {
         match frame {
             ClusterFrame::Failure(failure) => {
@@ -148,7 +155,7 @@ impl Recorder {
         Self { messages: Record::new(MOST_MESSAGES), state: Mutex::new(state), limit, clock }
     }
 
-    /// Returns whether an ask is a question to an operator's service, and its answer an answer.
+    /// Returns whether a correlation number belongs to an admin query or to its response.
     fn is_of_operator(&self, ask: u64, target: Option<&str>) -> bool {
         let questions = &mut self.state.lock().questions;
         match target {
@@ -164,7 +171,7 @@ impl Recorder {
         }
     }
 
-    /// Records what a whole frame says to an actor, or to who has asked one.
+    /// Records a complete frame, if the frame is addressed to an actor or to the sender of an ask.
     fn record(&self, heard: Heard<'_>, has_payload: bool) {
         let Ok(frame) = ClusterFrame::parse(heard.frame) else { return };
         if self.state.lock().is_explained(&frame) {
@@ -206,7 +213,7 @@ impl Listener for Recorder {
         };
         let chunks = if heard.is_sent { &mut state.sent } else { &mut state.received };
         if header.start.is_some() {
-            // After a link that broke in the middle of one.
+            // Discards the partial message that a broken link may have left.
             *chunks = Reassembly::new(self.limit);
         }
         let whole = chunks.add(header, bytes);
@@ -219,7 +226,7 @@ impl Listener for Recorder {
 }
 
 impl<'a> Said<'a> {
-    /// Reads a frame; returns none if the nodes themselves say something by it.
+    /// Extracts the message from a frame. Returns `None` for the nodes' own protocol frames.
     fn read(frame: ClusterFrame<'a>, text: &dyn Fn(TextId) -> Option<String>) -> Option<Self> {
         let text = |it: TextRef<'_>| match it {
             TextRef::Literal(text) => Some(text.to_owned()),
@@ -257,18 +264,18 @@ impl<'a> Said<'a> {
     }
 }
 
-/// How long a recorder goes on after the last question.
+/// How long a recording continues after the last query.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Associations that are recorded at the same time.
+/// The maximum number of associations recorded concurrently.
 const MOST_RECORDED: usize = 8;
-/// Those who record one association that are told apart.
+/// The maximum number of callers tracked per recording.
 const MOST_ASKERS: usize = 64;
-/// Messages of one association that wait for the next question.
+/// The maximum number of messages buffered per association between queries.
 const MOST_MESSAGES: usize = 20_000;
-/// Questions of operators whose answers are still to come.
+/// The maximum number of admin queries tracked in order to skip their responses.
 const MOST_QUESTIONS: usize = 1_000;
-/// The largest message, in bytes, that is recorded with its payload. An answer has room for twice
-/// that, which it takes in hexadecimal digits.
+/// The maximum size of a recorded payload, in bytes. A response can hold twice this size, which the
+/// payload needs in hexadecimal.
 const LARGEST: usize = 4 * 1024 * 1024;
-/// Bytes of a message besides its payload, roughly.
+/// The approximate size of a recorded message without its payload, in bytes.
 const MESSAGE: usize = 300;

@@ -1,22 +1,21 @@
-//! How many questions a node works on at a time, and how many of those one asker can have:
-//! [`Turns`].
+//! Concurrency limit for admin queries, in total and per caller; see [`Turns`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// The questions that are worked on, or wait.
+/// A pool of permits for the queries that are running or waiting.
 ///
-/// An asker gets a turn only while he leaves as many free as he has: the first one can take half of
-/// them, the next one half of the others, and so on.
+/// A caller gets a permit only if the caller then holds no more permits than were free. The first
+/// caller can therefore take half of the permits, the next caller half of the rest, and so on.
 pub(super) struct Turns {
     most: usize,
-    /// How many each asker has.
+    /// The number of permits held by each caller.
     taken: Mutex<HashMap<Arc<str>, usize>>,
 }
 
-/// The turns of one question, which are free again when this is dropped.
+/// The permits of a single query, which are released on drop.
 pub(super) struct Turn {
     turns: Arc<Turns>,
     by: Arc<str>,
@@ -28,7 +27,8 @@ impl Turns {
         Arc::new(Self { most, taken: Mutex::default() })
     }
 
-    /// Takes so many turns for a question; none if there are too few, or the asker has too many.
+    /// Acquires `count` permits for a query. Returns `None` if too few are free, or if the caller
+    /// already holds too many.
     pub(super) fn take(self: &Arc<Self>, by: &str, count: usize) -> Option<Turn> {
         let by = Arc::from(by);
         let mut taken = self.taken.lock();

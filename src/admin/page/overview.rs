@@ -1,5 +1,4 @@
-//! The data of the dashboard: the view of this node and of each member, gathered once for all
-//! open pages.
+//! Dashboard data: the view of this node and of each member, gathered once for all open pages.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,7 +24,7 @@ use crate::diagnostic::{Code, Diagnostic, Group, deduplicate, group};
 use crate::membership::MemberStatus;
 use crate::node::{Node, WeakNode};
 
-/// The most recent overview of the cluster.
+/// A cache of the most recent overview of the cluster.
 pub(super) struct Shown {
     pub(super) node: WeakNode,
     records: Arc<Records>,
@@ -33,11 +32,11 @@ pub(super) struct Shown {
     every: Lock<Duration>,
 }
 
-/// Everything that the page displays.
+/// All data that the dashboard displays.
 #[derive(Serialize)]
 struct Overview {
     node: NodeReport,
-    /// The problems that all members report, each once.
+    /// The problems reported by any member, deduplicated and grouped.
     problems: Vec<Group>,
     explanation: String,
     counts: Counts,
@@ -47,7 +46,7 @@ struct Overview {
     dead_letters: Vec<RecentEntry>,
 }
 
-/// The answers of one member.
+/// A member's responses to the dashboard's queries.
 #[derive(Default, Serialize)]
 struct MemberView {
     /// The member's address.
@@ -68,15 +67,15 @@ impl Shown {
         Self { node: node.downgrade(), records: Records::of(node), latest: Mutex::default(), every }
     }
 
-    /// Returns the interval between two updates, which grows with the size of the cluster.
+    /// Returns the refresh interval, which grows with the size of the cluster.
     pub(super) fn every(&self) -> Duration {
         *self.every.lock()
     }
 
-    /// Returns the overview as JSON, and refreshes it if it is too old. Returns `None` once the
+    /// Returns the overview as JSON, after refreshing a stale overview. Returns `None` once the
     /// node has stopped.
     pub(super) async fn latest(&self) -> Option<Arc<str>> {
-        // The lock is held during a refresh, so that all pages share one.
+        // The lock is held during a refresh, so that all pages share a single refresh.
         let mut latest = self.latest.lock().await;
         if let Some((at, overview)) = &*latest {
             if at.elapsed() < self.every() {
@@ -92,15 +91,16 @@ impl Shown {
     }
 
     async fn gather(&self) -> Option<Overview> {
-        // A member that has just crashed delays this step, so the own view is taken afterwards. The
-        // node is not held meanwhile, because it stops with its last handle.
+        // A member that has just crashed delays this step, so the local view is taken afterwards.
+        // No `Node` handle is held meanwhile, because a node stops only when its last handle is
+        // dropped.
         let mut seen = self.ask_members().await?;
         let cluster = self.node.upgrade()?.cluster();
         let explanation = cluster.explain().await.ok();
         let node = self.node.upgrade()?;
         let report = report(&node, explanation.as_ref()).await;
 
-        // A member that is leaving may stop before it answers.
+        // A leaving member may stop before answering.
         let is_expected = |next: &&Diagnostic| {
             let mut members = report.members.iter();
             next.code != Code::NodeNoAnswer
@@ -130,7 +130,7 @@ impl Shown {
         })
     }
 
-    /// Queries the other reachable members, a few at a time.
+    /// Queries the other reachable members, up to `MAX_CONCURRENT_QUERIES` at a time.
     async fn ask_members(&self) -> Option<Vec<MemberView>> {
         use MemberStatus::{Leaving, Up, WeaklyUp};
         let node = self.node.upgrade()?;
@@ -163,7 +163,7 @@ async fn view_of(node: WeakNode, member: Address) -> MemberView {
     let mut view = MemberView { by: member.to_string(), ..MemberView::default() };
     let queries = async {
         view.links = ask(&node, &member, Question::Links).await?;
-        // An older member does not know all queries.
+        // A member that runs an older version may not support these queries.
         view.entities = ask(&node, &member, Question::Entities).await.unwrap_or_default();
         view.stores = ask(&node, &member, Question::Stores).await.unwrap_or_default();
         view.diagnostics = match ask(&node, &member, Question::Diagnostics).await {
@@ -199,7 +199,7 @@ async fn ask<A: DeserializeOwned>(
     serde_json::from_str(&answer).map_err(|error| misread(&error))
 }
 
-/// Merges the dead letters with the same reason, type and recipient into the most recent of them.
+/// Merges dead letters with the same reason, type, recipient and peer into the most recent entry.
 fn grouped(letters: Vec<RecentEntry>) -> Vec<RecentEntry> {
     let mut groups: Vec<RecentEntry> = Vec::new();
     for letter in letters.into_iter().rev() {
@@ -220,7 +220,7 @@ const NOW: Since = Since { after: None, wait_ms: 0 };
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(50);
 const MAX_CONCURRENT_QUERIES: usize = 16;
-/// The time for all answers of one member, which may wait a second for its stores.
+/// The timeout for all queries to a member. The member may spend a second waiting for its stores.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The number of events, and of groups of dead letters, that the page shows.
+/// The maximum number of events, and of dead letter groups, that the dashboard shows.
 const MAX_ENTRIES: usize = 30;

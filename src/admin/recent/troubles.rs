@@ -1,5 +1,5 @@
-//! What went wrong lately, until it is mended: members that were declared dead, and actors that
-//! panicked.
+//! Tracking of recent failures: downed members and panicked actors, which are reported until they
+//! are resolved.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -19,28 +19,31 @@ use crate::node::{Node, WeakNode};
 use crate::path::ActorPath;
 use crate::transport::LinkErrorKind;
 
-/// What an operator has to know until it is mended, or long ago.
+/// The failures that an operator needs to know about, until they are resolved or expire.
 #[derive(Default)]
 pub(in crate::admin) struct Troubles {
-    /// Each with its time.
+    /// The unresolved failures, each with the time at which it was recorded.
     lately: Mutex<VecDeque<(Instant, Trouble)>>,
-    /// When members have joined, as far as this node has seen it.
+    /// The time at which this node saw each member join.
     joined: Mutex<HashMap<Address, Instant>>,
-    /// Members that were told to leave: nobody misses them, however they go.
+    /// The members that are leaving. Such a member is never reported as missing, even if it is
+    /// downed.
     leaving: Mutex<HashSet<Address>>,
-    /// When this node last began anew. It has not seen who came and went while it was out.
+    /// The time of this node's latest rejoin. The node missed the membership changes that happened
+    /// while the node was outside the cluster.
     renewed: Mutex<Option<Instant>>,
 }
 
 #[derive(Clone, PartialEq)]
 enum Trouble {
-    /// A member was declared dead, which was last heard then. The others of its host are none that
-    /// have taken its place.
+    /// A member was downed. `heard` is the time of the last contact with the member. `others` holds
+    /// the other nodes on the member's host, which do not count as its replacement.
     Lost {
         member: Member,
         heard: Option<Instant>,
         others: HashSet<Address>,
-        /// The cluster, until that has removed it: so far it may be the word of one side alone.
+        /// The member's cluster, until the cluster has removed the member. Before the removal, the
+        /// downing may be the decision of only one side of a partition.
         open_in: Option<ClusterId>,
     },
     /// An actor panicked.
@@ -77,8 +80,9 @@ impl Troubles {
                 let others = node.map(|node| self.neighbours(&node, heard)).unwrap_or_default();
                 self.lose((member, open_in), heard, others);
             }
-            // Also the one that was declared dead, in another cluster than that which had lost it.
-            // At once: when somebody asks, it may have left in order.
+            // This includes a downed node that appears in another cluster than the cluster that
+            // downed it. The failure is resolved immediately, because the node may have left
+            // gracefully by the time of the next query.
             ClusterEvent::Joined(member)
             | ClusterEvent::WeaklyUp(member)
             | ClusterEvent::Up(member)
@@ -91,22 +95,27 @@ impl Troubles {
         }
     }
 
-    /// Returns the members that were there beside a lost one. Who has joined since that was last
-    /// heard may have taken its place; and so may all, if this node has never heard it.
+    /// Returns the members that already ran alongside a downed member, and so cannot be its
+    /// replacement.
+    ///
+    /// A member that joined after the last contact (`heard`) may be the replacement. If this node
+    /// never had contact with the downed member, any member may be.
     fn neighbours(&self, node: &Node, heard: Option<Instant>) -> HashSet<Address> {
         let members = node.cluster().members();
         let addresses = members.iter().map(|it| it.node().address());
         addresses.filter(|it| self.was_there(it, heard)).cloned().collect()
     }
 
-    /// Returns whether a member was there already when another one was last heard.
+    /// Returns whether a member had already joined at `heard`, the time of the last contact with a
+    /// downed member.
     fn was_there(&self, member: &Address, heard: Option<Instant>) -> bool {
         let joined = self.joined.lock();
         heard.is_some_and(|heard| joined.get(member).is_none_or(|joined| *joined <= heard))
     }
 
-    /// Returns whether a member has answered in place of a lost node: it has another address, and
-    /// was not there beside that one, as where a name leads to the wrong host.
+    /// Returns whether a member with another address has answered at the address of a downed node.
+    /// A member that already ran alongside the downed node does not count, because a host name may
+    /// simply resolve to the wrong host.
     fn is_back_elsewhere(&self, node: &Node, lost: &Address, heard: Option<Instant>) -> bool {
         let answered = node.core().peers.view(lost, |peer| peer.view().replaced_by.clone());
         let members = node.cluster().members();
@@ -126,7 +135,7 @@ impl Troubles {
         self.note(Trouble::Lost { member: member.clone(), heard, others, open_in });
     }
 
-    /// Notes that all members agree on the end of one.
+    /// Records the removal of a downed member, which shows that all members agree on the downing.
     fn confirm(&self, removed: &Member) {
         for (_, trouble) in self.lately.lock().iter_mut() {
             match trouble {
@@ -142,7 +151,8 @@ impl Troubles {
         self.note(Trouble::Panicked(path.clone()));
     }
 
-    /// Forgets the panic of an actor when one that has taken its place has stopped in order.
+    /// Clears the panic recorded for a path, after a replacement actor at the path has stopped
+    /// normally.
     pub(super) fn stopped(&self, local: &str) {
         let is_mended =
             |it: &Trouble| matches!(it, Trouble::Panicked(path) if path.local() == local);
@@ -158,21 +168,20 @@ impl Troubles {
         }
     }
 
-    /// Forgets what was wrong with nodes that are members now, or that others have taken the place
-    /// of.
+    /// Clears the failures of nodes that are members again, or that other members have replaced.
     pub(super) fn mend(&self, members: &[Member]) {
         let mut lately = self.lately.lock();
         lately.retain(|(_, trouble)| {
             trouble.of_node().is_none_or(|node| !members.iter().any(|it| lives_at(it, node)))
         });
         for member in members {
-            // It may have been started several times until it came up.
+            // The node may have been restarted several times before it became `Up`.
             lately.retain(|(_, it)| !(it.is_of_newcomer() && it.is_mended_by(member)));
             let replaced = lately.iter().position(|(_, trouble)| trouble.is_mended_by(member));
             if replaced.and_then(|place| lately.remove(place)).is_none() {
                 continue;
             }
-            // It takes the place of one alone.
+            // A member replaces only a single downed member.
             for (_, trouble) in lately.iter_mut() {
                 if let Trouble::Lost { others, .. } = trouble {
                     others.insert(member.node().address().clone());
@@ -181,16 +190,19 @@ impl Troubles {
         }
     }
 
-    /// Says what is not mended. A node that is in no cluster itself misses nobody, and who asks in
-    /// vain to be let in is not missing.
+    /// Returns a diagnostic for each unresolved failure.
+    ///
+    /// A node outside any cluster reports no missing members. A downed node whose join requests are
+    /// being refused is not reported as missing.
     pub(in crate::admin) fn diagnostics(
         &self,
         node: &Node,
         explanation: Option<&Explanation>,
     ) -> Vec<Diagnostic> {
-        // The latest events may not have been taken yet.
+        // The latest cluster events may not have been processed yet.
         self.mend(&node.cluster().members());
-        // Not under the lock, which whoever ends an actor takes.
+        // `is_replaced` must run without the lock, because the code that stops an actor takes the
+        // same lock.
         let known = self.lately.lock().clone();
         let replaced = |(_, trouble): &(Instant, Trouble)| match trouble {
             Trouble::Panicked(path) => is_replaced(node, path),
@@ -209,11 +221,13 @@ impl Troubles {
             let is_recent = now.saturating_duration_since(*at) <= LATELY;
             is_recent
                 && match trouble {
-                    // A node that was declared dead itself knows what to do.
+                    // This node does not report its own downing here, because a downed node handles
+                    // that case itself.
                     Trouble::Lost { member, heard, open_in, .. } => {
                         let lost = member.node().address();
                         let is_own = lost == node.core().address();
-                        // The side that has gone on knows what has become of it.
+                        // After this node has rejoined the same cluster, the surviving side's view
+                        // of the member overrides an unconfirmed downing.
                         let is_overruled = Some(*at) <= renewed
                             && open_in.is_some()
                             && *open_in == state.cluster();
@@ -238,7 +252,7 @@ impl Troubles {
 }
 
 impl Trouble {
-    /// Returns the node that is missing, if that is the trouble.
+    /// Returns the address of the downed node, or `None` for a panic.
     fn of_node(&self) -> Option<&Address> {
         match self {
             Self::Lost { member, .. } => Some(member.node().address()),
@@ -250,8 +264,8 @@ impl Trouble {
         matches!(self, Self::Lost { member, .. } if member.up_number().is_none())
     }
 
-    /// Returns whether it is the end of a singleton that does not start, which has a line that says
-    /// why.
+    /// Returns whether the failure is the panic of a singleton that fails to start. Such a
+    /// singleton has its own diagnostic with the reason.
     fn is_failed_start(&self, known: &Explanation) -> bool {
         let Self::Panicked(path) = self else { return false };
         let Some(name) = path.local().strip_prefix("/singleton/") else { return false };
@@ -261,7 +275,7 @@ impl Trouble {
         known.diagnostics().iter().any(is_reported)
     }
 
-    /// Returns whether a later one says the same.
+    /// Returns whether `later` reports the same failure.
     fn is_covered_by(&self, later: &Self) -> bool {
         match (self, later) {
             (Self::Lost { member, .. }, Self::Lost { member: again, .. }) => member == again,
@@ -269,8 +283,8 @@ impl Trouble {
         }
     }
 
-    /// Returns whether a member has taken the place of the one that was lost: the same program,
-    /// started again on the same machine, at another port.
+    /// Returns whether `newcomer` has replaced the downed member, as when the same program is
+    /// restarted on the same host with another port.
     fn is_mended_by(&self, newcomer: &Member) -> bool {
         let Self::Lost { member, others, .. } = self else { return false };
         let (node, (old, new)) = (newcomer.node(), (member.profile(), newcomer.profile()));
@@ -301,13 +315,14 @@ impl Trouble {
             .peers
             .view(address, |peer| {
                 let view = peer.view();
-                // The link of the downed incarnation may outlast its membership.
+                // The link to the downed incarnation may outlast the membership.
                 let is_new = |began| began > since || view.peer.as_ref() != Some(member.node());
                 let runs_again = view.up_since.is_some_and(is_new) && !view.is_outsider();
                 (runs_again, view.state == AssociationState::Quarantined)
             })
             .unwrap_or_default();
-        // The quarantine follows from the downing, and is not why the node stays away.
+        // The quarantine is a consequence of the downing, and not the reason why the node stays
+        // away.
         match link_error(node.core(), address) {
             Some(error) if error.code() == Code::LinkQuarantined => {
                 downed.caused_by(error.code()).with_detail(RUNS)
@@ -321,14 +336,15 @@ impl Trouble {
     }
 }
 
-/// Returns whether another actor has the place of one: at its path, or anywhere for a singleton.
+/// Returns whether another actor has replaced a panicked actor: at the same path or, for a
+/// singleton, on any node.
 fn is_replaced(node: &Node, path: &ActorPath) -> bool {
     let singleton = path.local().strip_prefix("/singleton/");
     node.core().directory.contains(path.local())
         || singleton.is_some_and(|name| !node.group(name).members().is_empty())
 }
 
-/// Returns when this node has last heard a member; none if it never has.
+/// Returns the time of the last contact with a member, or `None` if this node never had contact.
 fn last_heard(node: &Node, member: &Member) -> Option<Instant> {
     let heard = node.core().peers.view(member.node().address(), |peer| {
         let view = peer.view();
@@ -337,18 +353,19 @@ fn last_heard(node: &Node, member: &Member) -> Option<Instant> {
     heard.flatten()
 }
 
-/// Returns whether a member is at an address, and not one of the dead, who stay among them for a
-/// while.
+/// Returns whether a member has the given address and is not `Down`. Downed members stay in the
+/// member list for a while.
 fn lives_at(member: &Member, node: &Address) -> bool {
     member.status() != MemberStatus::Down && member.node().address() == node
 }
 
-/// What is said of a lost member whose process has been heard since.
+/// The detail for a downed member whose process has been in contact since the downing.
 const RUNS: &str = "the process runs; `explain` there says why it stays away";
-/// What is said of one that has not been dialled since its link was closed.
+/// The detail for a downed member that has not been dialled since its link was closed.
 const MAY_RUN: &str =
     "not heard since; if the process runs, `explain` there says why it stays away";
-/// Troubles that are remembered.
+/// The maximum number of retained failures.
 const MOST_TROUBLES: usize = 32;
-/// How long a trouble counts, if nobody mends it: somebody who is called has come by then.
+/// How long an unresolved failure is reported. The period is long enough for an on-call operator to
+/// respond.
 pub(super) const LATELY: Duration = Duration::from_secs(15 * 60);
