@@ -1,4 +1,4 @@
-//! The questions to the nodes themselves.
+//! Subcommands that send admin queries and commands to nodes.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ pub(crate) async fn ask(
         Command::Join { seeds } => join(connection, &seeds, as_json).await,
         Command::Leave { member } => leave(connection, &member, as_json).await,
         Command::Down { member } => down(admin, &member, as_json).await,
-        // Handled before.
+        // The caller handles these subcommands.
         Command::Top { .. }
         | Command::Tell(_)
         | Command::Ask(_)
@@ -99,7 +99,7 @@ async fn forget(
     }
 }
 
-/// Returns the way to another member, or to the node at hand.
+/// Returns an admin client for the named node, or for the connected node if no node is named.
 async fn of(connection: &Connection, node: Option<String>) -> Result<Admin, Trouble> {
     let Some(node) = node else { return Ok(connection.admin.clone()) };
     let report = connection.admin.node().await?;
@@ -184,7 +184,7 @@ async fn associations(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
     table(&headings, &rows)
 }
 
-/// Returns what has last failed with a peer, marked if that is over.
+/// Returns the last failure of an association, with a prefix if the link has since recovered.
 fn last_failure(link: &tellwire::admin::LinkReport) -> String {
     let over = if link.state == "up" { "over: " } else { "" };
     link.last_failure.as_ref().map_or_else(String::new, |why| format!("{over}{why}"))
@@ -234,7 +234,7 @@ async fn set_aside(admin: &Admin, as_json: bool) -> Result<(), Trouble> {
     table(&["JOURNAL", ">RECORD", "FOLLOWER", "WHY"], &records.iter().map(row).collect::<Vec<_>>())
 }
 
-/// Prints what a node remembers, and then, if wanted, what comes.
+/// Prints the entries in a node's history. With `follow`, keeps printing new entries.
 async fn recent(
     ask: impl AsyncFn(Option<u64>, Duration) -> Result<Recent, AdminError>,
     follow: bool,
@@ -262,7 +262,7 @@ fn said(entry: &RecentEntry) -> String {
     format!("{}  {}", time(entry.time_ms), entry.text)
 }
 
-/// How long one question waits for something to happen: a node that is gone is missed soon after.
+/// The duration of each long poll. The wait is short, so that a dead node is noticed soon.
 const FOLLOWING: Duration = Duration::from_secs(3);
 
 #[cfg(test)]

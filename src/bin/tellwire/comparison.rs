@@ -1,4 +1,4 @@
-//! How recorded messages end when they are sent again, beside how they had ended.
+//! Replay comparison: compares the outcomes of replayed messages with the recorded outcomes.
 
 use std::time::Duration;
 
@@ -10,29 +10,30 @@ use crate::output::{json, line};
 use crate::recorded::shown;
 use crate::trouble::Trouble;
 
-/// What became of the messages.
+/// The summary of a replay.
 #[derive(Default, Serialize)]
 pub(crate) struct Comparison {
     tells: u64,
-    /// Tells that became dead letters.
+    /// The number of tells that became dead letters.
     pub(crate) refused: u64,
     asks: u64,
-    /// Asks that have ended as they did before.
+    /// The number of asks with the same outcome as in the recording.
     same: u64,
-    /// Asks with a reply, where none was recorded.
+    /// The number of answered asks whose outcome is not in the recording.
     unknown: u64,
-    /// Asks that have ended in another way.
+    /// The number of asks with a different outcome, excluding the asks counted in `missing`.
     changed: u64,
-    /// Asks without a reply that had one, or of which that is not known.
+    /// The number of unanswered asks whose recorded outcome is a reply or is unknown.
     missing: u64,
-    /// Messages that the file lacks, or has without what they say.
+    /// The number of messages that are missing from the file or were recorded without a payload.
     left_out: u64,
-    /// Whether the node was gone before all were sent.
+    /// Whether the node became unavailable before all messages were sent.
     pub(crate) is_cut_short: bool,
-    /// How long the replies took together, and how long they took before.
+    /// The total reply latency in milliseconds, during the replay (`ms`) and in the recording
+    /// (`ms_before`).
     ms: u64,
     ms_before: u64,
-    /// The first of the asks that have not ended as before.
+    /// The first `MOST_DIFFERENCES` asks whose outcome differs from the recording.
     differences: Vec<Difference>,
     #[serde(skip)]
     as_json: bool,
@@ -46,7 +47,7 @@ struct Difference {
     now: String,
 }
 
-/// An ask that has ended, with what was recorded of it.
+/// A completed ask, with its recorded request and outcome.
 pub(crate) struct Answered {
     pub(crate) asked: RecordedMessage,
     pub(crate) before: Option<RecordedMessage>,
@@ -54,10 +55,10 @@ pub(crate) struct Answered {
     pub(crate) took: Duration,
 }
 
-/// How an ask has ended.
+/// The outcome of an ask.
 enum End {
     Reply(Encoded),
-    /// Without one, and why.
+    /// No reply, with the reason.
     Failure(String),
 }
 
@@ -66,7 +67,7 @@ impl Comparison {
         Self { left_out, as_json, ..Self::default() }
     }
 
-    /// Counts a tell, and says why it was refused, if it was.
+    /// Counts a tell, and prints the reason if the tell was refused.
     pub(crate) fn note_tell(
         &mut self,
         message: &RecordedMessage,
@@ -78,7 +79,7 @@ impl Comparison {
         self.say(message, &[format!("    now:    refused: {error}")])
     }
 
-    /// Compares how an ask has ended with how it had ended before.
+    /// Compares the outcome of an ask with the recorded outcome.
     pub(crate) fn note_ask(&mut self, answered: &Answered) -> Result<(), Trouble> {
         let Answered { asked, before, now, took } = answered;
         self.asks += 1;
@@ -106,7 +107,7 @@ impl Comparison {
         Ok(())
     }
 
-    /// Prints a message with what there is to say of it, for people.
+    /// Prints a message followed by `lines`, unless the output is JSON.
     fn say(&self, message: &RecordedMessage, lines: &[String]) -> Result<(), Trouble> {
         if self.as_json {
             return Ok(());
@@ -115,7 +116,8 @@ impl Comparison {
         lines.iter().try_for_each(|text| line(text))
     }
 
-    /// Prints the whole, and returns what is wrong, if something is.
+    /// Prints the summary. Returns an error if the replay was incomplete, lost messages or changed
+    /// an outcome.
     pub(crate) fn report(&self) -> Result<(), Trouble> {
         if self.as_json {
             json(self)?
@@ -170,7 +172,8 @@ impl End {
 
     fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
-            // The fields of an object have no order.
+            // Replies are also compared as JSON values, because the fields of an object are
+            // unordered.
             (Self::Reply(one), Self::Reply(other)) => {
                 one == other || one.to_json().is_some_and(|value| Some(value) == other.to_json())
             }
@@ -187,7 +190,7 @@ impl End {
     }
 }
 
-/// Returns what a message says, in JSON where that can be had.
+/// Formats a payload as JSON if possible, and otherwise in hexadecimal.
 fn readable(message: &Encoded) -> String {
     let bytes = || {
         let hex: String =
@@ -210,7 +213,7 @@ pub(crate) fn wire_name(message: &RecordedMessage) -> &str {
     message.wire_name.as_deref().unwrap_or_default()
 }
 
-/// Asks that have not ended as before, and are told of in JSON.
+/// The maximum number of differences listed in the JSON output.
 const MOST_DIFFERENCES: usize = 1_000;
-/// Bytes of a message that are shown.
+/// The maximum number of payload bytes shown in hexadecimal.
 const LONGEST: usize = 100;

@@ -1,4 +1,4 @@
-//! The way to the node that is asked.
+//! Connection from the command-line tool to the queried node.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,25 +14,26 @@ use crate::output::notice;
 use crate::trouble::Trouble;
 use crate::ways::Ways;
 
-/// A client of the cluster, and the node that it asks.
+/// A client node, connected to the node that receives the queries.
 pub(crate) struct Connection {
     pub(crate) node: Node,
     pub(crate) address: Address,
     pub(crate) admin: Admin,
     pub(crate) wait: Duration,
     ways: Ways,
-    /// Of the address that was dialled, which may not be the node's own.
+    /// The scheme of the dialled address, which may differ from the node's advertised address.
     scheme: String,
 }
 
-/// How a client gets in.
+/// The transports and credentials with which the client connects.
 struct Pass {
     ways: Ways,
     secret: Option<SharedSecret>,
 }
 
 impl Connection {
-    /// Connects to the node that the command names, or else to that of the place.
+    /// Connects to the node that the subcommand names, or otherwise to the node in the global
+    /// options.
     pub(crate) async fn open(place: &Place, command: &Command) -> Result<Self, Trouble> {
         let mut pass = Pass::read(place)?;
         pass.ways.is_for_actors =
@@ -61,7 +62,8 @@ impl Connection {
         Ok(Self { node, address, admin, wait: place.wait, ways: pass.ways, scheme })
     }
 
-    /// Returns the way to another node: a member through the one at hand, any other directly.
+    /// Returns an admin client for another node. Queries to a member are forwarded by the connected
+    /// node, and any other node is dialled directly.
     pub(crate) async fn to(&self, named: &str, members: &[MemberReport]) -> Result<Admin, Trouble> {
         let wanted = tidy(named);
         let at: Address = match find(named, members) {
@@ -74,12 +76,13 @@ impl Connection {
                 endpoint.with_system(self.address.system()).map_err(Trouble::usage)?
             }
         };
-        // One that does not answer says so to the question that follows.
+        // If the node does not answer, the next query reports the error.
         let address = self.ways.meet(&self.node, at.clone()).await.unwrap_or(at);
         Admin::new(&self.node, &address).map_err(Trouble::usage)
     }
 
-    /// Returns the way to an actor of the node, whether the path names the node or not.
+    /// Returns a reference to an actor on the connected node. The path may include a node address,
+    /// which is ignored.
     pub(crate) fn actor(&self, path: &str, entity: Option<&str>) -> Result<RemoteRef, Trouble> {
         let local = split(path).map_or(path, |(_, local)| local).trim_start_matches('/');
         let actor =
@@ -90,8 +93,11 @@ impl Connection {
         }
     }
 
-    /// Returns the way to the node that has an entity, if that is another one which answers: it
-    /// replies in JSON to whom it knows, but not through others.
+    /// Returns a reference to an entity's kind on the node that owns the entity, if the owner
+    /// answers directly.
+    ///
+    /// The owner replies in JSON to a directly connected client, but not to an ask that another
+    /// node relays.
     pub(crate) async fn home(&self, path: &str, key: &str) -> Option<RemoteRef> {
         let local = split(path).map_or(path, |(_, local)| local).trim_start_matches('/');
         let home = self.admin.home(local.strip_prefix("entity/")?, key).await.ok()??;
@@ -100,7 +106,8 @@ impl Connection {
         self.node.resolve(format!("{home}/{local}")).ok()
     }
 
-    /// Waits until there is a link, so that both sides know which types the other takes.
+    /// Waits until a link is up, so that each side knows which message types the other side
+    /// accepts.
     pub(crate) async fn greet(&self) -> Result<(), Trouble> {
         self.ways.greet(&self.node, &self.address).await
     }
@@ -113,7 +120,8 @@ impl Connection {
         self.link().is_some_and(|link| link.state == AssociationState::Up)
     }
 
-    /// Waits until the node has taken all that waits for it; false if it takes nothing any more.
+    /// Waits until all messages queued for the node are sent. Returns `false` if the link goes
+    /// down, or if the queue makes no progress for `self.wait`.
     pub(crate) async fn all_sent(&self) -> bool {
         let (mut waiting, mut since) = (usize::MAX, Instant::now());
         loop {
@@ -133,16 +141,19 @@ impl Connection {
     }
 }
 
-/// Asks again for a while if the node does not answer: it may begin anew, just when something
-/// happens. Returns the answer, and whether the node was away.
+/// Runs a query, and retries failures for up to `PERSISTENCE`. Returns the response, and whether a
+/// retry was needed.
+///
+/// A node may be rejoining its cluster, and thus briefly unavailable, just when the interesting
+/// events occur.
 pub(crate) async fn persist<T>(
     ask: impl AsyncFn() -> Result<T, AdminError>,
 ) -> Result<(T, bool), AdminError> {
     let (begin, mut was_away) = (Instant::now(), false);
     loop {
         match ask().await {
-            // By the member in between, if there is one.
-            // To record once more is to go on.
+            // `Refused` comes from the forwarding member, if there is one. Retrying after `Unknown`
+            // is safe, because repeating a recording query only continues the recording.
             Err(
                 error @ (AdminError::Ask { .. }
                 | AdminError::Refused { .. }
@@ -159,27 +170,29 @@ pub(crate) async fn persist<T>(
     }
 }
 
-/// Finds the member that is meant: by its whole address, or by host and port.
+/// Finds the member named by a full address, or by host and port.
 pub(crate) fn find(named: &str, members: &[MemberReport]) -> Option<Address> {
     let member = members.iter().find(|member| is_named(named, &member.node))?;
     member.address().parse().ok()
 }
 
-/// Returns whether somebody has named this incarnation of a node, or the node alone.
+/// Returns whether `named` refers to `node`. If `named` includes an incarnation, the incarnation
+/// must match too.
 pub(crate) fn is_named(named: &str, node: &str) -> bool {
     let (address, uid) = node.split_once('#').unwrap_or((node, ""));
     let wanted = named.split_once('#').map(|(_, uid)| tidy(uid));
     is_meant(named, address) && wanted.is_none_or(|wanted| wanted.eq_ignore_ascii_case(uid))
 }
 
-/// Returns whether somebody has named a node by its whole address, or by host and port.
+/// Returns whether `named` matches `address`, either as a full address or by host and port.
 pub(crate) fn is_meant(named: &str, address: &str) -> bool {
     let wanted = tidy(named);
     let place = wanted.rsplit("://").next().unwrap_or(&wanted);
     address == wanted || address.ends_with(&format!("@{place}"))
 }
 
-/// Returns the address of a node that is named by host and port as well.
+/// Resolves a node's name to a full address. If the name has only a host and port, probes the node
+/// for its system name.
 async fn address(
     named: &str,
     pass: &Pass,
@@ -202,7 +215,7 @@ fn with_scheme(named: &str, scheme: &str) -> String {
     if named.contains("://") { named.to_owned() } else { format!("{scheme}://{named}") }
 }
 
-/// Takes away what comes along when an address is copied.
+/// Strips the characters that tend to be copied along with an address, and the incarnation.
 fn tidy(named: &str) -> String {
     let is_around =
         |letter: char| letter.is_whitespace() || matches!(letter, '"' | '\'' | '\u{feff}' | '/');
@@ -233,7 +246,8 @@ impl Pass {
     }
 }
 
-/// Reads the secret. What is no path may be the secret itself, so it is not shown.
+/// Reads the shared secret from a file. The error omits the argument, because the user may have
+/// passed the secret instead of a path.
 fn secret(file: &Path) -> Result<SharedSecret, Trouble> {
     let refused = |error| {
         format!("--secret-file, or TELLWIRE_SECRET_FILE, names no file that can be read: {error}")
@@ -241,5 +255,5 @@ fn secret(file: &Path) -> Result<SharedSecret, Trouble> {
     Ok(std::fs::read(file).map_err(|error| Trouble::usage(refused(error)))?.into())
 }
 
-/// How long a node that does not answer is asked again.
+/// How long `persist` retries a node that does not answer.
 const PERSISTENCE: Duration = Duration::from_secs(30);

@@ -14,7 +14,7 @@ use crate::output::{json, line, lines};
 use crate::silence::{Silence, about, cannot_ask, closed_outsider, is_outside};
 use crate::trouble::Trouble;
 
-/// The answer of one node, as `--json` prints it.
+/// A node's response, as printed by `--json`.
 #[derive(Default, Serialize)]
 struct Answer {
     node: String,
@@ -22,15 +22,15 @@ struct Answer {
     diagnostics: Vec<Diagnostic>,
     #[serde(skip_serializing_if = "Option::is_none")]
     explanation: Option<String>,
-    /// Whether the node is configured not to answer.
+    /// Whether the node is configured not to answer queries.
     #[serde(skip_serializing_if = "Not::not")]
     takes_no_questions: bool,
-    /// Why a direct query to such a node has failed.
+    /// If `takes_no_questions` is set, the reason why a direct query failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
 }
 
-/// A diagnostic, with the index of the answer that contains it.
+/// A diagnostic, with the index of the response that contains the diagnostic.
 struct Finding {
     reporter: usize,
     diagnostic: Diagnostic,
@@ -56,7 +56,7 @@ pub(crate) async fn explain(
     others.truncate(others.len() - unasked);
     let mut answers = vec![Answer::new(&connection.admin, first.address().to_owned(), full).await];
     let asked = join_all(others.iter().map(|node| ask(connection, &first, node, is_named))).await;
-    // A member that does not answer takes seconds, after which the first node may know more.
+    // A query to a silent member takes seconds to fail, so the first node may know more by now.
     let latest = connection.admin.node().await?;
 
     let mut findings = Vec::from_iter(found(&latest, expect).into_iter().map(|next| (0, next)));
@@ -69,7 +69,7 @@ pub(crate) async fn explain(
                 findings.extend(diagnostics.into_iter().map(|next| (answers.len(), next)));
                 answers.push(Answer::new(&admin, node, full).await);
             }
-            // Members refuse the queries of a node that they no longer take for a member.
+            // Members refuse queries forwarded by a node that they no longer regard as a member.
             Err(Silence::Closed(_))
                 if !(is_named || is_known_member(&first) && is_known_member(&latest)) => {}
             Err(Silence::Closed(reason)) if !is_named => {
@@ -111,8 +111,8 @@ pub(crate) async fn explain(
     if findings.is_empty() { Ok(()) } else { Err(Trouble::Found) }
 }
 
-/// Queries a node, and returns the route to it as well. A member that accepts no queries from the
-/// connected node may accept them directly.
+/// Queries a node, and returns the admin client along with the result. If a member refuses the
+/// forwarded query, the member is dialled directly.
 async fn ask(
     connection: &Connection,
     first: &NodeReport,
@@ -149,14 +149,14 @@ async fn ask(
     Ok((admin, Err(closed)))
 }
 
-/// Returns the other members that can be asked.
+/// Returns the addresses of the other members that accept queries.
 fn others(first: &NodeReport) -> Vec<String> {
     let others = first.members.iter().filter(|it| it.takes_questions() && it.node != first.node);
     others.map(|it| it.address().to_owned()).collect()
 }
 
-/// Reports that a node is not in the first node's cluster, which neither of them may regard as a
-/// problem.
+/// Returns a diagnostic if `other` is not in the first node's cluster. Neither node necessarily
+/// reports the separation as a problem itself.
 fn apart(first: &NodeReport, other: &NodeReport) -> Option<Diagnostic> {
     let node = other.address();
     if first.cluster.is_none() || first.cluster == other.cluster {
@@ -173,7 +173,8 @@ fn apart(first: &NodeReport, other: &NodeReport) -> Option<Diagnostic> {
     }
 }
 
-/// Returns the problems of the connected node, or else the members that are not up yet.
+/// Returns the problems of the connected node. If there are none, reports the members that are not
+/// up or not reachable.
 fn found(report: &NodeReport, expect: Option<usize>) -> Vec<Diagnostic> {
     let mut all = report.diagnostics.clone();
     let up = report.members_up();
@@ -200,7 +201,7 @@ fn is_expected(report: &NodeReport, node: &str, kind: AdminErrorKind) -> bool {
     kind == AdminErrorKind::Stopping || member.is_none_or(is_leaving)
 }
 
-/// Returns whether the others take a node for a member, as far as the node can tell.
+/// Returns whether the other members regard a node as a member, judging from the node's own report.
 fn is_known_member(node: &NodeReport) -> bool {
     let is_known = |it: &MemberReport| matches!(&*it.status, "WeaklyUp" | "Up" | "Leaving");
     node.members.iter().any(|it| it.node == node.node && is_known(it))
@@ -211,7 +212,8 @@ pub(crate) fn is_leaving(member: &MemberReport) -> bool {
     matches!(&*member.status, "Leaving" | "Exiting")
 }
 
-/// Returns whether members that do not count as up are heard to miss others: so they run.
+/// Returns whether the cluster has a partial partition: a member that does not count as up reports
+/// other members as unreachable, and must therefore be running.
 fn is_parted_in_part(node: &NodeReport) -> bool {
     let complains = |by: &String| node.members.iter().any(|it| it.unreachable_by.contains(by));
     node.members.iter().any(|it| it.unreachable_by.len() > 1 && complains(&it.node))
@@ -243,7 +245,7 @@ fn show_headline(report: &NodeReport) -> Result<(), Trouble> {
     })
 }
 
-/// Prints each group of problems under the first node that has reported one of them.
+/// Prints each group of problems under the first node that reported a problem of the group.
 fn show(answers: &[Answer], findings: &[Finding], closed: &[Diagnostic]) -> Result<(), Trouble> {
     if findings.is_empty() {
         let scope = if closed.is_empty() { "" } else { " with those that answer" };
@@ -271,9 +273,9 @@ impl Answer {
     }
 }
 
-/// Members that are asked for what they know.
+/// The maximum number of other members that are queried automatically.
 const MOST_ASKED: usize = 32;
-/// Time for the answer of a member that may not be reached from here at all.
+/// The timeout for a direct query to a member, which may not be reachable from this machine at all.
 const DIRECTLY: Duration = Duration::from_secs(3);
 const MISSING: &str =
     "\na node that is missing here knows why; on that machine: tellwire --node HOST:PORT explain";

@@ -1,4 +1,4 @@
-//! The order to join, and what becomes of it.
+//! `tellwire join`: sends the join command and reports the outcome.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use crate::output::{json, line};
 use crate::silence::about;
 use crate::trouble::Trouble;
 
-/// Tells a node to join, and says what keeps it from that if it takes long.
+/// Tells the connected node to join a cluster. If the node does not join promptly, prints the
+/// reasons.
 pub(crate) async fn join(
     connection: &Connection,
     seeds: &[String],
@@ -25,18 +26,19 @@ pub(crate) async fn join(
         }
         error.into()
     })?;
-    // Only a member may still turn out to refuse.
+    // Only a node that is already a member can still turn out to refuse the command.
     if as_json && before.cluster.is_none() {
         return json(&true);
     }
     let (state, obstacles) = match unchanged(admin, &before).await? {
-        // One whose membership has ended still names that cluster.
+        // A node whose membership has ended still reports its former cluster, so the member list is
+        // checked instead.
         Some(now) if !now.members.is_empty() => {
             ("it stays in its cluster", apart(connection, seeds, &now).await?)
         }
         now => ("it is not in yet", now.map(|now| now.diagnostics).unwrap_or_default()),
     };
-    // It was told to leave meanwhile.
+    // The node may have been told to leave in the meantime.
     let latest = admin.node().await.ok();
     let mut problems = latest.iter().flat_map(|report| &report.diagnostics);
     if let Some(problem) = problems.find(|problem| problem.code == Code::NodeStaysOut) {
@@ -62,13 +64,13 @@ const FORMS: &str = "unless a member would let it in, it forms a cluster of its 
     seconds, also beside one that refuses it; if it has a lease, only if it gets that within 20 s, \
     and its log says if not; `tellwire join` with another node takes that back";
 
-/// Returns whether a node was in its cluster before all others, which may have joined at once.
+/// Returns whether a node formed its cluster. Other nodes may have joined immediately afterwards.
 fn is_founder(node: &NodeReport) -> bool {
     node.members.len() == 1 || node.members.iter().any(|it| it.is_oldest && it.node == node.node)
 }
 
-/// Waits until a node is in another cluster than before, or has other members there; returns how it
-/// is if that takes long.
+/// Waits until the node is in another cluster or has new members, and then returns `None`. Returns
+/// the node's report if nothing has changed after `JOINING`.
 async fn unchanged(admin: &Admin, before: &NodeReport) -> Result<Option<NodeReport>, Trouble> {
     let until = Instant::now() + JOINING;
     let is_new = |it: &MemberReport| before.members.iter().all(|known| known.node != it.node);
@@ -79,13 +81,14 @@ async fn unchanged(admin: &Admin, before: &NodeReport) -> Result<Option<NodeRepo
             }
             Ok(now) if Instant::now() >= until => return Ok(Some(now)),
             Err(error) if Instant::now() >= until + JOINING => return Err(unseen(before, &error)),
-            // One that begins anew, to join another cluster, ends its links.
+            // Errors are retried, because a node that rejoins in order to enter another cluster
+            // closes its links.
             _ => sleep(LOOK_EVERY).await,
         }
     }
 }
 
-/// Says that what has come of the order is not known.
+/// Returns the error for a command that was accepted but whose outcome is unknown.
 fn unseen(node: &NodeReport, error: &AdminError) -> Trouble {
     Trouble::Unknown(format!(
         "{} has taken the order, and has not answered since ({error}); if it was started again, \
@@ -94,8 +97,10 @@ fn unseen(node: &NodeReport, error: &AdminError) -> Trouble {
     ))
 }
 
-/// Says for each seed why it is in no cluster with a member. Refuses if all of them are: by another
-/// name than their own, the member has not known that.
+/// Returns the reasons why the seeds are not in the same cluster as `member`.
+///
+/// Fails if all seeds are already in the member's cluster. The member cannot detect this case
+/// itself when a seed is spelled differently from its advertised address.
 async fn apart(
     connection: &Connection,
     seeds: &[String],
@@ -123,8 +128,8 @@ async fn apart(
     Ok(obstacles)
 }
 
-/// Says what is between a member and a seed, which has told how it is if this command may ask it;
-/// nothing if they are in one cluster.
+/// Returns the reasons why a member and a seed are not in the same cluster, or an empty list if
+/// they are. `seed` is the seed's report, if this tool was able to query the seed.
 fn between(
     named: &str,
     seed: Option<NodeReport>,
@@ -145,7 +150,7 @@ fn between(
         |problem: &&Diagnostic| problem.is_about(name) || is_meant(name, &problem.subject.name);
     match (member.diagnostics.iter().find(is_about_seed), &seed) {
         (Some(problem), _) => vec![problem.clone()],
-        // The member may know that cluster through another of its nodes.
+        // The member may know the seed's cluster through another node of the cluster.
         _ if !clusters.is_empty() => clusters.to_vec(),
         (_, Some(_)) => vec![about(Code::ClusterSeparate, name, "belongs to another cluster")],
         (_, None) => {
@@ -158,9 +163,9 @@ fn between(
     }
 }
 
-/// The time in which a node gets in that nothing keeps out.
+/// The time within which a node joins if there is no obstacle.
 const JOINING: Duration = Duration::from_secs(3);
-/// The time between two looks at whether it is in.
+/// The polling interval while waiting for the node to join.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 #[cfg(test)]

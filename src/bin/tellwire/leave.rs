@@ -1,4 +1,4 @@
-//! The orders that end a membership, `leave` and `down`, and what becomes of them.
+//! `tellwire leave` and `tellwire down`: the commands that end a membership, and their outcomes.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::explain::is_leaving;
 use crate::output::{json, line, notice};
 use crate::trouble::Trouble;
 
-/// Tells a member to leave, and waits until it has.
+/// Tells a member to leave, and waits until the member has left.
 pub(crate) async fn leave(
     connection: &Connection,
     member: &str,
@@ -27,7 +27,7 @@ pub(crate) async fn leave(
         never = say_why_it_stays(&connection.admin, &leaver, member) => match never {},
     };
     let said = match said {
-        // It answers when it has left, which may take longer than anybody waits.
+        // The member responds only after leaving, which can take longer than the timeout.
         Err(AdminError::Unknown { .. }) if is_on_its_way(&leaver).await => {
             let why = "has taken the order, and has not left yet; `tellwire explain` says why";
             return Err(Trouble::Unknown(format!("{member} {why}")));
@@ -49,26 +49,27 @@ pub(crate) async fn leave(
     if as_json { json(&said) } else { line(&format!("{member}: {said}")) }
 }
 
-/// Returns whether a node says that it leaves.
+/// Returns whether a node reports itself as leaving.
 async fn is_on_its_way(admin: &Admin) -> bool {
     let Ok(Ok(report)) = timeout(SOON, admin.node()).await else { return false };
     report.members.iter().any(|it| it.node == report.node && is_leaving(it))
 }
 
-/// Returns the address of a node if it is a member of a cluster that lacks this one.
+/// Returns the queried node's address if the node is ready and its cluster does not contain
+/// `member`.
 async fn without(admin: &Admin, member: &str) -> Option<String> {
     let report = timeout(SOON, admin.node()).await.ok()?.ok()?;
     let is_gone = report.is_ready && find(member, &report.members).is_none();
     is_gone.then(|| report.address().to_string())
 }
 
-/// Says what holds up a member that leaves, once that takes long, and what does so later.
+/// Prints the reason why a member has not left after `SOON`, and again whenever the reason changes.
 async fn say_why_it_stays(admin: &Admin, leaver: &Admin, member: &str) -> Infallible {
     sleep(SOON).await;
     notice(&format!("waiting for {member} to leave; ctrl-c does not take the order back"));
     let mut said = None;
     loop {
-        // The answer to the order says it, if the node is silent.
+        // Errors are ignored here, because the response to the command reports a silent node.
         let mut why = admin.node().await.ok().and_then(|report| obstacle(member, &report));
         if why.as_deref() == Some(HANDS_OVER) && !is_on_its_way(leaver).await {
             why = Some(SILENT.to_owned());
@@ -81,7 +82,7 @@ async fn say_why_it_stays(admin: &Admin, leaver: &Admin, member: &str) -> Infall
     }
 }
 
-/// Returns what a member that was told to leave waits for, as far as a node sees that.
+/// Returns the reason why a leaving member is still waiting, as far as `report` shows.
 fn obstacle(named: &str, report: &NodeReport) -> Option<String> {
     let leaver = report.members.iter().find(|it| is_named(named, &it.node))?;
     if leaver.status == "Exiting" {
@@ -97,7 +98,7 @@ fn obstacle(named: &str, report: &NodeReport) -> Option<String> {
     })
 }
 
-/// Declares a member dead, and says what comes of that.
+/// Downs a member, and prints warnings about the consequences.
 pub(crate) async fn down(admin: &Admin, member: &str, as_json: bool) -> Result<(), Trouble> {
     let report = admin.node().await?;
     let address = find(member, &report.members).ok_or_else(|| no_member(member, &report))?;
@@ -109,8 +110,8 @@ pub(crate) async fn down(admin: &Admin, member: &str, as_json: bool) -> Result<(
     warnings.iter().try_for_each(|warning| line(&format!("- {warning}")))
 }
 
-/// Refuses to tell a node to leave that is out, or about to be, and would not take orders of its
-/// former members.
+/// Checks that the named node can be told to leave. A node that is outside the cluster, or about to
+/// be, would refuse commands from its former fellow members.
 fn may_leave(named: &str, report: &NodeReport) -> Result<(), Trouble> {
     let member = report.members.iter().find(|it| is_named(named, &it.node));
     match member.map(|it| &*it.status) {
@@ -120,7 +121,7 @@ fn may_leave(named: &str, report: &NodeReport) -> Result<(), Trouble> {
         Some("Down") => Err(Trouble::Refused(format!(
             "{named} is Down already; see `tellwire members`. One that was declared dead may come back: it takes the order itself, with `--node`, as does a new process there"
         ))),
-        // The node at hand may still look for its cluster.
+        // The connected node is exempt, because it may still be looking for its cluster.
         None if !is_named(named, &report.node) => Err(no_member(named, report)),
         _ => Ok(()),
     }
@@ -136,12 +137,12 @@ fn no_member(named: &str, report: &NodeReport) -> Trouble {
     })
 }
 
-/// What a member is busy with that the others have let go.
+/// The message for an `Exiting` member that is still handing off its work.
 const HANDS_OVER: &str = "it hands over states and entities, lets its singletons finish, and waits \
     until singletons elsewhere take what it has told them: for `cluster.leave_timeout` at most";
-/// What is known of such a one that does not answer.
+/// The message for an `Exiting` member that does not answer.
 const SILENT: &str = "the others have let it go, but it does not answer: it may have left already";
-/// The time in which a member leaves that nothing holds up.
+/// The time within which a member leaves if there is no obstacle.
 const SOON: Duration = Duration::from_secs(3);
-/// The time between two looks at what holds it up.
+/// The polling interval while waiting for the member to leave.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

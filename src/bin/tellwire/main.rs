@@ -1,5 +1,6 @@
-//! `tellwire`, the command line: asks running nodes about themselves and their cluster, and tells
-//! actors something in JSON. It joins no cluster.
+//! The `tellwire` command-line tool, which queries running nodes about themselves and their
+//! cluster, and sends JSON messages to actors. The tool connects as a client and never joins a
+//! cluster.
 
 #![forbid(unsafe_code)]
 
@@ -43,7 +44,8 @@ async fn main() -> ExitCode {
 
 async fn run(arguments: Arguments) -> Result<(), Trouble> {
     let Arguments { place, json, command } = arguments;
-    // What needs no node is done before one is asked, and a file is read by then.
+    // Subcommands that need no node run before connecting, and a recording file is read before
+    // connecting too.
     let recorded = match &command {
         Command::Completions { shell } => return print_completions(*shell),
         Command::Man => {
@@ -54,7 +56,8 @@ async fn run(arguments: Arguments) -> Result<(), Trouble> {
         _ => None,
     };
     let connection = Connection::open(&place, &command).await?;
-    // Who follows events ends so, and says goodbye first.
+    // Ctrl-C is the normal way to stop following events, so the connection is still closed
+    // gracefully.
     let done = tokio::select! { biased;
         done = carry_out(&connection, command, recorded, json) => done,
         _ = tokio::signal::ctrl_c() => Err(Trouble::Interrupted),
@@ -64,7 +67,7 @@ async fn run(arguments: Arguments) -> Result<(), Trouble> {
 }
 
 fn print_completions(shell: Shell) -> Result<(), Trouble> {
-    // It would panic if the output is closed.
+    // The script is buffered, because `clap_complete` panics if stdout is closed.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Arguments::command(), "tellwire", &mut script);
     Ok(stdout().write_all(&script)?)

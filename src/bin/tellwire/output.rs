@@ -1,4 +1,4 @@
-//! Tables for people, JSON for scripts.
+//! Output formatting: tables for people and JSON for scripts.
 
 use std::io::{self, Write};
 
@@ -7,26 +7,27 @@ use tellwire::event::OneLine;
 
 use crate::trouble::Trouble;
 
-/// Prints a line. What users wrote may neither begin another one nor steer the terminal.
+/// Prints a line, escaped so that untrusted text can neither start another line nor control the
+/// terminal.
 pub(crate) fn line(text: &str) -> Result<(), Trouble> {
     Ok(writeln!(io::stdout(), "{}", clean(text))?)
 }
 
-/// Prints a text of several lines, in which what users wrote is on one already.
+/// Prints multi-line text. Newlines in any untrusted parts must already be escaped.
 pub(crate) fn lines(text: &str) -> Result<(), Trouble> {
     text.split('\n').try_for_each(line)
 }
 
-/// Says something beside the output, to whoever waits for that.
+/// Prints a progress notice to stderr.
 pub(crate) fn notice(text: &str) {
-    // The output counts, whether or not somebody reads this.
+    // A failure to write to stderr must not affect the main output.
     drop(writeln!(io::stderr(), "tellwire: {}", clean(text)));
 }
 
-/// Prints one document on one line.
+/// Prints a JSON document on a single line.
 pub(crate) fn json(document: &impl Serialize) -> Result<(), Trouble> {
     let text = serde_json::to_string(document).map_err(Trouble::usage)?;
-    // Some letters that steer a terminal may stand in JSON as they are.
+    // JSON leaves some terminal control characters unescaped.
     let mut line = String::with_capacity(text.len());
     for letter in text.chars() {
         match letter.is_control() {
@@ -37,7 +38,7 @@ pub(crate) fn json(document: &impl Serialize) -> Result<(), Trouble> {
     Ok(writeln!(io::stdout(), "{line}")?)
 }
 
-/// Prints rows below their headings. A heading that begins with `>` is of a column of numbers.
+/// Prints a table. A heading that starts with `>` marks a numeric column, which is right-aligned.
 pub(crate) fn table(headings: &[&str], rows: &[Vec<String>]) -> Result<(), Trouble> {
     let rows: Vec<Vec<String>> =
         rows.iter().map(|row| row.iter().map(|cell| clean(cell)).collect()).collect();
@@ -62,12 +63,12 @@ pub(crate) fn table(headings: &[&str], rows: &[Vec<String>]) -> Result<(), Troub
     Ok(())
 }
 
-/// Returns a text on one line, as text.
+/// Escapes newlines and other control characters, so that the text prints on a single line.
 pub(crate) fn clean(text: &str) -> String {
     format!("{:#}", OneLine(text))
 }
 
-/// Returns the time of day.
+/// Formats a timestamp as the time of day in UTC.
 pub(crate) fn time(time_ms: u64) -> String {
     let (seconds, ms) = (time_ms / 1_000 % 86_400, time_ms % 1_000);
     let (hours, minutes, seconds) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);

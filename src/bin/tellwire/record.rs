@@ -1,4 +1,4 @@
-//! Writes down what an association carries.
+//! `tellwire record`: records the messages of an association.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,27 +13,27 @@ use crate::output::{json, line};
 use crate::recorded::{Written, create, shown, write};
 use crate::trouble::Trouble;
 
-/// What is recorded, and for how long.
+/// The options of a recording: the peer, whether to include payloads, and the duration.
 pub(crate) struct Wanted {
     pub(crate) peer: String,
     pub(crate) payloads: bool,
     pub(crate) seconds: Option<Duration>,
 }
 
-/// A recording that goes on.
+/// A recording in progress.
 struct Recorder<'a> {
     admin: &'a Admin,
     with: Address,
     payloads: bool,
     file: Option<Written<'a>>,
     as_json: bool,
-    /// The number of the last message.
+    /// The sequence number of the last message received.
     last: u64,
-    /// How the association was when that was last said.
+    /// The state of the association that was last printed.
     state: String,
 }
 
-/// Records until it is told to end.
+/// Records until the requested duration has passed or the user interrupts the command.
 pub(crate) async fn record(
     connection: &Connection,
     Wanted { peer, payloads, seconds }: Wanted,
@@ -49,7 +49,7 @@ pub(crate) async fn record(
         return Err(Trouble::Refused(why));
     };
     let with = link.peer.parse().map_err(Trouble::usage)?;
-    // Only what comes from now on.
+    // Skips the messages that the node has already recorded.
     let last = admin.messages(&with, payloads, None, Duration::ZERO).await?.last;
     let head = RecordingHead::new(&node.node, &link.peer);
     let mut file = to.map(create).transpose()?;
@@ -72,7 +72,7 @@ pub(crate) async fn record(
 }
 
 impl Recorder<'_> {
-    /// Waits for messages, and writes them down.
+    /// Waits for the next batch of messages, writes the batch to the file, and prints the batch.
     async fn take(&mut self) -> Result<(), Trouble> {
         let Self { admin, with, payloads, last, .. } = &*self;
         let ask = async || admin.messages(with, *payloads, Some(*last), AT_A_TIME).await;
@@ -88,12 +88,12 @@ impl Recorder<'_> {
         for message in &carried.messages {
             if self.as_json { json(message)? } else { line(&shown(message))? }
         }
-        // A link that is down looks like a quiet one.
+        // A link that is down would otherwise be indistinguishable from an idle link.
         let is_quiet = carried.messages.is_empty() && !self.as_json;
         if is_quiet { self.look_at_link().await } else { Ok(()) }
     }
 
-    /// Says when the association is in another state.
+    /// Prints the state of the association if the state has changed.
     async fn look_at_link(&mut self) -> Result<(), Trouble> {
         let (links, _) = persist(async || self.admin.associations().await).await?;
         let with = self.with.to_string();
@@ -110,5 +110,5 @@ impl Recorder<'_> {
     }
 }
 
-/// How long one question waits for messages.
+/// The duration of each long poll.
 const AT_A_TIME: Duration = Duration::from_secs(3);

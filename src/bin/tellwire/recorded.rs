@@ -1,4 +1,4 @@
-//! The file of a recording, and its messages as people read them.
+//! Recording files: reading, writing, and formatting their messages for display.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -11,15 +11,15 @@ use tellwire::node::Encoded;
 use crate::output::{json, line, time};
 use crate::trouble::Trouble;
 
-/// A file, read.
+/// The parsed contents of a recording file.
 pub(crate) struct Recorded {
     pub(crate) head: RecordingHead,
     pub(crate) messages: Vec<RecordedMessage>,
-    /// Whether the last line is cut off.
+    /// Whether the last line is truncated.
     is_cut: bool,
 }
 
-/// A file that is written.
+/// A recording file that is open for writing.
 pub(crate) struct Written<'a> {
     path: &'a Path,
     file: File,
@@ -43,7 +43,7 @@ impl Recorded {
             match serde_json::from_str(line) {
                 Ok(message) => messages.push(message),
                 Err(_) if lines.peek().is_none() => is_cut = true,
-                // The words of the parser may quote a message.
+                // The parser's error text is omitted, because the text may quote a payload.
                 Err(error) => {
                     let (line, column) = (number + 1, error.column());
                     return Err(at(format!("line {line} is no message, at column {column}")));
@@ -53,7 +53,7 @@ impl Recorded {
         Ok(Self { head, messages, is_cut })
     }
 
-    /// Prints what is in the file.
+    /// Prints the contents of the file.
     pub(crate) fn show(&self, as_json: bool) -> Result<(), Trouble> {
         if as_json {
             return self.messages.iter().try_for_each(json);
@@ -66,7 +66,8 @@ impl Recorded {
         }
     }
 
-    /// Returns how many messages came too fast to be recorded, or were cut off.
+    /// Returns the number of messages that were not recorded or were truncated. A gap of unknown
+    /// size counts as 1.
     pub(crate) fn gaps(&self) -> u64 {
         let missed = self.messages.iter().filter_map(|message| message.missed);
         let missed: u64 = missed.map(|missed| missed.max(1)).sum();
@@ -74,7 +75,7 @@ impl Recorded {
     }
 }
 
-/// Returns a message on a line for people.
+/// Formats a message as a human-readable line.
 pub(crate) fn shown(message: &RecordedMessage) -> String {
     if message.kind == MessageKind::Gap {
         return match message.missed.unwrap_or_default() {
@@ -110,12 +111,13 @@ pub(crate) fn shown(message: &RecordedMessage) -> String {
     line
 }
 
-/// Returns enough of an ask's number to find its reply.
+/// Returns the last four digits of a correlation number, which are enough to find the matching
+/// reply.
 fn last_digits(ask: &str) -> &str {
     ask.get(ask.len().saturating_sub(4)..).unwrap_or(ask)
 }
 
-/// Returns what a message says, if that can be read.
+/// Returns the payload as text, if the payload is readable.
 fn content(message: &RecordedMessage) -> Option<String> {
     if let Some(text) = &message.text {
         return Some(text.clone());
@@ -124,7 +126,7 @@ fn content(message: &RecordedMessage) -> Option<String> {
     Encoded { wire_name, payload: message.payload()? }.to_json().map(|value| value.to_string())
 }
 
-/// Creates a file that only its owner reads: it may have what users have said.
+/// Creates a file that only its owner can read, because payloads may contain user data.
 pub(crate) fn create(path: &Path) -> Result<Written<'_>, Trouble> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
@@ -134,7 +136,8 @@ pub(crate) fn create(path: &Path) -> Result<Written<'_>, Trouble> {
     Ok(Written { path, file })
 }
 
-/// Writes documents, a line each, in one go: whoever ends the recording leaves whole lines.
+/// Writes a JSON document per line in a single write, so that an interrupted recording leaves only
+/// complete lines.
 pub(crate) fn write<'a, T: Serialize + 'a>(
     to: Option<&mut Written<'_>>,
     documents: impl IntoIterator<Item = &'a T>,
@@ -148,5 +151,5 @@ pub(crate) fn write<'a, T: Serialize + 'a>(
     file.write_all(&lines).map_err(|error| Trouble::in_file(path, error))
 }
 
-/// Letters of a message that are shown.
+/// The maximum number of payload characters shown.
 const LONGEST: usize = 500;

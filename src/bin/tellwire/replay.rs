@@ -1,4 +1,4 @@
-//! Sends what was recorded to a node again.
+//! `tellwire replay`: sends recorded messages to a node again.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -16,28 +16,29 @@ use crate::connection::Connection;
 use crate::recorded::Recorded;
 use crate::trouble::Trouble;
 
-/// How to replay.
+/// The options of a replay.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Manner {
-    /// What the node had sent, and not what it had received.
+    /// Whether to replay the messages that the recorded node sent, instead of the messages that it
+    /// received.
     pub(crate) sent: bool,
-    /// Without the pauses.
+    /// Whether to omit the pauses between messages.
     pub(crate) fast: bool,
-    /// Even to the node that was recorded.
+    /// Whether to allow a replay to the recorded node itself, or to a member of a larger cluster.
     pub(crate) again: bool,
 }
 
-/// What is sent again, and what came of it before.
+/// The messages to replay, and their recorded outcomes.
 struct Script<'a> {
     messages: Vec<(&'a RecordedMessage, Vec<u8>)>,
-    /// By the number of the ask.
+    /// The recorded replies and failures, by correlation number.
     replies: HashMap<&'a str, &'a RecordedMessage>,
-    /// Messages that the file lacks, or has without what they say.
+    /// The number of messages that are missing from the file or were recorded without a payload.
     left_out: u64,
 }
 
-/// Sends the messages of a file to the same paths on the node at hand, in their order and at their
-/// pace.
+/// Sends the recorded messages to the same paths on the connected node, in their original order
+/// and, unless `manner.fast` is set, with their original timing.
 pub(crate) async fn replay(
     connection: &Connection,
     recorded: &Recorded,
@@ -60,7 +61,8 @@ pub(crate) async fn replay(
     comparison.report()
 }
 
-/// Sends all, and compares how the asks end, unless the node is gone before.
+/// Sends all messages and compares the outcomes of the asks. Stops early if the link to the node
+/// breaks.
 async fn send_all(
     connection: &Connection,
     script: &Script<'_>,
@@ -75,7 +77,7 @@ async fn send_all(
         if !is_fast {
             sleep_until(begin + script.since_first(message)).await;
         }
-        // A node that was restarted has not had what came before.
+        // A new link may mean that the node has restarted, and so has lost the earlier messages.
         if !connection.is_up() || activations() != first_link {
             comparison.is_cut_short = true;
             break;
@@ -103,7 +105,7 @@ async fn send_all(
 }
 
 impl<'a> Script<'a> {
-    /// Takes what has gone one way, and the replies that have come the other way.
+    /// Selects the messages in the direction `way`, and the replies in the opposite direction.
     fn read(recorded: &'a Recorded, way: Way) -> Result<Self, Trouble> {
         let wanted = recorded.messages.iter().filter(|it| it.way == way && is_for_actor(it));
         let messages: Vec<_> = wanted.clone().filter_map(|it| Some((it, it.payload()?))).collect();
@@ -117,14 +119,14 @@ impl<'a> Script<'a> {
         Ok(Self { messages, replies, left_out })
     }
 
-    /// Returns how long after the first message another one has come.
+    /// Returns the time between the first message and `message` in the recording.
     fn since_first(&self, message: &RecordedMessage) -> Duration {
         let first = self.messages.first().map_or(0, |(first, _)| first.time_ms);
         Duration::from_millis(message.time_ms.saturating_sub(first))
     }
 }
 
-/// Returns why there is nothing to send.
+/// Returns the error for a recording without any message to replay.
 fn nothing_to_send(recorded: &Recorded, way: Way) -> Trouble {
     let (way, other) = match way {
         Way::Sent => ("sent", "without --sent, it sends what that node had received"),
@@ -139,12 +141,13 @@ fn nothing_to_send(recorded: &Recorded, way: Way) -> Trouble {
     })
 }
 
-/// Returns how many tells the node has refused, once it has had time to do so: an actor finds out
-/// late that it cannot read one.
+/// Returns the number of tells that the node has refused, once the count is stable. Refusals can be
+/// delayed, because an actor detects an undecodable tell only when taking the tell from its
+/// mailbox.
 async fn refused(connection: &Connection) -> u64 {
     let mut known = None;
     loop {
-        // Whether it answers or not, the count is what is known.
+        // If the node does not answer, the current count is the best available.
         let is_there = connection.greet().await.is_ok();
         let now = connection.link().map_or(0, |link| link.refused);
         if known == Some(now) || !is_there {
@@ -155,7 +158,7 @@ async fn refused(connection: &Connection) -> u64 {
     }
 }
 
-/// Tells an actor something, and waits for room.
+/// Sends a tell, and waits for capacity if the outbox is full.
 async fn tell(
     connection: &Connection,
     message: &RecordedMessage,
@@ -164,7 +167,7 @@ async fn tell(
     let actor = connection.actor(target(message), message.entity.as_deref())?;
     loop {
         match actor.tell_encoded(wire_name(message), payload) {
-            // Without a link there will be no room either.
+            // Without a link, the outbox would never drain.
             Err(TellError::Full) if connection.is_up() => sleep(Duration::from_millis(1)).await,
             told => return Ok(told),
         }
@@ -173,7 +176,8 @@ async fn tell(
 
 type Asking = Pin<Box<dyn Future<Output = Result<Encoded, AskError>> + Send>>;
 
-/// Sends an ask, so that what follows comes after it, and returns what waits for the reply.
+/// Queues an ask immediately, so that later messages are ordered after the ask. Returns a future
+/// for the reply.
 async fn begin_ask(
     connection: &Connection,
     message: &RecordedMessage,
@@ -189,26 +193,27 @@ async fn begin_ask(
     }
 }
 
-/// Returns an ask that has ended; waits for one only if there are too many.
+/// Returns a completed ask, if any. Waits only if at least `most` asks are pending.
 async fn next(asks: &mut JoinSet<Answered>, most: usize) -> Option<Answered> {
     let next = if asks.len() < most { asks.try_join_next() } else { asks.join_next().await };
     next?.ok()
 }
 
-/// Returns whether the node at hand is the very process that was recorded, or a member beside
-/// others. One that does not say who it is is taken for neither.
+/// Returns whether the connected node is the recorded process itself, or a member of a cluster with
+/// other members. Returns `false` if the query fails.
 async fn is_at_work(connection: &Connection, head: &RecordingHead) -> bool {
     let report = connection.admin.node().await;
     report.is_ok_and(|report| report.node == head.node || report.members.len() > 1)
 }
 
-/// Returns whether a message can be sent again; what the nodes themselves exchange cannot.
+/// Returns whether a message can be replayed. Messages between the nodes' built-in services cannot.
 fn is_for_actor(message: &RecordedMessage) -> bool {
     matches!(message.kind, MessageKind::Tell | MessageKind::Ask)
         && !target(message).starts_with("/system/")
 }
 
-/// Asks that wait for a reply at the same time.
+/// The maximum number of concurrent asks.
 const MOST_ASKS: usize = 1_000;
-/// The same without pauses: more would wait for each other, and not for what they ask.
+/// The maximum number of concurrent asks with `--fast`. With more asks, the latency would measure
+/// queueing instead of handling.
 const MOST_FAST_ASKS: usize = 8;

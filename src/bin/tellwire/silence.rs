@@ -1,16 +1,16 @@
-//! Why a node has not answered `explain`.
+//! Classification of the failed queries of `tellwire explain`.
 
 use tellwire::admin::{Admin, AdminError, AdminErrorKind, NodeReport};
 use tellwire::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 
 use crate::connection::find;
 
-/// Why a node has not answered `explain`.
+/// The reason why a node did not answer `explain`.
 pub(crate) enum Silence {
-    /// The node accepts no forwarded queries, and has not answered a direct one. That need not be a
-    /// problem.
+    /// The node accepts no forwarded queries, and did not answer a direct query. This is not
+    /// necessarily a problem.
     Closed(Diagnostic),
-    /// The node was not reached, has not answered, or is not trusted by this command.
+    /// The node was not reached, did not answer, or is not trusted by this tool.
     Failed(Diagnostic, AdminErrorKind),
 }
 
@@ -41,7 +41,8 @@ impl Silence {
         let Some(link) = admin.link_error() else {
             return Self::Closed(cannot_ask(&node, &error.reason()));
         };
-        // The errors of a link speak from the point of view of a node.
+        // Link errors are worded from a node's point of view, so they are adapted to the
+        // command-line tool.
         let reason = match link.code() {
             Code::TlsNameMismatch => {
                 "its certificate lacks its host, so --allow has to name it".into()
@@ -74,8 +75,8 @@ pub(crate) fn is_outside(named: &str, report: &NodeReport) -> bool {
     !report.members.is_empty() && find(named, &report.members).is_none()
 }
 
-/// Reports that such a node has refused this command. While the node was a member, queries were
-/// forwarded to it, so the lost membership is the more useful reason.
+/// Reports that a node outside the cluster has refused this tool's query. While the node was a
+/// member, queries were forwarded to the node, so the lost membership is the more useful reason.
 pub(crate) fn closed_outsider(node: &str, report: &NodeReport) -> Diagnostic {
     let message = format!(
         "not a member, as {} sees it, so no question is passed on to it; it runs, and takes none \

@@ -1,4 +1,4 @@
-//! Messages to actors, in JSON.
+//! `tellwire tell` and `tellwire ask`: send a message, given as JSON, to an actor.
 
 use std::io::Read;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(crate) async fn tell(connection: &Connection, letter: &Letter) -> Result<(),
     if !connection.all_sent().await {
         return Err(Trouble::Silent(format!("{} does not take the message", letter.path)));
     }
-    // The node answers after it has refused what came before, if it has.
+    // The node answers the ping only after reporting any refusal of earlier messages.
     connection.greet().await?;
     while let Ok(Some(dead)) = timeout(Duration::ZERO, dead_letters.next()).await {
         if let Observed::Item(dead) = dead {
@@ -80,7 +80,8 @@ fn unreadable(reply: &Encoded) -> Trouble {
     Trouble::Refused(format!("the reply is no JSON, but {size} bytes of {name}: {cure}"))
 }
 
-/// Returns the wire name of a message, and its bytes. Plain values have no JSON on the wire.
+/// Returns the wire name and the encoded payload of a message. Primitive values use bincode,
+/// because they have no JSON format on the wire.
 fn encode(letter: &Letter) -> Result<(String, Vec<u8>), Trouble> {
     let (manifest, message) = (&letter.manifest, read(&letter.message)?);
     macro_rules! plain {

@@ -1,4 +1,4 @@
-//! A live view of what each member does.
+//! `tellwire top`: a live view of each member's metrics.
 
 use std::collections::HashMap;
 use std::io::{self, IsTerminal, Write};
@@ -13,7 +13,7 @@ use crate::connection::Connection;
 use crate::output::{json, table};
 use crate::trouble::Trouble;
 
-/// A member in one round.
+/// A member's metrics in a single refresh.
 #[derive(Default, Serialize)]
 struct Row {
     node: String,
@@ -25,11 +25,11 @@ struct Row {
     waiting_asks: Option<u64>,
     round_trip_ms: Option<f64>,
     dead_letters: Option<u64>,
-    /// Why it does not answer.
+    /// The error, if the member did not answer.
     trouble: Option<String>,
 }
 
-/// What a member has counted, and when it said so.
+/// A member's counters, and the time at which they arrived.
 struct Answer {
     node: String,
     at: Instant,
@@ -65,7 +65,7 @@ pub(crate) async fn top(
     Ok(())
 }
 
-/// Asks all members that can be reached, or the node at hand if it is in no cluster.
+/// Queries all reachable members, or only the connected node if the node is not in a cluster.
 async fn ask_all(connection: &Connection) -> Result<Vec<Answer>, Trouble> {
     let report = connection.admin.node().await?;
     let mut asked = JoinSet::new();
@@ -117,7 +117,7 @@ fn row(node: &str, now: &Counts, at: Instant, before: Option<&(Instant, Counts)>
 
 fn show(rows: &[Row]) -> Result<(), Trouble> {
     if io::stdout().is_terminal() {
-        // Back to the first line, without what was below.
+        // Moves the cursor to the top and clears the screen.
         write!(io::stdout(), "\x1b[H\x1b[J")?;
     }
     let number =
@@ -151,5 +151,5 @@ fn show(rows: &[Row]) -> Result<(), Trouble> {
     table(&headings, &rows.iter().map(cells).collect::<Vec<_>>())
 }
 
-/// Members that are asked in each round.
+/// The maximum number of members queried per refresh.
 const MOST_SHOWN: usize = 200;

@@ -1,4 +1,4 @@
-//! What can go wrong, and the exit code that says so.
+//! Errors of the command-line tool, and their exit codes.
 
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
@@ -9,18 +9,18 @@ use tellwire::event::{OneLine, Reason};
 use tellwire::node::{AskError, TellError};
 
 pub(crate) enum Trouble {
-    /// Something is not as it should be, which was printed.
+    /// The command found a problem, and has already printed the problem.
     Found,
-    /// The user's input.
+    /// The user's input is invalid.
     Usage(String),
-    /// Nobody answers.
+    /// The node or actor did not answer.
     Silent(String),
     Refused(String),
-    /// Whether an order or an ask was carried out is not known.
+    /// A command or an ask may or may not have been carried out.
     Unknown(String),
-    /// The output is closed, as by `head`.
+    /// Stdout was closed, for example by `head`.
     Closed,
-    /// By ctrl-c.
+    /// The user pressed Ctrl-C.
     Interrupted,
 }
 
@@ -36,18 +36,18 @@ impl Trouble {
             Self::Interrupted => (130, None),
         };
         if let Some(text) = text {
-            // The exit code tells it too, if nobody reads this.
+            // If stderr is closed, the exit code still reports the failure.
             drop(writeln!(io::stderr(), "tellwire: {:#}", OneLine(text)));
         }
         ExitCode::from(code)
     }
 
-    /// What is wrong with a file that the caller has named.
+    /// Creates a usage error about a file that the user has named.
     pub(crate) fn in_file(file: &Path, why: impl std::fmt::Display) -> Self {
         Self::usage(format!("{}: {why}", file.display()))
     }
 
-    /// The caller's fault, in words.
+    /// Creates a usage error with the given message.
     pub(crate) fn usage(why: impl std::fmt::Display) -> Self {
         Self::Usage(why.to_string())
     }

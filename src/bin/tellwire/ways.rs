@@ -1,7 +1,9 @@
-//! The networks of the command line, on which a node is dialled where it was found.
+//! Transports of the command-line tool, which keep dialling a node at the address where the node
+//! was found.
 //!
-//! A node has an address of its own. From here its name may lead elsewhere, or nowhere; and who
-//! comes by the name is no user of the node's machine to it, as one is who comes by the loopback.
+//! A node's advertised address may resolve to another host, or to no host, from the operator's
+//! machine. In addition, a node regards a client as a local user only if the client connects
+//! through the loopback interface, and not through the advertised name.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,19 +20,21 @@ use tokio::time::timeout;
 
 use crate::trouble::Trouble;
 
-/// The networks, and where nodes were found.
+/// The available transports, and the addresses at which nodes were found.
 #[derive(Debug, Clone)]
 pub(crate) struct Ways {
     tcp: TcpTransport,
-    /// None without certificates.
+    /// The TLS transport, or `None` if no certificates were given.
     tls: Option<Tls>,
-    /// What to dial for the address of a node.
+    /// Maps a node's advertised address to the address to dial.
     found: Arc<Mutex<HashMap<Address, Address>>>,
-    /// Whether the command only talks to actors, which others than operators may do too.
+    /// Whether the subcommand only sends messages to actors, which does not require operator
+    /// access.
     pub(crate) is_for_actors: bool,
 }
 
-/// The way to nodes whose addresses have one scheme. They may listen by other ones too.
+/// The transport for advertised addresses with a given scheme. The node may also listen on other
+/// schemes, and is dialled by the scheme where it was found.
 #[derive(Debug)]
 struct Scheme {
     name: &'static str,
@@ -42,12 +46,12 @@ impl Ways {
         Self { tcp: TcpTransport::new(), tls, found: Arc::default(), is_for_actors: false }
     }
 
-    /// Returns the scheme of nodes that are named without one.
+    /// Returns the default scheme, for node names without a scheme.
     pub(crate) fn scheme(&self) -> &'static str {
         if self.tls.is_some() { "tls" } else { "tcp" }
     }
 
-    /// Refuses a scheme by which nobody can be dialled.
+    /// Returns an error if the tool cannot dial the scheme.
     pub(crate) fn check(&self, scheme: &str) -> Result<(), Trouble> {
         match scheme {
             "tcp" => Ok(()),
@@ -59,24 +63,25 @@ impl Ways {
         }
     }
 
-    /// Gives a client these networks. Its own address has the scheme of the node that it is for.
+    /// Adds the transports to a client's builder. The scheme `of` comes first, so that the client's
+    /// own address has the same scheme as the target node.
     pub(crate) fn begin(&self, mut builder: NodeBuilder, of: &str) -> NodeBuilder {
         let (first, others): (Vec<_>, Vec<_>) = SCHEMES.into_iter().partition(|name| *name == of);
         for name in first.into_iter().chain(others) {
             builder = builder.transport(Scheme { name, ways: self.clone() });
         }
-        // Which network it is, the user has said.
+        // The user has chosen the transport explicitly.
         builder.allow_plaintext()
     }
 
-    /// Returns the address of the node that answers at this one, and has it dialled here from then
-    /// on.
+    /// Returns the advertised address of the node that answers at `at`, and routes later dials of
+    /// the advertised address to `at`.
     pub(crate) async fn meet(&self, node: &Node, at: Address) -> Result<Address, Trouble> {
         let answered = self.who_answers(node, &at).await?;
         if answered == at {
             return Ok(at);
         }
-        // A name may stand for many nodes, of which one is to answer all that follows.
+        // A host name may resolve to several nodes, but all later queries must reach the same node.
         let places = self.tcp.places(&at).await;
         for place in places.into_iter().filter(|place| *place != at) {
             if let Ok(answered) = self.who_answers(node, &place).await {
@@ -88,7 +93,8 @@ impl Ways {
         Ok(answered)
     }
 
-    /// Asks the node at an address, which says so if that is not its own.
+    /// Returns the advertised address of the node at `at`. A node reports its advertised address
+    /// when it is dialled by another address.
     async fn who_answers(&self, node: &Node, at: &Address) -> Result<Address, Trouble> {
         let mut events = node.events();
         let answer = self.greet(node, at).await;
@@ -102,13 +108,15 @@ impl Ways {
         answer.map(|()| at.clone())
     }
 
-    /// Waits until there is a link, and the node there has dealt with all that came before.
+    /// Waits until a link is up and the node has processed all earlier messages.
     pub(crate) async fn greet(&self, node: &Node, at: &Address) -> Result<(), Trouble> {
-        // Not always: earlier versions make a dead letter of a question for no service.
+        // `of_no_service` pings a path without a service, which a node does not treat as an
+        // unauthorized admin query. The path is used only where needed, because older versions turn
+        // such a ping into a dead letter.
         let admin = if self.is_for_actors { Admin::of_no_service } else { Admin::new };
         match admin(node, at).map_err(Trouble::usage)?.ping().await {
             Err(error @ AdminError::Ask { .. }) => Err(error.into()),
-            // Whatever it answers, it is there.
+            // Any response, including a refusal, shows that the node is running.
             _ => Ok(()),
         }
     }
@@ -137,5 +145,5 @@ impl Transport for Scheme {
     }
 }
 
-/// The schemes that the address of a node may have.
+/// The schemes that a node's advertised address can have.
 const SCHEMES: [&str; 4] = ["tcp", "tls", "quic", "unix"];
