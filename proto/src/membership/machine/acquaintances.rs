@@ -1,8 +1,10 @@
-//! Nodes that talk to this one and are not in its cluster: [`Acquaintances`].
+//! Cluster discovery through traffic: [`Acquaintances`] tracks peers that send messages to this
+//! node but are not in its cluster.
 //!
-//! They may be members of another cluster, for which nobody looks: no seed and no former member of
-//! the one is in the other. So a member greets each now and then as one of its own cluster, and
-//! only a member of another one objects:
+//! Such a peer may belong to another cluster that probing would never find, because neither cluster
+//! contains a seed or a former member of the other. A member therefore periodically sends each of
+//! these peers a *discovery heartbeat* with its own cluster id. Only a member of another cluster
+//! replies:
 //!
 //! ```text
 //!   member of A                              acquaintance
@@ -10,8 +12,8 @@
 //!      |<-- InitJoinAck of cluster B, Full ----|  if it is a member of B
 //! ```
 //!
-//! All that follows is that operators hear of it. Clusters whose nodes only talk to each other may
-//! be meant to be two, so that makes no one of them.
+//! The discovery is only reported to operators and does not trigger a merge, because clusters that
+//! merely exchange messages may be separate on purpose.
 
 use std::time::{Duration, Instant};
 
@@ -22,14 +24,15 @@ use crate::address::{Address, UniqueAddress};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::pdu::{Admission, Beat, FIRST_PROOF, MembershipPdu};
 
-/// Who talks to this node and is no member, as far as is known here.
+/// The peers that send messages to this node and are not known to be members.
 #[derive(Debug, Default)]
 pub(super) struct Acquaintances(LiteMap<UniqueAddress, Acquaintance>);
 
 #[derive(Debug)]
 struct Acquaintance {
     heard: Instant,
-    /// When it is greeted next: a node that is about to join has become a member by then.
+    /// When the next discovery heartbeat is due. The initial delay gives a joining node time to
+    /// become a member.
     next: Instant,
 }
 
@@ -43,10 +46,12 @@ impl Acquaintances {
         }
     }
 
-    /// Returns who is to be greeted now, one at a time; forgets who has fallen silent.
+    /// Returns the next peer that is due for a discovery heartbeat, and forgets peers that have
+    /// fallen silent.
     fn next(&mut self, now: Instant, pause: Duration) -> Option<UniqueAddress> {
         self.0.retain(|_, known| now < known.heard + pause * 2);
-        // Only who was just heard: a greeting would dial one that has gone, and make talk of that.
+        // Select only peers with recent traffic. A heartbeat to a departed peer would dial the peer
+        // and cause needless reports.
         let (node, known) = self.0.iter_mut().find(|(_, known)| known.next <= known.heard)?;
         known.next = now + pause;
         Some(node.clone())
@@ -54,7 +59,7 @@ impl Acquaintances {
 }
 
 impl Membership {
-    /// Notes that a node which is no member has said something to this one.
+    /// Records traffic from a non-member.
     pub(super) fn meet(&mut self, now: Instant, node: &UniqueAddress) {
         let is_of_interest =
             self.is_member() && !node.address().is_nowhere() && !self.gossip.has_tombstone(node);
@@ -63,7 +68,7 @@ impl Membership {
         }
     }
 
-    /// Greets the next acquaintance, if it is time for that.
+    /// Sends a discovery heartbeat to the next peer that is due, if any.
     pub(super) fn greet_if_due(&mut self, now: Instant) {
         let Some(cluster) = self.cluster.filter(|_| self.is_member()) else { return };
         let next = self.acquaintances.next(now, self.settings.join.probe_interval);
@@ -75,9 +80,11 @@ impl Membership {
         }
     }
 
-    /// Takes the word of a node that it is a member of another cluster. Returns whether that is
-    /// all: nobody looks for it, so it answers a greeting. That may have been for its former
-    /// incarnation, or from that of this node.
+    /// Handles an `InitJoinAck` that may be the reply of another cluster's member to a discovery
+    /// heartbeat. Returns whether the PDU has been fully handled.
+    ///
+    /// The PDU is taken as such a reply if this node does not probe the sender. The heartbeat
+    /// itself is not tracked, because it may have involved an earlier incarnation of either node.
     pub(super) fn take_objection(
         &mut self,
         now: Instant,
@@ -94,7 +101,7 @@ impl Membership {
         is_all
     }
 
-    /// Returns whether a member is at an address, or this node asks there for another cluster.
+    /// Returns whether `address` belongs to a member, or is probed for other clusters.
     pub(super) fn looks_for(&self, address: &Address) -> bool {
         self.joiner.other_seeds().any(|seed| seed == address)
             || self.lost.contains(address)
@@ -103,5 +110,5 @@ impl Membership {
     }
 }
 
-/// Nodes that are greeted: one of them is enough to learn of a cluster.
+/// The maximum number of tracked peers. A single peer is enough to discover a cluster.
 const MOST_ACQUAINTANCES: usize = 64;

@@ -1,8 +1,10 @@
-//! What a cluster needs because no decision is taken about another data centre.
+//! Multi-data-centre partitions: the rules needed because no data centre makes downing decisions
+//! about another.
 //!
-//! Behind a cut each goes on for any time, and its members come and go. Afterwards the others may
-//! know none of those that are there, and gossip counts only among members that know each other. So
-//! a full member joins once more where it is not known, and the states merge as any others do:
+//! Separated data centres keep running indefinitely, while members join and leave. After the
+//! partition heals, one side may know none of the other side's current members, and gossip is
+//! accepted only between members that know each other. A full member therefore joins again wherever
+//! it is unknown, after which the states merge as usual:
 //!
 //! ```text
 //!   member of north                          member of south, started behind the cut
@@ -30,8 +32,9 @@ impl Membership {
         self.reported.lost_centres.contains_key(member.profile().data_centre())
     }
 
-    /// Returns whether no decision is taken between this side and a member that is cut off: it is
-    /// of another data centre, or only newcomers of its own are here.
+    /// Returns whether no downing decision applies between this side and the partitioned member
+    /// `node`. This is the case if `node` is in another data centre, or if this side has only
+    /// newcomers from the member's data centre.
     pub(super) fn is_beyond_decision(&self, node: &UniqueAddress) -> bool {
         let mut is_guest =
             self.has_other_centres() && self.own_status().is_some_and(MemberStatus::is_entering);
@@ -41,8 +44,9 @@ impl Membership {
         is_guest || self.gossip.member(node).is_some_and(|it| !self.is_near(it))
     }
 
-    /// Returns whether a member of another data centre has this state, and is in touch with all of
-    /// this one that have it: then each of them hears what the others know.
+    /// Returns whether a member of another data centre has seen the current state and is connected
+    /// to every local member that has seen the state. Such a member relays gossip between the local
+    /// members.
     pub(super) fn has_bridge(&self) -> bool {
         let table = self.gossip.reachability();
         'far: for far in self.gossip.members() {
@@ -62,8 +66,8 @@ impl Membership {
         false
     }
 
-    /// Returns whether a node that has proved to be of this cluster may be in another data centre,
-    /// and not have heard of this node.
+    /// Returns whether `node`, a proven member of this cluster, may be in another data centre and
+    /// may not know about this node.
     pub(super) fn may_be_far(&self, node: &UniqueAddress) -> bool {
         match self.gossip.member(node) {
             Some(member) => !self.is_near(member) && !member.status().is_ending(),
@@ -74,14 +78,17 @@ impl Membership {
         }
     }
 
-    /// Returns whether the side of such a node may be about to merge with this one, so that neither
-    /// has to give itself up.
+    /// Returns whether the side of `node` may be about to merge its state with this side, so that
+    /// neither side has to dissolve.
     pub(super) fn is_bridging_to(&self, now: Instant, node: &UniqueAddress) -> bool {
         self.far_loss_at.is_some_and(|at| now < at + BRIDGING) && self.may_be_far(node)
     }
 
-    /// Takes the question of such a node, and asks back: each has to join the other. A newcomer
-    /// that reaches no full member can make no room for it, and begins anew instead.
+    /// Handles a probe from a member that may be in another data centre, and probes back, because
+    /// each node must join the other's side.
+    ///
+    /// If this node is a newcomer and reaches no full member, its side cannot take in the sender,
+    /// so this node rejoins instead.
     pub(super) fn meet_far_stranger(&mut self, now: Instant, node: &UniqueAddress) {
         let is_new = self.own_status().is_some_and(MemberStatus::is_entering);
         if is_new && !self.others_within_reach().any(has_vote) {
@@ -91,7 +98,7 @@ impl Membership {
         }
     }
 
-    /// Notes when a member of another data centre was last declared dead, or removed.
+    /// Records the time when a member of another data centre is downed or removed.
     pub(super) fn note_far_losses(&mut self, now: Instant) {
         let is_lost = |before: &Member| {
             let present = self.gossip.member(before.node()).map(Member::status);
@@ -102,8 +109,8 @@ impl Membership {
         }
     }
 
-    /// Takes a node that is no member for the next incarnation of a silent one at its address. Who
-    /// has never had a link to that one learns it in no other way.
+    /// Treats a non-member as the new incarnation of an unreachable member at the same address. A
+    /// node that never had a link to the old incarnation has no other way to detect the restart.
     pub(super) fn meet_successor(&mut self, now: Instant, node: &UniqueAddress) {
         if !self.is_member() || !self.has_other_centres() || self.gossip.has_tombstone(node) {
             return;
@@ -118,8 +125,8 @@ impl Membership {
         }
     }
 
-    /// Has singletons wait for who has replaced a member that was lost with its data centre: it may
-    /// be a member there already, with others that are not known here.
+    /// Makes singletons wait for the successor of a member of an unreachable data centre. The
+    /// successor may already be a member there, together with nodes that are unknown here.
     pub(super) fn await_successor(&mut self, now: Instant, former: &UniqueAddress) {
         if self.is_in_lost_centre(former) {
             let next = UniqueAddress::new(former.address().clone(), Uid::new(0));
@@ -127,8 +134,9 @@ impl Membership {
         }
     }
 
-    /// Returns the full members of the data centre of a node if they have all said that they have
-    /// left. Nobody else is there to tell of it.
+    /// Returns the full members of the data centre of `node` if all of them have confirmed their
+    /// exit, and otherwise an empty list. No member remains in such a data centre to report the
+    /// departures.
     pub(super) fn last_leavers(&self, node: &Member) -> Vec<UniqueAddress> {
         let mut all = Vec::new();
         for member in self.gossip.members().filter(|it| has_vote(it)) {
@@ -140,8 +148,10 @@ impl Membership {
         if have_left && self.has_other_centres() { all } else { Vec::new() }
     }
 
-    /// Returns what comes of it that members cannot be reached, where there are several data
-    /// centres. One that is lost says nothing new, and has a line for all its members.
+    /// Returns the consequence of each unreachable member in a cluster with several data centres.
+    ///
+    /// Members of an unreachable data centre are skipped: their reports are stale, and a single
+    /// diagnostic covers the whole data centre.
     pub(super) fn across_centres(&self) -> Vec<(UniqueAddress, Outcome)> {
         let mut all = Vec::new();
         if !self.has_other_centres() {
@@ -171,7 +181,8 @@ impl Membership {
                 let is_near = centre_of(observer) == Some(centre);
                 let is_full =
                     self.gossip.member(observer).is_some_and(|it| it.status().takes_part());
-                // A cut between two other data centres is for these to tell of.
+                // A partition between two other data centres is reported only by the two affected
+                // data centres.
                 is_missed |= centre_of(observer).is_some_and(|it| it == own || centre == own);
                 is_missed_there |= is_near;
                 is_judged |= is_near && is_full && table.is_reachable_from(&self.own, observer);
@@ -188,5 +199,5 @@ impl Membership {
     }
 }
 
-/// Time in which data centres that reach each other again get to know their new members.
+/// The time allowed for reconnected data centres to learn about each other's new members.
 const BRIDGING: Duration = Duration::from_secs(15);

@@ -1,4 +1,4 @@
-//! Downing: declares members dead, because the strategy decides so or a user asks for it.
+//! Downing: marks members as `Down`, following the strategy's decision or a user's request.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,27 +16,30 @@ use crate::membership::profile::Label;
 use crate::membership::send_queue::PendingSend;
 
 impl Membership {
-    /// Declares the member at an address dead, which may be this node; one that is Down already
-    /// stays so.
+    /// Downs the member at an address, which may be this node. A member that is already `Down`
+    /// stays `Down`.
     ///
     /// # Errors
-    /// [`RequestError`] says why not.
+    /// Returns [`RequestError`] if this node is not a member, if no member has the address, or if
+    /// the member has already left.
     pub fn handle_down(&mut self, now: Instant, node: &Address) -> Result<(), RequestError> {
         self.handle_down_with_warnings(now, node).map(drop)
     }
 
-    /// Does the same as [`handle_down`](Self::handle_down), and says what comes of it if the member
-    /// still runs, a line for each thing.
+    /// Downs a member like [`handle_down`](Self::handle_down), and returns one warning for each
+    /// consequence in case the member is still running.
     ///
     /// # Errors
-    /// [`RequestError`] says why not.
+    /// Returns [`RequestError`] if this node is not a member, if no member has the address, or if
+    /// the member has already left.
     pub fn handle_down_with_warnings(
         &mut self,
         now: Instant,
         node: &Address,
     ) -> Result<Vec<String>, RequestError> {
         let mut nodes = self.members_at(node)?;
-        // Of another data centre the word that it is Exiting may never come.
+        // With several data centres, the member's `Exiting` status may never arrive, so the member
+        // must remain downable.
         let is_settled = |it: &Member| it.status().is_ending() || !self.has_other_centres();
         nodes.retain(|node| {
             !(self.exiting_confirmed.contains(node)
@@ -48,19 +51,22 @@ impl Membership {
         Ok(self.overrule(now, &nodes))
     }
 
-    /// Notes that a peer will never talk to this node again; if it is a member, this node goes. If
-    /// it was one, and was removed here, there may be two sides that have removed each other.
+    /// Records that the peer `by` has quarantined this node. If the peer is a member, this node's
+    /// membership ends.
+    ///
+    /// If the peer is a former member that was removed here, the cluster may have split into two
+    /// sides that have removed each other.
     pub fn handle_quarantined_by(&mut self, now: Instant, by: &UniqueAddress) {
         let is_estranged = self.is_member() && self.gossip.has_tombstone(by);
         if is_estranged && !self.would_yield_to(by.address()) {
             self.meet_estranged(now, by);
             self.settle(now);
         } else if self.phase == Phase::Exiting && self.gossip.contains(by) {
-            // They have let it go, and nobody has declared it dead.
+            // The others have removed this exiting node without downing it.
             self.stop(now, StopCause::Removed);
             self.settle(now);
         } else if self.is_member() && self.gossip.contains(by) {
-            // The node logs who it was.
+            // The caller logs the quarantining peer.
             self.down(std::slice::from_ref(&self.own.clone()));
             self.settle(now);
         } else {
@@ -68,38 +74,42 @@ impl Membership {
         }
     }
 
-    /// Notes that a node at this address will never talk to this node again. If this node asks
-    /// there to be let in, it was let in before without hearing of it, and was removed: as this
-    /// incarnation it cannot join any more.
+    /// Records that the node at address `by` has quarantined this node.
+    ///
+    /// If this node is asking `by` for admission, this node was admitted earlier without receiving
+    /// the `Welcome`, and was then removed. The current incarnation can no longer join.
     pub fn handle_shut_out(&mut self, now: Instant, by: &Address) {
         let is_stranger = self.gossip.members_at(by).next().is_none();
         if self.phase == Phase::Joining && self.joiner.asks(by) {
             self.stop(now, StopCause::Removed);
         } else if is_stranger && self.would_yield_to(by) {
-            // Nor can it speak for its cluster, which is to give itself up for theirs.
+            // A quarantined speaker cannot negotiate the merge of its cluster into the other
+            // cluster.
             self.down(std::slice::from_ref(&self.own.clone()));
         }
         self.settle(now);
     }
 
-    /// Returns the halves of the cluster about which a lease is to be asked, and from when on.
+    /// Returns the even split that a lease must resolve, and the time from which to request the
+    /// lease.
     #[must_use]
     pub fn poll_halves(&self) -> Option<(Instant, &Halves)> {
         self.downing.poll_halves().filter(|_| self.may_decide())
     }
 
-    /// Takes what the lease says: whether this half goes on.
+    /// Applies the result of the lease request. `is_won` is whether this half survives.
     pub fn handle_halves(&mut self, now: Instant, halves: Halves, is_won: bool) {
         self.downing.handle_halves(now, halves, is_won);
         self.settle(now);
     }
 
-    /// Takes a lease that this half has got, and needs no more since all are there again.
+    /// Returns a split whose lease this half acquired and no longer needs, because all members are
+    /// reachable again.
     pub fn poll_whole(&mut self) -> Option<Halves> {
         self.downing.poll_whole()
     }
 
-    /// Carries out what the strategy decides, if it is time.
+    /// Applies the strategy's decision, if a decision is due.
     pub(super) fn apply_verdict(&mut self, now: Instant) {
         if !self.may_decide() {
             return;
@@ -109,7 +119,8 @@ impl Membership {
                 |own: &Member| own.up_number().is_none() && own.status() == MemberStatus::Leaving;
             let leaves = self.gossip.member(&self.own).is_some_and(is_guest);
             if leaves && verdict.nodes.contains(&self.own) && self.has_other_centres() {
-                // Nobody of its own data centre can see it off, but the others hear it.
+                // No member of the local data centre can complete the leave, but the other data
+                // centres can be notified.
                 return self.go_unseen(now);
             }
             self.decided = self.downing.account_for(&verdict);
@@ -117,13 +128,14 @@ impl Membership {
         }
     }
 
-    /// Takes what this node has decided about who goes on, and why, in words for the log.
+    /// Takes a description of this node's latest decision about which nodes survive, with the
+    /// reason, for the log.
     #[doc(hidden)]
     pub fn poll_decided(&mut self) -> Option<String> {
         self.decided.take()
     }
 
-    /// Returns whether this process has stood still for long enough to be removed, and too few
+    /// Returns whether this process was paused for long enough to have been removed, and too few
     /// members have answered since.
     #[doc(hidden)]
     #[must_use]
@@ -131,8 +143,8 @@ impl Membership {
         self.woke_in.is_some()
     }
 
-    /// Gives downing a new view if its last one is stale. That is done once a leader's round and
-    /// before a decision, not at each change: a view of many members is expensive.
+    /// Gives `downing` a new view if the last view is stale. Building a view of many members is
+    /// expensive, so the view is refreshed only once per leader round and before a decision.
     pub(super) fn refresh_downing_view(&mut self, now: Instant) {
         let times = [self.rounds.leader, self.downing.poll_timeout()];
         let is_due = times.into_iter().flatten().any(|due| due <= now);
@@ -142,15 +154,17 @@ impl Membership {
         }
     }
 
-    /// Returns whether this node decides about others: not any more once it is Down itself. It may
-    /// have to know later from what that was decided.
+    /// Returns whether this node takes part in downing decisions. A `Down` node does not, which
+    /// also preserves the view behind the decision for a later rejoin.
     pub(super) fn may_decide(&self) -> bool {
         self.is_member() && self.ending.rounds_while_down.is_none()
     }
 
-    /// Returns whether it would help nobody if this node went: it has yet to come Up, and while it
-    /// reaches no full member of its own data centre, it does reach another data centre. That would
-    /// let it in again, and it would miss the same members.
+    /// Returns whether a verdict against this node would be pointless.
+    ///
+    /// This is the case if the node is not yet `Up` and reaches no full member of its own data
+    /// centre, but does reach another data centre. The other data centre would admit the node
+    /// again, and the same members would still be unreachable.
     pub(super) fn is_in_vain(&self, verdict: &Verdict) -> bool {
         let is_entering = self.own_status().is_some_and(MemberStatus::is_entering);
         if !is_entering || !verdict.nodes.contains(&self.own) {
@@ -181,7 +195,7 @@ impl Membership {
         }
     }
 
-    /// Declares this node dead: it begins anew.
+    /// Downs this node, which then rejoins. `why` is the reason for the log.
     pub(super) fn down_own(&mut self, why: &str) {
         if self.own_status().is_some_and(|it| it != MemberStatus::Down) {
             self.decided = Some(format!("this node declares itself dead: {why}"));
@@ -190,15 +204,16 @@ impl Membership {
         self.down(std::slice::from_ref(&own));
     }
 
-    /// Returns what a decision is made from.
+    /// Builds the view on which downing decisions are based.
     ///
-    /// Whom this node hears is as surely there as who has seen the state. Otherwise a liar that
-    /// makes a new version each second could pass all others off as cut off.
+    /// Members that this node hears from directly count as present, like members that have seen the
+    /// state. Otherwise, a malicious member that creates a new version every second could make all
+    /// other members appear partitioned.
     pub(super) fn downing_view(&self, now: Instant) -> View {
         let view = self.view();
         let mut members: Vec<_> = view.neighbours().map(view_member).collect();
         let table = self.gossip.reachability();
-        // Rows between data centres are left out with the members of the others.
+        // Reports between data centres are dropped together with the members of other data centres.
         let complaints = table.complaints().filter(|record| self.gossip.has_say(record.observer));
         let rows = complaints.map(|record| Unreachability {
             observer: record.observer.clone(),
@@ -209,7 +224,8 @@ impl Membership {
         let seen = self.gossip.seen().chain(heard).chain([&self.own]).cloned().collect();
         let known = View::new(self.own.clone(), leader, members, rows, seen);
         let known = known.with_unconfirmed(self.unconfirmed());
-        // Released nodes have rules of their own, so beside them all keep to those.
+        // Legacy nodes decide by older rules, so all members use the older rules while a legacy
+        // node is present.
         let is_released = |member: &&Member| !member.profile().is_marked();
         let mut released = view.neighbours().filter(is_released).map(view_member).peekable();
         if released.peek().is_some() {
@@ -223,15 +239,16 @@ impl Membership {
         known.with_bridge(self.has_bridge()).with_marks(Marks { marked, monitored })
     }
 
-    /// Notes whom all know as what, and who has nothing left to do.
+    /// Updates the member list known to all members, and the set of members that have finished
+    /// their handoff.
     pub(super) fn note_agreement(&mut self) {
         if self.is_member() && self.view().is_seen_by_all() {
             self.agreed = Arc::clone(self.gossip.shared_members());
         } else if self.has_heard_of_its_leader() {
-            // That has waited until all members knew what had been before.
+            // The leader acts only on convergence, so all members knew the previous member list.
             self.agreed = Arc::clone(&self.reported.members);
         }
-        // Who is Exiting marks a state only then.
+        // An `Exiting` member marks a state as seen only after finishing its handoff.
         let is_done = |member: &&Member| {
             member.status() == MemberStatus::Exiting && self.gossip.has_seen(member.node())
         };
@@ -246,8 +263,8 @@ impl Membership {
         }
     }
 
-    /// Returns who has lost a decision that not all who were counted for it are known to have heard
-    /// of, as they were before.
+    /// Returns the losers of a decision that is not yet known to have reached all winners. The
+    /// losers are returned as `Up`, as they were before the decision.
     fn unconfirmed(&self) -> Vec<ViewMember> {
         let mut unconfirmed = Vec::new();
         for node in &self.outvoted {
@@ -260,7 +277,8 @@ impl Membership {
         unconfirmed
     }
 
-    /// Notes who is Down, and who cannot know it.
+    /// Records the newly downed members, each with the unreachable members that cannot know of the
+    /// downing.
     fn note_late_losses(&mut self) {
         let is_new = |member: &&Member| {
             member.status() == MemberStatus::Down && !self.late_losses.contains_key(member.node())
@@ -269,9 +287,9 @@ impl Membership {
             self.view().neighbours().filter(is_new).map(|it| it.node().clone()).collect();
         if !new.is_empty() {
             let unaware: BTreeSet<_> = self.view().unreachable().into_iter().cloned().collect();
-            // Half of a large cluster may go at once.
+            // Share the set, because half of a large cluster may be downed at once.
             let unaware = Arc::new(unaware);
-            // By the view from before.
+            // The forecast is still based on the view from before the downing.
             let losers = match self.downing.forecast() {
                 Some((_, verdict)) if !verdict.nodes.contains(&self.own) => verdict.nodes,
                 _ => Vec::new(),
@@ -285,8 +303,8 @@ impl Membership {
         }
     }
 
-    /// Returns whether members have come Up or become Exiting, of which this node has not reported
-    /// yet.
+    /// Returns whether the leader has made members `Up` or `Exiting` since this node last reported
+    /// events.
     fn has_heard_of_its_leader(&self) -> bool {
         let is_changed = |member: &Member| {
             let counted = self.reported.members.get(member.node()).is_some_and(has_vote);
@@ -295,8 +313,8 @@ impl Membership {
         self.view().neighbours().any(is_changed)
     }
 
-    /// Returns who counted before the last changes of the leader, as long as some may not know
-    /// these. One that has ended since counts nowhere.
+    /// Returns the members that had a vote before the leader's latest changes, while some members
+    /// may not know of these changes. Members that have terminated since are excluded.
     fn agreed_votes(&self) -> BTreeSet<UniqueAddress> {
         let counts = |member: &&Member| {
             let is_there =
@@ -307,7 +325,8 @@ impl Membership {
     }
 }
 
-/// Returns whether a member counts; one that was asked to leave before it came Up never does.
+/// Returns whether a member counts in downing decisions. A member that was asked to leave before
+/// becoming `Up` never counts.
 pub(super) fn has_vote(member: &Member) -> bool {
     member.status().takes_part() && member.up_number().is_some()
 }
@@ -335,5 +354,6 @@ fn view_member(member: &Member) -> ViewMember {
     }
 }
 
-/// Members that are told of their end at once; more hear of it in the next rounds.
+/// The maximum number of downed members that are notified immediately. The rest learn of the
+/// downing in later gossip rounds.
 const MOST_TOLD_AT_ONCE: usize = 16;

@@ -1,5 +1,4 @@
-//! The end of this node's membership: after it has left, as a downed node, or because the others
-//! have removed it.
+//! Membership termination: how this node stops after leaving, being downed or being removed.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -12,28 +11,29 @@ use crate::membership::member::{Member, MemberStatus};
 use crate::membership::pdu::MembershipPdu;
 use crate::membership::refusals::RefusedPdu;
 
-/// How far the end of this node's membership is.
+/// The progress of this node's membership termination.
 #[derive(Debug, Default)]
 pub(super) struct OwnEnd {
-    /// When the duties of this Exiting node were ended.
+    /// When this `Exiting` node finished its handoff.
     pub(super) duties_done_at: Option<Instant>,
-    /// Whether a member that is Up has seen that this node is Exiting.
+    /// Whether an `Up` member has seen that this node is `Exiting`.
     is_exit_known: bool,
-    /// The leader's rounds since this node is Down; none while it is not.
+    /// The number of leader rounds since this node became `Down`, or `None` if the node is not
+    /// `Down`.
     pub(super) rounds_while_down: Option<u32>,
-    /// Members that say that this node was removed.
+    /// The members that have reported this node's removal.
     pub(super) witnesses: BTreeSet<UniqueAddress>,
-    /// Whether the last event, Stopped, was reported.
+    /// Whether the final `Stopped` event has been emitted.
     is_reported: bool,
 }
 
 impl Membership {
-    /// Notes that the duties of this Exiting node are ended; without any effect in other phases, or
-    /// a second time.
+    /// Records that this `Exiting` node has finished its handoff. Has no effect in other phases or
+    /// when repeated.
     ///
-    /// The node goes once a member that stays has seen that it is Exiting. Its last acts may have
-    /// been those of a leader, and who leads next must know them; nor must it be mistaken for a
-    /// node that has crashed.
+    /// The node stops once a remaining member has seen its `Exiting` status. The node's last
+    /// changes may have been leader actions, which the next leader must know about, and the
+    /// departure must not be mistaken for a crash.
     pub fn handle_exit_done(&mut self, now: Instant) {
         if self.phase != Phase::Exiting || self.ending.duties_done_at.is_some() {
             return;
@@ -44,21 +44,22 @@ impl Membership {
         self.settle(now);
     }
 
-    /// Notes that a member has said goodbye: it has gone in order, and nobody has to wait for it.
+    /// Records a member's goodbye: the member has shut down gracefully and need not be awaited.
     ///
-    /// Where all leave at once, the last one may not have heard how far the others are. It takes
-    /// them to be Exiting then, as they were before they went.
+    /// When all members leave at once, the last member may not have received the final statuses of
+    /// the others. The last member then marks them `Exiting`, which was their status before they
+    /// stopped.
     pub fn handle_goodbye(&mut self, now: Instant, node: &UniqueAddress) {
         self.unwarned.remove(node);
         let status = self.gossip.member(node).map(Member::status);
         self.note_departed(node.address());
         let is_going = |status| matches!(status, MemberStatus::Leaving | MemberStatus::Exiting);
-        // Who stays hears it from those who have seen the other one go.
+        // A remaining member learns of the exit by gossip from the members that saw it.
         let goes_too = self.is_member() && self.own_status().is_some_and(is_going);
         if !goes_too || !status.is_some_and(is_going) {
             return;
         }
-        // Refused for one that is Exiting already.
+        // The transition fails if the member is already `Exiting`.
         let is_news = self.gossip.advance(node, MemberStatus::Exiting).is_ok();
         self.terminate(node);
         if is_news {
@@ -67,8 +68,8 @@ impl Membership {
         self.settle(now);
     }
 
-    /// Ends the membership of an Exiting node that has nothing left to do, if the others know or
-    /// cannot be told.
+    /// Stops an `Exiting` node that has finished its handoff, once the other members know or cannot
+    /// be told.
     pub(super) fn stop_if_exit_is_seen(&mut self, now: Instant) {
         if self.phase != Phase::Exiting {
             return;
@@ -76,7 +77,8 @@ impl Membership {
         let is_needed = self.is_needed_by_those_that_stay();
         let Some(since) = self.ending.duties_done_at else { return };
         let waited = now.saturating_duration_since(since);
-        // By then they have decided, also if the cut has ended and links take a while.
+        // By this deadline the remaining members have decided, even if the partition has healed and
+        // the links are slow to reconnect.
         if is_needed && waited < self.detection_time().saturating_add(self.stable_after() * 3 / 2) {
             return;
         }
@@ -89,7 +91,7 @@ impl Membership {
         self.stop(now, StopCause::Left);
     }
 
-    /// Ends the membership of a node that leaves before it has come Up, and that some do not know.
+    /// Stops a node that is leaving before becoming `Up` and is unknown to some members.
     pub(super) fn go_unseen(&mut self, now: Instant) {
         let mut others = Vec::new();
         for member in self.others_within_reach().take(MOST_TOLD_UNSEEN) {
@@ -101,7 +103,7 @@ impl Membership {
         self.stop(now, StopCause::Left);
     }
 
-    /// Follows what the state says of this node.
+    /// Updates the phase to match this node's status in the cluster state.
     pub(super) fn follow_own_status(&mut self, now: Instant) {
         match self.own_status() {
             Some(MemberStatus::Exiting) if self.phase == Phase::Member => {
@@ -120,7 +122,7 @@ impl Membership {
         }
     }
 
-    /// Ends the membership. What waits to be sent still is.
+    /// Ends the membership. PDUs that are already queued are still sent.
     pub(super) fn stop(&mut self, now: Instant, cause: StopCause) {
         if matches!(self.phase, Phase::Stopped(_)) {
             return;
@@ -135,7 +137,7 @@ impl Membership {
         self.is_changed = true;
     }
 
-    /// Reports the end, once and after everything else.
+    /// Emits the `Stopped` event once, after all other events.
     pub(super) fn report_stop(&mut self) {
         if let (Phase::Stopped(cause), false) = (self.phase, self.ending.is_reported) {
             self.ending.is_reported = true;
@@ -143,14 +145,16 @@ impl Membership {
         }
     }
 
-    /// Answers a member that does not know yet that this node has stopped. Each that monitors it
-    /// is told: the process may run on, and its other traffic counts as a sign of life.
+    /// Answers a member that does not know yet that this node has stopped.
+    ///
+    /// Every monitoring member is told, because the process may keep running and its other traffic
+    /// counts as a sign of life.
     pub(super) fn answer_stopped(&mut self, now: Instant, pdu: &MembershipPdu, cause: StopCause) {
         let from = pdu.sender();
         match pdu {
             MembershipPdu::InitJoin { cluster, settings, .. } => {
-                // Who is not about to join again has no say in whether there are enough to form a
-                // cluster.
+                // A node that is not about to rejoin stays silent, so as not to count toward
+                // forming a cluster.
                 if self.former_cluster(now).is_some() {
                     self.answer_as_non_member(now, from, *cluster, settings);
                 }
@@ -173,7 +177,7 @@ impl Membership {
         let is_of_cluster = pdu.fence() == self.cluster;
         let is_known = is_of_cluster && self.gossip.contains(from);
         match cause {
-            // Also to a newcomer of which this node has never heard.
+            // Also answer newcomers that this node has never heard of.
             StopCause::Left if is_of_cluster && self.may_warn(now, from) => {
                 self.send(from, MembershipPdu::ExitingConfirmed { node: self.own.clone() });
             }
@@ -187,8 +191,8 @@ impl Membership {
         self.refusals.note(RefusedPdu::NoMember);
     }
 
-    /// Returns whether the others that are Down know it, or cannot be told, or have been waited for
-    /// long enough.
+    /// Returns whether this `Down` node may stop: the other `Down` members have seen the state or
+    /// are unreachable, or the wait has timed out.
     fn may_stop_as_down(&self) -> bool {
         let unreachable = self.gossip.reachability().all_unreachable();
         let is_waiting = |member: &Member| {
@@ -202,8 +206,10 @@ impl Membership {
         looks >= MOST_ROUNDS_WHILE_DOWN || !self.view().neighbours().any(is_waiting)
     }
 
-    /// Returns whether those that stay would give themselves up for those that are Exiting: they
-    /// are no more than these, and count them until one has heard how far they are.
+    /// Returns whether the remaining members could down themselves if this node stopped now.
+    ///
+    /// The risk exists if the remaining members do not outnumber the `Exiting` members, which they
+    /// keep counting until one of them has seen the `Exiting` status.
     fn is_needed_by_those_that_stay(&mut self) -> bool {
         let (mut staying, mut going, mut is_known) = (0, 0, self.ending.is_exit_known);
         for member in self.view().neighbours() {
@@ -217,8 +223,8 @@ impl Membership {
         !is_known && (1..=going).contains(&staying)
     }
 
-    /// Returns whether a member that stays has seen the state, or one that goes too if there is no
-    /// other.
+    /// Returns whether a reachable remaining member has seen the state. If no such member exists,
+    /// another exiting member suffices.
     fn is_exit_seen(&self) -> bool {
         let is_alive = |member: &&Member| member.status() != MemberStatus::Down;
         let others: Vec<_> = self.others_within_reach().filter(is_alive).collect();
@@ -228,8 +234,8 @@ impl Membership {
         witnesses.is_empty() || witnesses.iter().any(|it| self.gossip.has_seen(it.node()))
     }
 
-    /// Returns the two that will lead when this node is gone, for one of them may go as well. After
-    /// the last one of a data centre, those of the others.
+    /// Returns the next two leaders after this node, because the first may be leaving too. If this
+    /// node is the last in its data centre, returns members of other data centres.
     fn next_leaders(&self) -> Vec<UniqueAddress> {
         let unreachable = self.view().unreachable();
         let may_lead = |member: &&Member| {
@@ -244,13 +250,16 @@ impl Membership {
     }
 }
 
-/// Members that are told at once when this node goes.
+/// The number of members that immediately receive the state when this node exits or is downed.
 const FAREWELLS: usize = 5;
-/// Members that are told when it goes unseen: more, since not all of them may know it.
+/// The number of members notified by `go_unseen`. The number is higher because some of them may not
+/// know this node.
 const MOST_TOLD_UNSEEN: usize = 16;
-/// Rounds of gossip for which a node that goes waits until another has seen it.
+/// The maximum number of gossip rounds that an exiting node waits for another member to see its
+/// status.
 const MOST_FAREWELL_ROUNDS: u32 = 5;
-/// The leader's rounds for which a node that is Down goes on telling others that they are Down.
+/// The maximum number of leader rounds that a `Down` node spends telling other members that they
+/// are `Down`.
 const MOST_ROUNDS_WHILE_DOWN: u32 = 4;
-/// Members that are told that this node may be removed.
+/// The number of members that are told that this node may be removed.
 const NEXT_LEADERS: usize = 2;

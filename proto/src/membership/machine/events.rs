@@ -1,4 +1,4 @@
-//! The events for subscribers: the difference between the state that they know and the present one.
+//! Cluster events: derived by comparing the last reported state with the current state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,23 +16,25 @@ use crate::membership::member::{Member, MemberStatus};
 use crate::membership::profile::Label;
 use crate::membership::reachability::{Reachability, Record};
 
-/// The state that subscribers have heard of.
+/// The state as last reported to subscribers.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ReportedState {
     pub(super) members: Arc<LiteMap<UniqueAddress, Member>>,
     reachability: Arc<Reachability>,
     pub(super) unreachable: BTreeSet<UniqueAddress>,
-    /// Data centres that cannot be reached from the own one.
+    /// The data centres that are unreachable from the local data centre.
     pub(super) lost_centres: LostCentres,
-    /// Members of those whose accusers have gone, and that this node has not heard since.
+    /// The members of `lost_centres` whose observers have all gone, and from which this node has
+    /// not heard since.
     pub(super) unheard: Vec<UniqueAddress>,
     leader: Option<UniqueAddress>,
-    /// Members that anybody finds unreachable, observers that are Down included.
+    /// The members that any observer reports as unreachable, including observers that are `Down`.
     accused: BTreeSet<UniqueAddress>,
 }
 
 impl ReportedState {
-    /// Returns whether it was made from the same members and the same reachability.
+    /// Returns whether this report was made from the same member list and reachability table as
+    /// `gossip`.
     fn shows(&self, gossip: &Gossip) -> bool {
         Arc::ptr_eq(&self.members, gossip.shared_members())
             && Arc::ptr_eq(&self.reachability, gossip.shared_reachability())
@@ -40,10 +42,10 @@ impl ReportedState {
 }
 
 impl Membership {
-    /// Reports what has changed to subscribers, and hands it to heartbeats and downing.
+    /// Emits events for the changes since the last report, and updates heartbeats and downing.
     pub(super) fn report_changes(&mut self, now: Instant) {
         if self.reported.shows(&self.gossip) && self.reported.unheard.is_empty() {
-            // Only the marks of who has seen it are new.
+            // Only the seen marks have changed.
             self.hasten_gossip(now);
             self.is_view_stale |= !self.reported.accused.is_empty();
             return;
@@ -58,7 +60,7 @@ impl Membership {
             if !is_same || before.accused != self.reported.accused {
                 self.monitor(now);
             }
-            // Downing has nothing to decide, and nothing to wait for, where nobody complains.
+            // Without unreachability reports, downing has no decision to make and no timer to run.
             self.is_view_stale |= !(before.accused.is_empty() && self.reported.accused.is_empty());
         }
         if before.members != self.reported.members {
@@ -76,11 +78,11 @@ impl Membership {
         }
     }
 
-    /// Returns the members that others which are not Down cannot reach.
+    /// Returns the members reported as unreachable by observers that are not `Down`.
     ///
-    /// Those others are in the own data centre or in that of the member. How a third one reaches it
-    /// does not matter here: a break between two data centres would make all members of both look
-    /// lost everywhere, even to their neighbours.
+    /// Only observers in the local data centre or in the subject's data centre count. Otherwise, a
+    /// partition between two data centres would make all members of both appear unreachable
+    /// everywhere, even to their neighbours.
     pub(super) fn unreachable(&self) -> BTreeSet<UniqueAddress> {
         let counts = |record: &Record<'_>| {
             let ends = [record.observer, record.subject].map(|node| self.gossip.member(node));
@@ -88,8 +90,9 @@ impl Membership {
             let place = observer.profile().data_centre();
             let is_close =
                 place == self.profile.data_centre() || place == subject.profile().data_centre();
-            // Others discount a member that is Exiting and out of reach, as they would not hear it
-            // take anything back. It does hear itself.
+            // Other members ignore the reports of an unreachable `Exiting` member, because they
+            // would not receive a retraction. The `Exiting` member can still rely on its own
+            // reports.
             let is_own = *record.observer == self.own && observer.status() == MemberStatus::Exiting;
             is_close
                 && (is_own || self.gossip.has_say(record.observer))
@@ -101,7 +104,8 @@ impl Membership {
 
     fn present(&self, before: &ReportedState) -> ReportedState {
         let accused = self.gossip.reachability().all_unreachable();
-        // What a node says of others counts no more once it is Down, but it still knows it.
+        // Once this node is `Down`, leader selection ignores its reports, but the node still knows
+        // which members it cannot reach.
         let is_heard = |it: &&_| self.gossip.reachability().is_reachable_from(&self.own, it);
         ReportedState {
             members: Arc::clone(self.gossip.shared_members()),
@@ -114,8 +118,8 @@ impl Membership {
         }
     }
 
-    /// Has a data centre stay lost when all who said so have gone, until this node hears it: that
-    /// nobody complains is no answer.
+    /// Keeps a data centre marked unreachable after all of its observers have gone, until this node
+    /// hears from a member there. The absence of reports is not evidence of reachability.
     fn keep_lost(&mut self, now: Instant, before: &ReportedState) {
         for (centre, observers) in &before.lost_centres {
             let is_there = |node: &UniqueAddress| {
@@ -146,7 +150,7 @@ impl Membership {
                 if previous == MemberStatus::Down {
                     self.note_lost(member.node().address());
                 } else if previous == MemberStatus::Exiting {
-                    // It was back, if it was ever lost, and has left in order.
+                    // The member left gracefully, so any earlier loss at this address is resolved.
                     self.lost.retain(|lost| lost != member.node().address());
                 }
                 self.events.push_back(ClusterEvent::Removed { member, previous });
@@ -168,7 +172,8 @@ impl Membership {
     fn report_reachability(&mut self, before: &ReportedState) {
         let known = |node: &UniqueAddress| self.reported.members.get(node).cloned();
         let lost = self.reported.unreachable.difference(&before.unreachable).filter_map(known);
-        // What others say counts no more for a node that is Down; nobody is back by that.
+        // A `Down` node stops counting the reports of others, which does not mean that any member
+        // has recovered.
         let is_down = self.own_status() == Some(MemberStatus::Down);
         let found = before.unreachable.difference(&self.reported.unreachable).filter_map(known);
         let found = found.filter(|_| !is_down);
@@ -178,7 +183,7 @@ impl Membership {
 
     fn report_centres(&mut self, before: &ReportedState) {
         let (old, new) = (&before.lost_centres, &self.reported.lost_centres);
-        // One whose members have all gone, or were downed, has not come back.
+        // A data centre whose members have all left or been downed has not become reachable again.
         let is_there = |centre: &&Label| {
             let mut living = self.reported.members.values().filter(|it| !it.status().is_ending());
             living.any(|member| member.profile().data_centre() == *centre)
@@ -192,7 +197,7 @@ impl Membership {
     }
 }
 
-/// Returns the event of a member that has come to its status.
+/// Returns the event for a member that has just reached its current status.
 fn event_of(member: Member) -> Option<ClusterEvent> {
     match member.status() {
         MemberStatus::Joining => Some(ClusterEvent::Joined(member)),
@@ -201,7 +206,7 @@ fn event_of(member: Member) -> Option<ClusterEvent> {
         MemberStatus::Leaving => Some(ClusterEvent::Leaving(member)),
         MemberStatus::Exiting => Some(ClusterEvent::Exited(member)),
         MemberStatus::Down => Some(ClusterEvent::Downed(member)),
-        // No state has such a member.
+        // The cluster state never contains a `Removed` member.
         MemberStatus::Removed => None,
     }
 }

@@ -1,16 +1,18 @@
-//! Who counts in a cluster that waits for its minimum, so that no member has come Up.
+//! Downing during bootstrap: the voting rules for a cluster that is waiting for its minimum size,
+//! so that no member is `Up` yet.
 //!
-//! Were it nobody, each loss would end all, and each side of a partition would be enough to form
-//! the cluster anew. But both sides may let more nodes in. So a side counts for itself only those
-//! of whom all members have heard, and against itself all that it does not reach: then the other
-//! side knows each of its votes, and the two cannot both win.
+//! If no member had a vote, any failure would end the cluster, and each side of a partition would
+//! be sufficient to form the cluster again. However, both sides may keep admitting nodes. Each side
+//! therefore counts in its favour only the members known to all, and counts against itself every
+//! member that it cannot reach. The other side then knows of each such vote, so the two sides
+//! cannot both win.
 
 use super::Membership;
 use crate::address::UniqueAddress;
 use crate::membership::downing::{ViewMember, ViewStatus};
 
 impl Membership {
-    /// Returns whether a minimum is set, and no member has come Up.
+    /// Returns whether a minimum size is configured and no member has become `Up` yet.
     pub(super) fn is_founding(&self) -> bool {
         let minimum = &self.settings.minimum;
         let mut is_founding = minimum.members > 1 || !minimum.of_role.is_empty();
@@ -20,13 +22,15 @@ impl Membership {
         is_founding
     }
 
-    /// Gives such members their votes, and returns who decides for this side.
+    /// Gives the founding members votes by marking them `Up` in `members`. Returns the member that
+    /// decides for this side, or `None` if the cluster is not in bootstrap.
     pub(super) fn count_founders(&self, members: &mut [ViewMember]) -> Option<UniqueAddress> {
         if !self.is_founding() {
             return None;
         }
         let (missing, mut decider) = (self.view().unreachable(), None);
-        // Who leaves leads here, and may have let others go of whom this side does not know it.
+        // A leaving member acts as leader during bootstrap, and may have let other members exit
+        // without this side's knowledge.
         let mut is_led_there = false;
         for member in &*members {
             let leaves = matches!(member.status, ViewStatus::Leaving | ViewStatus::Exiting);
@@ -37,7 +41,8 @@ impl Membership {
             let stays = member.status.is_arriving() || member.status.is_counted() && !is_led_there;
             let is_known = stays && self.agreed.contains_key(&member.address);
             if is_known || is_missing && member.status.is_downable() {
-                // All are of one age, so their addresses decide, by which they would come Up too.
+                // All founders get the same age, so addresses break ties, as they would on
+                // promotion.
                 (member.status, member.up_number) = (ViewStatus::Up, 1);
                 if !is_missing && decider.is_none() {
                     decider = Some(member.address.clone());

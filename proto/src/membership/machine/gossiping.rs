@@ -1,4 +1,4 @@
-//! Gossip rounds: when to spread the state, to whom, and what to do with what others send.
+//! Gossip dissemination: round scheduling, target selection and processing of received gossip.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use crate::membership::refusals::RefusedPdu;
 use crate::membership::send_queue::PendingSend;
 
 impl Membership {
-    /// Holds a round if it is due: sends one member the version that this node has.
+    /// Runs a gossip round if due, sending the local state version to one member.
     pub(super) fn gossip_if_due(&mut self, now: Instant) {
         let Some(due) = self.rounds.gossip.filter(|due| self.is_member() && *due <= now) else {
             return;
@@ -27,13 +27,13 @@ impl Membership {
         self.rounds.gossip = Some(now + self.gossip_pause());
     }
 
-    /// Brings the next round forward if there is news to spread.
+    /// Brings the next gossip round forward if there are changes to spread.
     pub(super) fn hasten_gossip(&mut self, now: Instant) {
         let soon = now + self.gossip_pause();
         self.rounds.gossip = self.rounds.gossip.map(|due| due.min(soon));
     }
 
-    /// Sends the state to some members at once, chosen at random among those within reach.
+    /// Immediately sends the full state to `count` random reachable members.
     pub(super) fn gossip_to_some(&mut self, count: usize) {
         let targets: Vec<_> = self.others_within_reach().map(Member::node).cloned().collect();
         for target in self.rng.choose_multiple(targets, count) {
@@ -52,7 +52,8 @@ impl Membership {
         let from = envelope.from.clone();
         let is_farewell = envelope.gossip.is_farewell(&from);
         let mut receiver = self.receiver();
-        // Also the state by which it learns that it is Exiting: its mark would be a farewell.
+        // Also withhold the seen mark on the state that first shows this node as `Exiting`. The
+        // mark would signal that the handoff is complete.
         let is_exiting = envelope.gossip.place_if_exiting(&self.own).is_some();
         if is_exiting && self.ending.duties_done_at.is_none() {
             receiver.mark = OwnMark::Withhold;
@@ -71,8 +72,11 @@ impl Membership {
         }
     }
 
-    /// Answers a heartbeat, except that of a node which was removed: that is told so. One that asks
-    /// for a proof may be on a side of this cluster that goes on without this one.
+    /// Answers a heartbeat. A removed node is sent the state instead, to inform the node of its
+    /// removal.
+    ///
+    /// Membership challenges are always answered, because the sender may belong to another side of
+    /// this cluster that survived separately.
     pub(super) fn take_beat(&mut self, now: Instant, beat: &Beat) {
         if self.gossip.has_tombstone(&beat.from) && !beat.is_proof() {
             self.refusals.note(RefusedPdu::UnknownSender);
@@ -82,15 +86,15 @@ impl Membership {
         }
     }
 
-    /// Sends the state to a node that ought to know better, at most once a round.
+    /// Sends the state to a node with an outdated view, at most once per gossip round.
     pub(super) fn tell_state(&mut self, now: Instant, to: &UniqueAddress) {
         if self.may_warn(now, to) {
             self.send_queue.push(PendingSend::State(to.clone()));
         }
     }
 
-    /// Returns whether it is time to tell `to` once more that something is wrong with it or this
-    /// node.
+    /// Rate-limits notices about membership mismatches to one per peer and gossip interval. Returns
+    /// whether a notice may be sent to `to` now, and records the notice if so.
     pub(super) fn may_warn(&mut self, now: Instant, to: &UniqueAddress) -> bool {
         let is_recent = |at: &Instant| now < *at + self.settings.gossip_interval;
         if self.warned.len() >= MOST_WARNED {
@@ -107,8 +111,8 @@ impl Membership {
         self.send_queue.push(PendingSend::Pdu(to.address().clone(), pdu));
     }
 
-    /// Builds the PDU of a pending send from the present state; none for one from before this node
-    /// was a member.
+    /// Builds the PDU for a pending send from the current state. Returns `None` if the PDU needs a
+    /// cluster id and this node is not in a cluster.
     pub(super) fn transmit_of(&self, entry: PendingSend) -> Option<Transmit> {
         let from = self.own.clone();
         let gossip = || Box::new(GossipForm::from(&self.gossip));
@@ -150,7 +154,8 @@ impl Membership {
         }
     }
 
-    /// Believes that this node was removed if two members say so, or all that it can reach.
+    /// Records a report that this node was removed. Ends the membership once two members, or all
+    /// reachable members, have reported the removal.
     pub(super) fn hear_of_removal(&mut self, now: Instant, from: &UniqueAddress) {
         self.ending.witnesses.insert(from.clone());
         let is_alive = |member: &&Member| member.status() != MemberStatus::Down;
@@ -160,8 +165,8 @@ impl Membership {
         }
     }
 
-    /// Returns the time to the next round: a third while news spreads, but not on a machine that
-    /// cannot keep up with that.
+    /// Returns the delay until the next gossip round. While changes are spreading, the delay
+    /// shrinks to a third of the interval, unless the host is too slow to keep up.
     fn gossip_pause(&self) -> Duration {
         let is_down = |member: &Member| member.status() == MemberStatus::Down;
         let is_news = self.gossip.seen().count() * 2 < self.gossip.member_count();
@@ -173,8 +178,8 @@ impl Membership {
         }
     }
 
-    /// Chooses whom to tell: mostly a neighbour that has not seen this version, now and then
-    /// another data centre.
+    /// Chooses the gossip target: usually a member of the local data centre that has not seen this
+    /// version, and occasionally a member of another data centre.
     fn choose_target(&mut self) -> Option<UniqueAddress> {
         if let Some(far) = self.choose_far_target() {
             return Some(far);
@@ -190,8 +195,8 @@ impl Membership {
         choice.get(place).map(|node| (*node).clone())
     }
 
-    /// Chooses one of the oldest of another data centre, if this node is among the oldest of its
-    /// own.
+    /// Occasionally chooses one of the oldest members of another data centre, if this node is among
+    /// the oldest in its own data centre.
     fn choose_far_target(&mut self) -> Option<UniqueAddress> {
         let far = centres::others(&self.gossip, self.profile.data_centre());
         let mut rng = self.rng.fork();
@@ -204,7 +209,7 @@ impl Membership {
         if is_speaker && rng.f64() < far_chance(near) { rng.choice(oldest) } else { None }
     }
 
-    /// Returns the oldest few of a data centre, which speak to the others.
+    /// Returns the oldest members of a data centre, which gossip with the other data centres.
     fn speakers<'a>(&'a self, centre: &Label) -> impl Iterator<Item = &'a UniqueAddress> + use<'a> {
         centres::speakers(&self.gossip, centre).map(Member::node)
     }
@@ -213,7 +218,7 @@ impl Membership {
         member.profile().data_centre() == self.profile.data_centre()
     }
 
-    /// Returns the other members that this node itself can reach.
+    /// Returns the other members that this node can reach directly.
     pub(super) fn others_within_reach(&self) -> impl Iterator<Item = &Member> {
         let reachability = self.gossip.reachability();
         self.gossip.members().filter(move |member| {
@@ -223,16 +228,17 @@ impl Membership {
     }
 }
 
-/// Returns the chance of a round to go to another data centre: the fewer members are here, the
-/// greater.
+/// Returns the probability that a round targets another data centre. The probability is higher when
+/// the local data centre has few members.
 fn far_chance(near: usize) -> f64 {
     let missing = FEW_NEAR.saturating_sub(near) as f64;
     (missing / 4.0).max(FAR_CHANCE)
 }
 
-/// Returns the probability with which a target that has not seen the version is preferred: 0.8 up
-/// to 400 members, down to 0.08 from 1 200 on, where all that hear of news would otherwise fall
-/// upon the same few.
+/// Returns the probability of preferring a target that has not seen the current version.
+///
+/// The probability falls from 0.8 at 400 members to 0.08 at 1,200 members. In a large cluster, all
+/// informed members would otherwise target the same few nodes.
 fn preference(members: usize) -> f64 {
     let beyond = members.clamp(FEW_MEMBERS, MANY_MEMBERS) - FEW_MEMBERS;
     let part = beyond as f64 / (MANY_MEMBERS - FEW_MEMBERS) as f64;
@@ -243,13 +249,15 @@ const PREFERENCE: f64 = 0.8;
 const LEAST_PREFERENCE: f64 = 0.08;
 const FEW_MEMBERS: usize = 400;
 const MANY_MEMBERS: usize = 1_200;
-/// Chance of a round to go to another data centre if there are enough members in this one.
+/// The probability that a round targets another data centre, if the local data centre has enough
+/// members.
 const FAR_CHANCE: f64 = 0.2;
-/// Members of a data centre from which on [`FAR_CHANCE`] holds.
+/// The data centre size from which [`FAR_CHANCE`] applies.
 const FEW_NEAR: usize = 5;
-/// Members that have to say that this node was removed.
+/// The number of members that must report this node's removal before the report is believed.
 const ENOUGH_WITNESSES: usize = 2;
-/// Peers that are remembered as warned; beyond it nobody is.
+/// The maximum number of peers tracked by `may_warn`. Further peers receive no notice while the
+/// table is full.
 const MOST_WARNED: usize = 1_024;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The types that the node's task gives to the machine and gets from it.
+//! Input and output types of the membership state machine.
 
 use std::fmt;
 use std::time::Instant;
@@ -11,47 +11,48 @@ use crate::membership::pdu::MembershipPdu;
 use crate::membership::profile::Profile;
 use crate::membership::settings::ClusterSettings;
 
-/// The parts that a machine is made from.
+/// The parameters for creating a membership state machine.
 #[derive(Debug)]
 pub struct Setup {
-    /// Which node this is.
+    /// This node's address and incarnation.
     pub own: UniqueAddress,
-    /// What it says of itself.
+    /// The metadata that this node advertises, such as roles and data centre.
     pub profile: Profile,
-    /// Every knob.
+    /// The cluster settings.
     pub settings: ClusterSettings,
     /// The strategy that decides about unreachable members.
     pub strategy: Box<dyn DowningStrategy>,
-    /// The seed of the machine's random numbers: drawn at random, except where a run is to be
-    /// repeated.
+    /// The seed of the machine's random number generator. Use a random value, except to reproduce a
+    /// run.
     pub seed: u64,
-    /// One moment by both clocks: tombstones are dated from it on, whatever the wall clock does.
+    /// The same moment on the monotonic clock and on the wall clock. Tombstone timestamps are
+    /// derived from this pair, so later adjustments of the wall clock do not affect them.
     pub started: (Instant, RemovalTime),
 }
 
-/// One PDU to send, on the control lane of the association with that address.
+/// A PDU to send on the control lane of the association with the destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transmit {
-    /// Whom to.
+    /// The destination address.
     pub to: Address,
-    /// What.
+    /// The PDU to send.
     pub pdu: MembershipPdu,
 }
 
-/// How far this node has come in its life as a member.
+/// The phase of the local node's membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Phase {
     /// The node has not been asked to join.
     Idle,
-    /// The node looks for a member that lets it in.
+    /// The node is looking for a member that will admit it.
     Joining,
     /// The node is a member.
     Member,
-    /// The node is a member that hands over its duties before it goes.
-    /// `Membership::handle_exit_done` tells the machine that this is done.
+    /// The node is a member and is handing off its work before leaving.
+    /// `Membership::handle_exit_done` signals that the handoff is complete.
     Exiting,
-    /// The node is no member any more. Unless it has left, it may begin anew.
+    /// The node is no longer a member. The node may rejoin, unless it left gracefully.
     Stopped(StopCause),
 }
 
@@ -67,56 +68,59 @@ impl fmt::Display for Phase {
     }
 }
 
-/// Why a node does not begin to join. Nothing was changed.
+/// The error for a rejected join request. The request has no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// A second request with the same seeds: nobody's fault; the first one goes on.
+    /// The node is already joining through the same seeds. The earlier request continues.
     #[error("this node is joining {}", crate::compat::phrase::REPEATED_JOIN)]
     AlreadyJoining,
-    /// A request to a member, with seeds that are members too: nothing is left to do.
+    /// The node is already a member, and so are the given seeds. No action is needed.
     #[error("this node is a member already")]
     AlreadyMember,
-    /// An incarnation that was a member: restart the node.
+    /// The membership of this incarnation has ended. Restart the node to join again.
     #[error("{0}; restart it to join again")]
     Stopped(StopCause),
-    /// An empty or too long list of seeds: the caller's fault.
+    /// The seed list is empty or too long.
     #[error("{count} seeds were named, where 1 to {MAX_SEEDS} are allowed")]
     SeedCount {
-        /// Seeds in the list.
+        /// The number of seeds in the list.
         count: usize,
     },
-    /// A seed of another system: the caller's fault.
+    /// A seed belongs to a different system than this node.
     #[error("the seed {seed} is not of this node's system")]
     OtherSystem {
-        /// Which seed.
+        /// The invalid seed.
         seed: Address,
     },
-    /// A membership has just ended, and the node is about to begin another: ask again then.
+    /// The membership has just ended, and the node is about to rejoin. Retry once the rejoin has
+    /// started.
     #[error("{0}; it begins anew by itself in a moment, and looks for its cluster")]
     BeginsAnew(StopCause),
 }
 
-/// Why a request about a member is refused. Nothing was changed.
+/// The error for a rejected request to down a member or to make a member leave. The request has no
+/// effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// A request to a node that is itself no member.
+    /// The node that received the request is not a member.
     #[error("this node is no member of a cluster")]
     NoMember,
-    /// An address at which no member is.
+    /// No member has the given address.
     #[error("there is no member at {address}")]
     NotAMember {
-        /// Which address.
+        /// The requested address.
         address: Address,
     },
-    /// A member that has left in order, though not all may have heard of it: nothing is left to do.
+    /// The member has already left gracefully, although some members may not know yet. No action is
+    /// needed.
     #[error("{address} has left already")]
     HasLeft {
-        /// Where it was.
+        /// The address of the former member.
         address: Address,
     },
 }
 
-/// Most seeds that a node may be given.
+/// The maximum number of seeds that a node may be given.
 pub const MAX_SEEDS: usize = 64;

@@ -1,4 +1,5 @@
-//! Seeds that turn out to be other nodes than their spelling says.
+//! Seed resolution results: replaces the configured seeds with the addresses that the nodes
+//! advertise.
 
 use std::time::Instant;
 
@@ -6,13 +7,15 @@ use super::{MAX_SEEDS, Membership};
 use crate::address::Address;
 
 impl Membership {
-    /// Takes what the seeds have turned out to be, in place of the list that this node joined with.
+    /// Replaces the seeds that this node joined with by their resolved addresses.
     ///
-    /// `nodes` are addresses as the nodes advertise them; this node's own address counts as a seed
-    /// like any other, so it may be the first one, but then a cluster is formed only after
-    /// `seed_timeout`: more nodes may be found until then. `names` are asked as well and have no
-    /// say in who is first, as they may lead to another node each time. Seeds of other systems, and
-    /// more than 64, are left out.
+    /// `nodes` contains addresses as the nodes advertise them. This node's own address counts like
+    /// any other seed and may come first. In this case, a cluster is formed only after
+    /// `seed_timeout`, because more nodes may be discovered until then.
+    ///
+    /// `names` are contacted too, but do not affect which seed is first, because a name may resolve
+    /// to a different node each time. Seeds of other systems, and any seeds beyond the first 64,
+    /// are ignored.
     pub fn handle_seeds(&mut self, now: Instant, nodes: Vec<Address>, names: Vec<Address>) {
         let system = self.own.address().system();
         let ours = |seeds: Vec<Address>| {

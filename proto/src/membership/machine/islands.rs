@@ -1,5 +1,5 @@
-//! What this node knows of other clusters of its system, and why they do not become one with its
-//! own.
+//! Tracking of other clusters (islands) of the same system, and of the reasons why they have not
+//! merged with the local cluster.
 
 use std::time::Instant;
 
@@ -13,38 +13,42 @@ use crate::membership::pdu::Admission;
 use crate::membership::profile::Label;
 use crate::membership::settings::Islands;
 
-/// What is known of another cluster.
+/// The known facts about another cluster.
 #[derive(Debug)]
 pub(super) struct KnownIsland {
     met: Instant,
     heard: Instant,
-    /// The member of it that was heard last.
+    /// The member from which this node heard most recently.
     member: UniqueAddress,
-    /// Those that were heard before, and when: without a card nothing else names them.
+    /// The members heard from earlier, with the times. Without a summary, no other members are
+    /// known.
     others: Vec<(Address, Instant)>,
-    /// What it has said of itself; members of the first version say nothing.
+    /// The cluster's summary. Legacy members do not send a summary.
     card: Option<Card>,
-    /// How often it has answered without one.
+    /// The number of replies received without a summary.
     bare_answers: u8,
-    /// The settings in which it differs.
+    /// The names of the settings that differ from the local settings.
     differs: Vec<Label>,
-    /// Whether all that is known of it comes from a node that talks to this one.
+    /// Whether the cluster is known only through a discovery heartbeat to a peer that exchanges
+    /// messages with this node.
     is_passing: bool,
-    /// Whether this cluster kept others apart when the two last met. It is not looked for then,
-    /// also when the member that said so has gone.
+    /// Whether the local cluster had `Islands::KeepApart` at the last contact. The other cluster is
+    /// then not probed, even after the member with the setting has gone.
     is_apart: bool,
-    /// Whether that member has come into this cluster since it was heard.
+    /// Whether `member` has joined the local cluster since the last contact.
     has_come: bool,
 }
 
 impl Membership {
-    /// Reports another cluster once; a member that belongs to it is none of this one.
+    /// Records contact with a member of another cluster, and emits an event on first discovery. If
+    /// the node is also listed as a local member, marks the node as terminated.
     pub(super) fn note_island(&mut self, now: Instant, cluster: ClusterId, member: &UniqueAddress) {
-        // A node that was removed while it slept, or a twin, has this very cluster's id.
+        // A node removed during a process pause, or the other side of a split, has the local
+        // cluster id.
         if self.cluster == Some(cluster) {
             return;
         }
-        // It wants in no more.
+        // The node is no longer trying to join.
         self.turned_away.remove(member.address());
         let (is_apart, is_recent) = (self.keeps_apart(), self.hears_of(now, cluster));
         if let Some(known) = self.islands.get_mut(&cluster) {
@@ -80,7 +84,7 @@ impl Membership {
         }
     }
 
-    /// Reports another cluster for which neither this node nor that member looks.
+    /// Records another cluster that neither side probes for, found through a discovery heartbeat.
     pub(super) fn note_passing_island(
         &mut self,
         now: Instant,
@@ -88,7 +92,7 @@ impl Membership {
         member: &UniqueAddress,
     ) {
         let is_passing = match self.islands.get(&cluster) {
-            // They are meant to be two.
+            // The clusters are separate on purpose.
             Some(known) if known.stays_apart() => return,
             Some(known) => known.is_passing || !self.is_recent(now, known),
             None => true,
@@ -99,8 +103,8 @@ impl Membership {
         }
     }
 
-    /// Notes what a member of another cluster says of it. Returns whether that is the first that is
-    /// heard of one that may become one with this one.
+    /// Records a summary sent by a member of another cluster. Returns whether this is the first
+    /// summary of a cluster that may merge with the local cluster.
     pub(super) fn note_card(&mut self, now: Instant, from: &UniqueAddress, card: &Card) -> bool {
         self.note_island(now, card.cluster, from);
         let Some(known) = self.islands.get_mut(&card.cluster) else { return false };
@@ -108,7 +112,8 @@ impl Membership {
         known.differs.clear();
         let may_reunite = !known.stays_apart();
         if may_reunite {
-            // A cut may last longer than the word of that cluster holds.
+            // Keep probing the speaker, because a partition may outlast the record of the other
+            // cluster.
             self.note_lost(card.speaker.address());
         } else {
             self.is_order_futile |= self.joiner.has_seed(from.address());
@@ -116,15 +121,17 @@ impl Membership {
         may_reunite && is_first
     }
 
-    /// Returns, once, that a seed is in a cluster which stays apart from this one. Seeds that only
-    /// an order has named are to be taken back then: whoever is declared dead on either side would
-    /// join the other one through them.
+    /// Returns `true` once after a seed was found in a cluster that is kept apart from the local
+    /// cluster.
+    ///
+    /// The driver must then withdraw the seeds listed only by a join command. Otherwise, a node
+    /// downed in either cluster would rejoin the other cluster through these seeds.
     #[doc(hidden)]
     pub fn poll_futile_order(&mut self) -> bool {
         std::mem::take(&mut self.is_order_futile)
     }
 
-    /// Returns whether this node, or any member, is set to keep clusters apart.
+    /// Returns whether this node or any member has `Islands::KeepApart`.
     pub(super) fn keeps_apart(&self) -> bool {
         for member in self.gossip.members() {
             if member.profile().keeps_apart() {
@@ -134,7 +141,7 @@ impl Membership {
         self.settings.islands == Islands::KeepApart
     }
 
-    /// Notes whether the settings of another cluster fit.
+    /// Records the differing settings of another cluster, if the admission check found any.
     pub(super) fn note_admission(&mut self, cluster: ClusterId, admission: &Admission) {
         if let (Some(known), Admission::Incompatible { names }) =
             (self.islands.get_mut(&cluster), admission)
@@ -143,24 +150,25 @@ impl Membership {
         }
     }
 
-    /// Counts an answer of a cluster that has not said what it is, and returns how many there were.
+    /// Counts a reply from a cluster that has sent no summary, and returns the total. Returns
+    /// `None` if the cluster is unknown or has sent a summary.
     pub(super) fn note_bare_answer(&mut self, cluster: ClusterId) -> Option<u8> {
         let known = self.islands.get_mut(&cluster).filter(|known| known.card.is_none())?;
         known.bare_answers = known.bare_answers.saturating_add(1);
         Some(known.bare_answers)
     }
 
-    /// Returns whether another cluster was heard of lately.
+    /// Returns whether this node has recently heard from another cluster.
     pub(super) fn hears_of(&self, now: Instant, cluster: ClusterId) -> bool {
         self.islands.get(&cluster).is_some_and(|known| self.is_recent(now, known))
     }
 
-    /// Returns what other clusters have said of themselves.
+    /// Returns the summaries received from other clusters.
     pub(super) fn other_cards(&self) -> impl Iterator<Item = &Card> {
         self.islands.values().filter_map(|known| known.card.as_ref())
     }
 
-    /// Returns the other clusters that were heard of lately.
+    /// Returns the other clusters from which this node has recently heard.
     pub(super) fn other_clusters(&self, now: Instant) -> Vec<Island> {
         let own = self.card();
         let lately = self.islands.iter().filter(|(_, it)| self.is_there(now, it));
@@ -180,7 +188,8 @@ impl Membership {
         lately.map(island).collect()
     }
 
-    /// Returns the members that another cluster has named, or else those that were heard lately.
+    /// Returns the contacts in another cluster's summary or, without a summary, the members heard
+    /// from recently.
     fn contacts_of(&self, now: Instant, known: &KnownIsland) -> Vec<Address> {
         if let Some(card) = &known.card {
             return card.contacts.clone();
@@ -194,9 +203,11 @@ impl Membership {
         contacts
     }
 
-    /// Returns in which second since 1970 the youngest other cluster was formed that has run beside
-    /// this one by accident, and has given itself up or is heard no more. It may have ended
-    /// before it could tell what it has done.
+    /// Returns the formation time, in seconds since 1970, of the youngest cluster that accidentally
+    /// ran alongside the local cluster and has since dissolved or fallen silent.
+    ///
+    /// Such a cluster may have ended before reporting its activity, such as its singletons' fencing
+    /// tokens.
     #[doc(hidden)]
     #[must_use]
     pub fn last_stray_formed(&self, now: Instant) -> Option<u64> {
@@ -211,8 +222,9 @@ impl Membership {
         last
     }
 
-    /// Returns whether another cluster was heard of lately. A former member of one that has given
-    /// itself up may be in this one by now, or in a third.
+    /// Returns whether another cluster appears to still exist. The cluster must have been heard
+    /// from recently, and its last known member must not have moved to the local cluster or to a
+    /// third cluster.
     fn is_there(&self, now: Instant, known: &KnownIsland) -> bool {
         let mut is_over =
             known.has_come || self.gossip.members_at(known.member.address()).next().is_some();
@@ -222,8 +234,9 @@ impl Membership {
         self.is_recent(now, known) && !is_over
     }
 
-    /// Returns some members of each cluster that may become one with this one: the one that was met
-    /// may be gone before both are ready, and so may this node.
+    /// Returns several members of each cluster that may merge with the local cluster. A single
+    /// contact is not enough, because either of the two nodes that met may be gone before both
+    /// clusters are ready.
     pub(super) fn other_members(&self, now: Instant) -> Vec<&Address> {
         let own = self.card();
         let may_reunite = move |known: &&KnownIsland| {
@@ -256,7 +269,7 @@ impl Membership {
         is_sought
     }
 
-    /// Makes room if there is none, at the cost of clusters that were not heard of for long.
+    /// Returns whether another cluster can be tracked. Evicts expired entries if the table is full.
     fn has_room_for_island(&mut self, now: Instant) -> bool {
         if self.islands.len() >= MOST_ISLANDS {
             let mut islands = std::mem::take(&mut self.islands);
@@ -270,14 +283,14 @@ impl Membership {
         self.holds(now, known.heard)
     }
 
-    /// Returns whether what was heard of another cluster at some time still holds.
+    /// Returns whether information about another cluster received at `heard` is still valid.
     fn holds(&self, now: Instant, heard: Instant) -> bool {
         now < heard + self.settings.join.probe_interval * ISLAND_HOLDS
     }
 }
 
 impl KnownIsland {
-    /// Notes that a node has become a member of this node's cluster.
+    /// Records that `node` has joined the local cluster.
     pub(super) fn note_newcomer(&mut self, node: &UniqueAddress) {
         self.has_come |= node.address() == self.member.address();
     }
@@ -286,7 +299,7 @@ impl KnownIsland {
         self.is_apart || matches!(self.card, Some(Card { stance: Stance::Apart, .. }))
     }
 
-    /// Returns whether its member was heard of in another cluster since.
+    /// Returns whether this cluster's last known member has since been seen in the cluster `other`.
     fn has_moved_to(&self, other: &Self) -> bool {
         let member = self.member.address();
         let is_named = matches!(&other.card, Some(card) if card.contacts.contains(member));
@@ -316,7 +329,7 @@ impl KnownIsland {
     }
 }
 
-/// Most other clusters that are reported: only a lying peer names more.
+/// The maximum number of other clusters that are tracked. Only a malicious peer would cause more.
 const MOST_ISLANDS: usize = 64;
-/// How many times `join.probe_interval` the word of another cluster holds.
+/// How long information about another cluster stays valid, as a multiple of `join.probe_interval`.
 const ISLAND_HOLDS: u32 = 3;

@@ -1,4 +1,4 @@
-//! Joining: this node into a cluster, and other nodes into this one.
+//! Joining and admission: how this node joins a cluster, and how a member admits other nodes.
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +19,10 @@ use crate::membership::sets::set_of;
 use crate::membership::vector_clock::NodeKey;
 
 impl Membership {
-    /// Carries out what the search for a member asks for.
+    /// Performs the steps requested by the joiner.
     pub(super) fn take_join_steps(&mut self, now: Instant) {
         if self.joiner.poll_spent_order() {
-            // Nor does a lease that comes later make a cluster of it.
+            // A lease granted after the formation command was consumed must not form a cluster.
             self.forming = None;
         }
         while let Some(step) = self.joiner.poll_step() {
@@ -38,11 +38,11 @@ impl Membership {
         }
     }
 
-    /// Notes whether this process has stood still. Nobody was silent in that time, so a search
-    /// begins anew; and a member may have been removed.
+    /// Checks whether the process was paused. Silence during a pause proves nothing, so a joining
+    /// node restarts its search. A member may have been removed during the pause.
     ///
-    /// For drivers that keep to [`poll_timeout`](Self::poll_timeout), before any other input; one
-    /// that moves time in long steps leaves it out.
+    /// Drivers that follow [`poll_timeout`](Self::poll_timeout) call this method before any other
+    /// input. Drivers that advance time in large steps must not call it.
     pub fn handle_wake(&mut self, now: Instant) {
         if matches!(self.joiner.poll_timeout(), Some(due) if now > due + STALL) {
             self.can_form_since = None;
@@ -55,7 +55,7 @@ impl Membership {
         }
     }
 
-    /// Takes a PDU while this node is no member.
+    /// Processes a PDU while this node is not a member.
     pub(super) fn take_as_non_member(&mut self, now: Instant, pdu: MembershipPdu) {
         if !self.is_awaited(&pdu) {
             return self.refusals.note(RefusedPdu::Unasked);
@@ -79,7 +79,8 @@ impl Membership {
                 self.joiner.handle_returning(now, &from, cluster);
             }
             MembershipPdu::Heartbeat(beat) => {
-                // The Welcome may be lost, and this one the only member that is left.
+                // The `Welcome` may have been lost, and the sender may be the only remaining
+                // member.
                 if !self.joiner.asks(beat.from.address()) {
                     self.joiner.handle_contact(beat.from.address());
                 }
@@ -96,8 +97,8 @@ impl Membership {
         }
     }
 
-    /// Answers a node that looks for a cluster, or a member that looks for others; through that one
-    /// this node may get in.
+    /// Answers an `InitJoin` while this node is not a member. The sender is either joining too, or
+    /// is a member probing for other clusters, through which this node may be able to join.
     pub(super) fn answer_as_non_member(
         &mut self,
         now: Instant,
@@ -119,8 +120,8 @@ impl Membership {
                     if fit { self.as_named_to(now, from, cluster) } else { ClusterId::WITHOUT_YOU };
                 self.send(from, MembershipPdu::Returning { from: own, cluster });
             }
-            // A first seed of the first version must not take this for a sign that there is no
-            // cluster.
+            // A legacy first seed must not take the reply as evidence that no cluster exists, so
+            // reply `Full`.
             Some(cluster) if theirs.is_none() => {
                 self.send_ack(now, from, cluster, Admission::Full);
             }
@@ -132,19 +133,19 @@ impl Membership {
                 self.joiner.handle_contact(from.address());
             }
         } else if self.joiner.misses_answer(now, from.address()) && self.may_warn(now, from) {
-            // It may form a cluster with this answer, and so may this node before its next round
-            // of questions is answered.
+            // Ask back immediately. The sender may form a cluster based on this reply, and this
+            // node might do the same before its next round of requests is answered.
             self.send_init_join(from.address().clone(), None);
         }
     }
 
-    /// Tells a node that this one is no member, or not for long.
+    /// Tells a node that this node is not a member, or that its membership is about to end.
     pub(super) fn send_nack(&mut self, to: &UniqueAddress) {
         self.send(to, MembershipPdu::InitJoinNack { from: self.own.clone() });
     }
 
-    /// Takes the question of a node that wants in, or of a member of a cluster that looks for
-    /// others.
+    /// Handles an `InitJoin` from a joining node, or from a member that is probing for other
+    /// clusters.
     pub(super) fn take_question(
         &mut self,
         now: Instant,
@@ -154,7 +155,8 @@ impl Membership {
     ) {
         match theirs {
             None => {
-                // Its time runs with all that it asks, whichever of them it joins through.
+                // Start any probation on every member that the node asks, because the node may join
+                // through any of them.
                 self.holds_back(now, from);
                 self.report_refused_joiner(now, from, settings);
             }
@@ -171,7 +173,7 @@ impl Membership {
         self.answer_init_join(now, from, settings);
     }
 
-    /// Tells a node whether it may join, and what this cluster is.
+    /// Replies to an `InitJoin` with the admission decision and the cluster summary.
     pub(super) fn answer_init_join(
         &mut self,
         now: Instant,
@@ -180,8 +182,9 @@ impl Membership {
     ) {
         let Some(own) = self.cluster else { return };
         let admission = self.admission(from, settings);
-        // A node that could not join must not hear more, nor may its cluster, if it is in one by
-        // the time that it hears this: two clusters become one only if their settings fit.
+        // Withhold the summary from a node with incompatible settings. The node may be in another
+        // cluster by the time the reply arrives, and clusters may merge only if their settings
+        // match.
         let fits = settings.is_marked() && settings.check(&self.shared) == Admission::Granted;
         if let Some(card) = self.card().filter(|_| fits) {
             self.send_card(from, card);
@@ -192,9 +195,11 @@ impl Membership {
         self.send_ack(now, from, own, admission);
     }
 
-    /// Returns whether this node lets others in. One that is Exiting leaves that to those that
-    /// stay. If nobody does, it goes on until its duties are done: else the others would form a
-    /// cluster beside it, and start what it still runs.
+    /// Returns whether this node admits new members.
+    ///
+    /// An `Exiting` node leaves admission to the remaining members. If no member remains, the node
+    /// keeps admitting until its handoff is complete. Otherwise, the joiners would form a second
+    /// cluster and start work that this node is still running.
     fn lets_in(&self) -> bool {
         match self.own_status() {
             Some(MemberStatus::Exiting) => {
@@ -205,8 +210,9 @@ impl Membership {
         }
     }
 
-    /// Takes the question of a fellow member, which therefore does not know this node as one. If
-    /// nobody hears this node, that is all it ever learns of its removal.
+    /// Handles a probe from a member of the same cluster, which implies that the sender does not
+    /// know this node as a member. If this node's own messages are not getting through, such a
+    /// probe is the only sign of its removal.
     fn take_as_stranger(&mut self, now: Instant, from: &UniqueAddress) {
         if self.may_be_far(from) {
             return self.meet_far_stranger(now, from);
@@ -214,28 +220,31 @@ impl Membership {
         let patience = self.settings.join.retry_after;
         let is_known =
             self.joined_at.is_some_and(|at| now.saturating_duration_since(at) >= patience);
-        // One that was cut off may just have missed that this node has joined.
+        // A member that was partitioned may simply have missed this node's join.
         let is_informed =
             self.gossip.contains(from) && self.gossip.reachability().is_reachable(from);
-        // Nobody answers the heartbeats of a node that it has removed. Such a one has meant a
-        // former incarnation at this address; if not, it asks again.
+        // Members do not answer the heartbeats of a removed node. If the sender does answer, the
+        // probe was meant for an earlier incarnation at this address. If this inference is wrong,
+        // the sender will probe again.
         let answers = self.heartbeats.has_answered(from, self.heartbeats.round().saturating_sub(1));
         if is_known && is_informed && answers != Some(true) {
             self.hear_of_removal(now, from);
         }
     }
 
-    /// Adds a node as a joining member, and welcomes it; once more if the first Welcome was lost.
+    /// Adds a node as a `Joining` member and sends a `Welcome`. Sends the `Welcome` again if the
+    /// node was already added.
     pub(super) fn let_in(&mut self, now: Instant, node: &UniqueAddress, profile: Profile) {
         if !self.lets_in() {
             return self.send_nack(node);
         }
         if self.holds_back(now, node) {
-            // It asks again.
+            // The joiner retries.
             return;
         }
         if self.may_be_removed() && self.gossip.members_at(node.address()).next().is_none() {
-            // Its answers would end the doubt, and the two would go on as a cluster that is over.
+            // A newcomer's heartbeat replies would clear `may_be_removed`, and the two nodes would
+            // continue a cluster that has ended.
             return;
         }
         match self.gossip.add(Member::joining(node.clone(), profile)) {
@@ -254,15 +263,15 @@ impl Membership {
         }
     }
 
-    /// Ends the membership of a node that was let in here and has given up joining.
+    /// Downs a node that was admitted but has withdrawn its join request.
     pub(super) fn withdraw_join(&mut self, node: &UniqueAddress) {
         if self.gossip.contains(node) {
             self.down_terminated(node);
         }
     }
 
-    /// Tells a member which monitors this node that it is no member, unless it is about to be one.
-    /// Otherwise its other traffic would count as a sign of life.
+    /// Tells a monitoring member that this node is not a member, unless this node is joining.
+    /// Otherwise, this node's other traffic would count as a sign of life.
     pub(super) fn disown_membership(&mut self, now: Instant, to: &UniqueAddress) {
         self.refusals.note(RefusedPdu::NoMember);
         if self.phase != Phase::Joining && self.may_warn(now, to) {
@@ -270,7 +279,8 @@ impl Membership {
         }
     }
 
-    /// Takes the word of another member that it is one, and so that it does not know this node.
+    /// Handles an `InitJoinAck` received as a member. The PDU implies that the sender is a member
+    /// and does not know this node.
     pub(super) fn take_ack_as_member(
         &mut self,
         now: Instant,
@@ -278,7 +288,7 @@ impl Membership {
         cluster: ClusterId,
         admission: &Admission,
     ) {
-        // A cluster that was split for good has one id on both sides.
+        // After a permanent split, both sides have the same cluster id.
         if self.cluster != Some(cluster) || *admission == Admission::WasRemoved {
             self.note_island(now, cluster, from);
             self.note_admission(cluster, admission);
@@ -293,16 +303,16 @@ impl Membership {
         }
     }
 
-    /// Tells a node of this cluster, which is no member as far as is known here, that it may be
-    /// one.
+    /// Offers admission to a node that has this cluster's id but is missing from the local member
+    /// list.
     pub(super) fn invite(&mut self, now: Instant, node: &UniqueAddress) {
         if let Some(cluster) = self.cluster.filter(|_| self.may_warn(now, node)) {
             self.send_ack(now, node, cluster, Admission::Granted);
         }
     }
 
-    /// Joins once more, through another member: whoever let this node in may be gone without having
-    /// told the others.
+    /// Repeats the join through another member, because the admitting member may have failed before
+    /// telling the others.
     fn join_again(&mut self, now: Instant, of: &UniqueAddress, cluster: ClusterId) {
         if self.gossip.member(&self.own).is_some_and(has_vote) && self.may_be_far(of) {
             return self.send_join(of, cluster);
@@ -313,7 +323,8 @@ impl Membership {
         }
         match self.gossip.member(&self.own) {
             Some(own) if own.status().is_entering() => self.send_join(of, cluster),
-            // Nobody may be left to see it off; those that know it are told.
+            // There may be no member left to complete the leave, so notify the reachable members
+            // directly.
             Some(own) if own.up_number().is_none() && own.status() == MemberStatus::Leaving => {
                 self.go_unseen(now);
             }
@@ -327,7 +338,7 @@ impl Membership {
         self.send(of, MembershipPdu::Join { from, cluster, profile });
     }
 
-    /// Answers a member of another cluster that takes this node for one of its own.
+    /// Answers a member of another cluster that mistakes this node for a member of its own cluster.
     pub(super) fn answer_other_cluster(&mut self, now: Instant, pdu: &MembershipPdu) {
         self.refusals.note(RefusedPdu::OtherCluster);
         let Some(own) = self.cluster else { return };
@@ -335,17 +346,19 @@ impl Membership {
         if matches!(pdu, MembershipPdu::Join { .. }) {
             return self.send_nack(from);
         }
-        // Who greets has no need to hear of a cluster that is meant to be another one.
+        // Ignore a discovery heartbeat if this cluster is meant to stay separate.
         let greets = matches!(pdu, MembershipPdu::Heartbeat(beat) if beat.sequence == FIRST_PROOF);
         if !(greets && self.keeps_apart()) && self.may_warn(now, from) {
-            // Not Granted, which would be the answer to a question.
+            // Send `Full`, because `Granted` would look like the reply to an `InitJoin`.
             self.send_ack(now, from, own, Admission::Full);
         }
     }
 
-    /// Asks seeds that are no members, and addresses of former ones, now and then whether they
-    /// belong to another cluster; and those of which this is known already, since one of the two
-    /// may not have been ready to become one with the other.
+    /// Probes for other clusters if a probe round is due.
+    ///
+    /// The targets are seeds that are not members, and the addresses of former members. Members of
+    /// known other clusters are probed too, because one of the clusters may not have been ready to
+    /// merge earlier.
     pub(super) fn probe_if_due(&mut self, now: Instant) {
         if !self.is_member() || self.rounds.probe.is_none_or(|due| now < due) {
             return;
@@ -353,14 +366,14 @@ impl Membership {
         self.rounds.probe = Some(now + self.probe_pause());
         self.note_met_seeds();
         let is_member = |address: &Address| self.gossip.members_at(address).next().is_some();
-        // Who is back by another scheme is not looked for by the former one.
+        // Do not probe the old address of a member that has returned under another scheme.
         let is_away =
             |at: &&Address| !self.gossip.members().any(|it| is_same_place(it.node().address(), at));
         let former = self.lost.iter().chain(self.left_lately(now)).filter(is_away);
         let known = set_of(self.joiner.other_seeds().chain(former));
         let unknown: Vec<_> =
             known.into_iter().filter(|address| !is_member(address)).cloned().collect();
-        // A member of another cluster may have become one of this one.
+        // A member of another cluster may have joined this cluster since.
         let met = self.other_members(now).into_iter().filter(|address| !is_member(address));
         let met: Vec<_> = met.cloned().collect();
         let mut asked = self.rng.choose_multiple(unknown, PROBED_AT_ONCE);
@@ -368,15 +381,15 @@ impl Membership {
         asked.into_iter().for_each(|stranger| self.ask_stranger(stranger));
     }
 
-    /// Returns the time to the next question to strangers. The members share the work: however many
-    /// there are, strangers are asked about as often.
+    /// Returns the delay until the next probe round. The delay grows with the cluster size, so that
+    /// the total probe rate stays roughly constant.
     fn probe_pause(&self) -> Duration {
         let longest = self.settings.join.probe_interval;
         let members = u32::try_from(self.gossip.member_count()).unwrap_or(u32::MAX);
         (longest / PROBES_OF_FEW).max(longest.saturating_mul(members) / MEMBERS_PER_PROBE)
     }
 
-    /// Asks whoever is at an address whether it is in another cluster, or in none.
+    /// Asks the node at `address` whether it belongs to another cluster.
     pub(super) fn ask_stranger(&mut self, address: Address) {
         self.send_init_join(address, self.cluster);
     }
@@ -388,44 +401,49 @@ impl Membership {
     }
 
     pub(super) fn form(&mut self, now: Instant) {
-        // Two nodes with one generator's seed still draw different ids.
+        // Mix in the node key, so that two nodes with the same RNG seed still draw different ids.
         let drawn = self.rng.u64(..) ^ NodeKey::of(&self.own).get();
         let id = ClusterId::formed_at(self.removal_time(now), drawn);
         if !self.downing.has_lease() && !self.asks_first {
             return self.form_as(now, id);
         }
-        // It goes on to look for one, as another node may get the lease. That is for the first id.
+        // Keep searching, because another node may get the lease. Keep the first id, for which the
+        // lease was requested.
         let id = self.forming.take().map_or(id, |(id, _)| id);
         self.forming = Some((id, self.claim.take()));
         self.joiner.handle_wait(now);
     }
 
-    /// Returns whether a node that this one asks for a cluster has answered lately.
+    /// Returns whether `node` has recently answered this node's search for a cluster.
     #[doc(hidden)]
     #[must_use]
     pub fn has_heard(&self, now: Instant, node: &Address) -> bool {
         self.joiner.has_heard(now, node)
     }
 
-    /// Has this node form no cluster before it was a member, unless it is told that it may.
+    /// Requires the driver's permission before this node forms a cluster. The requirement ends once
+    /// the node becomes a member or rejoins.
     pub fn ask_first(&mut self) {
         self.asks_first = true;
     }
 
-    /// Returns whether it has to be told that, with a lease or without.
+    /// Returns whether this node needs the driver's permission to form a cluster, regardless of any
+    /// lease.
     #[must_use]
     pub fn asks_first(&self) -> bool {
         self.asks_first
     }
 
-    /// Returns the cluster that this node would form, if it needs a lease or asks first.
+    /// Returns the id of the cluster that this node wants to form, if formation is waiting for a
+    /// lease or for permission.
     #[must_use]
     pub fn poll_forming(&self) -> Option<ClusterId> {
         let forming = self.forming.as_ref().filter(|_| self.phase == Phase::Joining)?;
         Some(forming.0)
     }
 
-    /// Forms the cluster that this node has asked for, unless it is about to join one.
+    /// Permits the formation of the cluster `id`, as requested through `poll_forming`. Has no
+    /// effect if this node is about to join another cluster.
     pub fn handle_may_form(&mut self, now: Instant, id: ClusterId) {
         let is_asked = self.poll_forming() == Some(id) && self.joiner.awaited().is_none();
         if let Some((id, claim)) = self.forming.take_if(|_| is_asked) {
@@ -445,7 +463,7 @@ impl Membership {
         self.lead(now);
     }
 
-    /// Begins to take part.
+    /// Enters the `Member` phase and schedules the periodic rounds.
     fn begin(&mut self, now: Instant, cluster: ClusterId) {
         self.joiner.handle_end();
         self.joiner.spend_order();
@@ -453,7 +471,7 @@ impl Membership {
         self.cluster = Some(cluster);
         self.phase = Phase::Member;
         self.joined_at = Some(now);
-        // Nodes that were let in together do not all speak at once.
+        // Add jitter, so that nodes admitted together do not all gossip at the same time.
         let gossip = now + self.settings.gossip_interval.mul_f64(self.rng.f64());
         self.rounds = Rounds {
             gossip: Some(gossip),
@@ -477,13 +495,14 @@ impl Membership {
         let Some(why) = refusal(admission) else {
             return self.joiner.handle_ack(now, from, cluster);
         };
-        // Who has only made itself known may be no member at all.
+        // Only a node that this node asks regularly can end the incarnation. An unsolicited contact
+        // may not be a member at all.
         let is_final = why == JoinRefusal::WasRemoved && self.joiner.asks(from.address());
         self.report_join_refused(now, self.own.clone(), from.clone(), why.clone());
         if is_final {
             self.stop(now, StopCause::Removed);
         } else {
-            // The cluster may end, or get the same settings, member by member.
+            // Keep retrying: the cluster may end, or adopt matching settings in a rolling restart.
             self.joiner.handle_refused(now, from, &why);
         }
     }
@@ -501,7 +520,8 @@ impl Membership {
         match Gossip::try_from(form) {
             Ok(gossip) if gossip.contains(&self.own) && gossip.contains(from) => {
                 if self.joiner.former_cluster() == Some(cluster) {
-                    // It has gone on, so nobody was left out.
+                    // The former cluster survived, so no member was left out of a replacement
+                    // cluster.
                     self.unwarned.clear();
                 }
                 self.gossip = gossip;
@@ -543,8 +563,8 @@ impl Membership {
         }
     }
 
-    /// Declares the members dead that had this node's address before it; it is let in once they are
-    /// removed.
+    /// Downs the earlier incarnations at the address of `node`. The node is admitted once they have
+    /// been removed.
     fn replace_older(&mut self, node: &UniqueAddress) {
         let older = self.gossip.members_at(node.address()).map(|member| member.node().clone());
         for older in older.collect::<Vec<_>>() {
@@ -565,7 +585,8 @@ impl Membership {
         }
     }
 
-    /// Reports a refusal, but not each time that the same node asks.
+    /// Emits a `JoinRefused` event, unless the same refusal of the joiner has already been
+    /// reported.
     fn report_join_refused(
         &mut self,
         now: Instant,
@@ -586,7 +607,7 @@ impl Membership {
     }
 }
 
-/// Returns why a node is not let in, if it is not.
+/// Returns the reason for a refusal, or `None` if admission was granted.
 fn refusal(admission: Admission) -> Option<JoinRefusal> {
     match admission {
         Admission::Granted => None,
@@ -596,13 +617,13 @@ fn refusal(admission: Admission) -> Option<JoinRefusal> {
     }
 }
 
-/// Refused nodes that are remembered, so that each is reported once.
+/// The maximum number of refused nodes that are tracked in order to report each refusal only once.
 pub(super) const MOST_REFUSED: usize = 256;
-/// A search that is driven so much too late has stood still.
+/// The lateness of the joiner's timer above which the process is considered to have been paused.
 const STALL: Duration = Duration::from_secs(2);
-/// Strangers that are asked in one round.
+/// The maximum number of addresses probed per round, from each of the two candidate lists.
 const PROBED_AT_ONCE: usize = 3;
-/// How many times as often as `probe_interval` a member of a small cluster asks.
+/// The number of probe rounds per `probe_interval` in a small cluster.
 const PROBES_OF_FEW: u32 = 5;
-/// The size of a cluster in which each member asks once in `probe_interval`.
+/// The cluster size at which each member runs one probe round per `probe_interval`.
 const MEMBERS_PER_PROBE: u32 = 50;

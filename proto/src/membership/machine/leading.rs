@@ -1,4 +1,4 @@
-//! The leader's work, and the requests to leave that it then carries out.
+//! Leader actions and the processing of leave requests.
 
 use std::time::Instant;
 
@@ -11,13 +11,14 @@ use crate::membership::pdu::MembershipPdu;
 use crate::membership::send_queue::PendingSend;
 
 impl Membership {
-    /// Asks the member at an address to leave, which may be this node; one that is leaving already
-    /// goes on.
+    /// Asks the member at an address, possibly this node, to leave. Has no effect if the member is
+    /// already leaving.
     ///
-    /// A node that is still looking for a member gives up, and has left.
+    /// If this node is asked to leave while still joining, the node abandons the join and counts as
+    /// having left.
     ///
     /// # Errors
-    /// [`RequestError`] says why not.
+    /// Returns [`RequestError`] if this node is not a member, or if no member has the address.
     pub fn handle_leave(&mut self, now: Instant, node: &Address) -> Result<(), RequestError> {
         if self.phase == Phase::Joining && node == self.own.address() {
             self.give_up_joining(now);
@@ -25,7 +26,7 @@ impl Membership {
         }
         let mut is_news = false;
         for node in self.members_at(node)? {
-            // Those that are further along have nothing left to be asked for.
+            // The transition fails harmlessly if the member is already `Leaving` or beyond.
             is_news |= self.gossip.advance(&node, MemberStatus::Leaving).is_ok();
         }
         if is_news {
@@ -36,7 +37,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Holds a leader's round if it is due.
+    /// Runs a leader round if due.
     pub(super) fn lead_if_due(&mut self, now: Instant) {
         if !self.is_member() || self.rounds.leader.is_none_or(|due| now < due) {
             return;
@@ -50,7 +51,7 @@ impl Membership {
         }
     }
 
-    /// Does what there is to do, if this node leads.
+    /// Performs the pending leader actions, if this node is the leader.
     pub(super) fn lead(&mut self, now: Instant) {
         let view = self.view();
         if leader::leader(&view) != Some(&self.own) {
@@ -73,7 +74,7 @@ impl Membership {
         }
     }
 
-    /// Notes who was removed, and when this node has heard of it.
+    /// Records the removed members, and when this node learned of each removal.
     pub(super) fn note_removals(&mut self, now: Instant) {
         let (state, age) = (self.gossip.shared_tombstones(), self.settings.tombstone_age);
         if self.joined_at == Some(now) {
@@ -84,12 +85,15 @@ impl Membership {
         }
     }
 
-    /// Notes that a member has left, and ended its duties.
+    /// Records that a member has left and finished its handoff.
     ///
-    /// One that has never come Up may go without being seen off. It marks no state any more, so
-    /// nothing would converge until it is Exiting; and it has no vote that another side counts. Of
-    /// any other one that has to come by gossip, with its last acts as a leader. If it does not,
-    /// that one is [found silent](Self::handle_traffic).
+    /// A member that never became `Up` may stop before the leader has marked it `Exiting`, so this
+    /// method advances its status directly. Such a member no longer marks states as seen, which
+    /// would block convergence, and has no vote that another side could count.
+    ///
+    /// For any other member, the `Exiting` status must arrive by gossip, together with the member's
+    /// last leader actions. If the gossip never arrives, the member is [detected as
+    /// unreachable](Self::handle_traffic).
     pub(super) fn confirm_exit(&mut self, node: UniqueAddress) {
         let Some(member) = self.gossip.member(&node) else { return };
         self.exiting_confirmed.insert(node.clone());
@@ -97,7 +101,7 @@ impl Membership {
             if member.up_number().is_none() { vec![node] } else { self.last_leavers(member) };
         for node in unseen {
             for status in [MemberStatus::Leaving, MemberStatus::Exiting] {
-                // Refused for one that is further along.
+                // The transition fails if the member already has this status or a later status.
                 if self.gossip.advance(&node, status).is_ok() {
                     self.stamp();
                 }
@@ -105,7 +109,7 @@ impl Membership {
         }
     }
 
-    /// Returns the members at an address.
+    /// Returns the incarnations listed as members at an address.
     pub(super) fn members_at(&self, address: &Address) -> Result<Vec<UniqueAddress>, RequestError> {
         if !self.is_member() {
             return Err(RequestError::NoMember);
@@ -145,5 +149,6 @@ impl Membership {
     }
 }
 
-/// Members that are told of their exit at once; more hear of it in the next rounds.
+/// The maximum number of members notified immediately of their `Exiting` status. The rest learn of
+/// the change in later gossip rounds.
 const MOST_TOLD_AT_ONCE: usize = 8;

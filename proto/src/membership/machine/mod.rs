@@ -1,9 +1,8 @@
-//! The membership machine of one node, which puts the parts of this module together:
-//! [`Membership`].
+//! Membership state machine: [`Membership`] combines the parts of the protocol for a single node.
 //!
-//! It has no IO and no clock, and its randomness comes from a seed. The node's task (the shell)
-//! gives it what arrives and the time, and polls for what is to be sent, what happened and when to
-//! come back, until each `poll` returns none.
+//! The machine performs no I/O, reads no clock, and derives its randomness from a seed. A task of
+//! the node (the driver) passes in received PDUs and the current time. The driver then polls for
+//! outgoing PDUs and events until the `poll` methods return `None`, and for the next timeout.
 //!
 //! ```text
 //!            handle_join             Welcome, or it forms a cluster         own status Exiting
@@ -16,24 +15,36 @@
 //!                                                           Joining
 //! ```
 //!
-//! One concern, one file: `joining` lets this node and others in, `gossiping` spreads the state,
-//! `watching` turns silence into statements, `leading` does the leader's work, `downing` declares
-//! members dead, `overruling` knows what comes of doing so by hand, `ending` ends this node's
-//! membership, `renewing` begins another one, `reuniting` makes one cluster of two, `islands` knows
-//! the others, `events` works out what subscribers hear, `outsiders` knows who should be a member
-//! and is none, `acquaintances` who only talks to this node; `reporting` explains; `trust` decides
-//! who is believed; `interface` has the types that go in and out.
+//! | Module | Responsibility |
+//! |---|---|
+//! | `joining` | Joining a cluster and admitting other nodes |
+//! | `gossiping` | Spreading the cluster state |
+//! | `watching` | Turning missed heartbeats into reachability reports |
+//! | `leading` | Leader actions |
+//! | `downing` | Downing members |
+//! | `overruling` | The consequences of manual downing |
+//! | `ending` | Ending this node's membership |
+//! | `renewing` | Rejoining as a new incarnation |
+//! | `reuniting` | Merging two clusters |
+//! | `islands` | Tracking other clusters |
+//! | `events` | Deriving events for subscribers |
+//! | `outsiders` | Tracking missing and refused nodes |
+//! | `acquaintances` | Tracking peers that only exchange messages with this node |
+//! | `reporting` | Snapshots and explanations |
+//! | `trust` | Deciding which senders are accepted |
+//! | `interface` | Input and output types |
 //!
-//! # Rules
+//! # Invariants
 //!
-//! 1. A PDU is believed only from the peer that it names as its sender, and only if it may come
-//!    from there (see `trust`).
-//! 2. Each change of the state is stamped once, and all that follows from it is worked out
-//!    afterwards in `settle`.
-//! 3. Nothing is decided from silence before the inputs of that moment have been taken, and a stall
-//!    has been ruled out: so downing decides in `handle_timeout` only, after the heartbeats.
-//! 4. A node that has stopped, or meets one that was removed or belongs elsewhere, answers with
-//!    just that, once a round.
+//! 1. A PDU is accepted only from the peer named as its sender, and only if the peer is allowed to
+//!    send such a PDU (see `trust`).
+//! 2. Each change of the state increments the vector clock once. `settle` then derives all
+//!    consequences of the change.
+//! 3. The machine draws no conclusion from silence until the pending input has been processed and a
+//!    process pause has been ruled out. Downing therefore decides only in `handle_timeout`, after
+//!    the heartbeats.
+//! 4. If this node has stopped, or the peer was removed or belongs to another cluster, the reply
+//!    states only this fact, at most once per gossip round.
 
 mod acquaintances;
 mod bridging;
@@ -88,7 +99,7 @@ use super::state::ClusterState;
 use super::strangers::Strangers;
 use crate::address::{Address, UniqueAddress};
 
-/// The membership machine of one node.
+/// The membership state machine of a single node.
 ///
 /// ```
 /// use std::time::{Duration, Instant};
@@ -118,7 +129,7 @@ pub struct Membership {
     own: UniqueAddress,
     profile: Arc<Profile>,
     settings: ClusterSettings,
-    /// The settings that all members must have alike.
+    /// The settings that must be equal on all members.
     shared: SharedSettings,
     started: (Instant, RemovalTime),
     rng: fastrand::Rng,
@@ -128,91 +139,99 @@ pub struct Membership {
     joined_at: Option<Instant>,
     gossip: Gossip,
     removals: Removals,
-    /// The members as of the latest version that all who matter have seen.
+    /// The members as of the latest version that all relevant members have seen.
     agreed: Arc<LiteMap<UniqueAddress, Member>>,
-    /// The members that have ended, or have nothing left to do, as far as this node has heard.
+    /// The members known to have terminated or to have finished their handoff.
     ended: BTreeSet<UniqueAddress>,
-    /// The members that are Down, each with those that were out of reach when this node heard of
-    /// it.
+    /// The `Down` members, each with the set of members that were unreachable when this node
+    /// learned of the downing.
     late_losses: LiteMap<UniqueAddress, Arc<BTreeSet<UniqueAddress>>>,
-    /// Those of them that have lost a decision against this side; of its former cluster, while this
-    /// node is in none.
+    /// The `Down` members that lost a downing decision against this side. While this node is in no
+    /// cluster, the list refers to its former cluster.
     outvoted: Vec<UniqueAddress>,
-    /// Who was declared dead here by hand and may not know, each with the time at which the
-    /// strategy would have decided.
+    /// The members that may still be running without knowing that they were downed, for example
+    /// manually. Each entry has the time at which the strategy would have decided.
     unwarned: LiteMap<UniqueAddress, Instant>,
-    /// Since when members that stay are out of reach, and whether these may be the ones to go on.
+    /// For an `Exiting` node: the time since which some remaining members have been unreachable,
+    /// and whether they may be the surviving side.
     out_of_reach: Option<(Instant, bool)>,
-    /// Whether the state has changed and `settle` has yet to work out what follows.
+    /// Whether the state has changed and `settle` has yet to derive the consequences.
     is_changed: bool,
     exiting_confirmed: BTreeSet<UniqueAddress>,
     joiner: Joiner,
     heartbeats: Heartbeats,
     downing: Downing,
-    /// Whether downing has yet to hear of a change.
+    /// Whether the state has changed since `downing` last received a view.
     is_view_stale: bool,
     rounds: Rounds,
-    /// When this node began to lead without convergence.
+    /// The time since which this node has been the leader without convergence.
     unconverged_since: Option<Instant>,
     ending: OwnEnd,
-    /// Other clusters that subscribers were told of.
+    /// The other clusters that have been reported to subscribers.
     islands: LiteMap<ClusterId, KnownIsland>,
-    /// Whom somebody does not let in, this node among them, and why.
+    /// The refused joiners, possibly including this node, each with the refusing member and the
+    /// reason.
     refused: LiteMap<UniqueAddress, (UniqueAddress, JoinRefusal)>,
-    /// When the one that is named as refusing this node has last done so.
+    /// When the member recorded in `refused` last refused this node.
     refused_at: Option<Instant>,
-    /// Whom this member does not let in because of its settings, with the time of the last
-    /// question.
+    /// The nodes that this member refuses because of their settings, each with its latest request.
     turned_away: LiteMap<Address, outsiders::TurnedAway>,
     pledges: Pledges,
     strangers: Strangers,
     acquaintances: Acquaintances,
-    /// The cluster that this node's own has given itself up for.
+    /// The cluster into which this node's cluster has dissolved.
     destination: Option<Card>,
-    /// When this node should begin anew, after its membership has ended.
+    /// When this node should rejoin, if its membership has ended.
     renewal_at: Option<Instant>,
-    /// How often in a row it has come back in vain.
+    /// The number of consecutive short-lived memberships, which determines the rejoin backoff.
     futile_returns: u32,
-    /// The cluster that it was in before, as it was when that ended for this node.
+    /// The view of the former cluster at the time this node's membership ended.
     former: Option<View>,
-    /// The data centres of that cluster which decide by themselves, beside what that view has.
+    /// The views of the former cluster's data centres that decide independently, in addition to
+    /// `former`.
     former_centres: Vec<View>,
-    /// Whether that is only what an earlier process has written down.
+    /// Whether the former cluster is known only from a members file written by an earlier process.
     is_former_remembered: bool,
-    /// Who was lost from it when others were out of reach.
+    /// The members of the former cluster that were downed while others were unreachable.
     former_losses: Vec<renewing::LateLoss>,
-    /// Who was leaving it, and is not known to have finished.
+    /// The members that were leaving the former cluster and are not known to have finished.
     former_leavers: Vec<ViewMember>,
-    /// When a member of another data centre was last lost.
+    /// When a member of another data centre was last downed or removed.
     far_loss_at: Option<Instant>,
-    /// Since when enough of them are there to form a cluster without the others.
+    /// The time since which enough former members have been present to form a cluster without the
+    /// rest.
     can_form_since: Option<Instant>,
-    /// How long this node leaves that to others from then on.
+    /// How long after `can_form_since` this node waits for another node to form the cluster.
     turn: Duration,
-    /// What this node has gone by when it formed a cluster in place of a former one.
+    /// The basis on which this node formed a cluster to replace its former cluster.
     claim: Option<renewing::Claim>,
-    /// The first round of heartbeats after it has stood still for long enough to be removed, until
-    /// most have answered. Answers to earlier ones may have waited all that time, and a few members
-    /// may have slept with it.
+    /// The first heartbeat round after a process pause long enough for this node to have been
+    /// removed. Cleared once enough members have answered.
+    ///
+    /// Replies to earlier rounds prove nothing, because they may have been queued during the pause.
+    /// A few replies are not enough either, because other members may have been paused at the same
+    /// time.
     woke_in: Option<u64>,
-    /// Who was found replaced while those answers may still be on their way.
+    /// The members found to be replaced by a new incarnation while the replies to `woke_in` may
+    /// still be in flight. Downing them is deferred.
     replaced: Vec<UniqueAddress>,
-    /// Who of the former cluster has shut down in order since this node is out of that.
+    /// The former members that have shut down gracefully since this node's membership ended.
     departed: Vec<Address>,
-    /// The last decision of downing here, until it is told.
+    /// The description of the latest local decision, until `poll_decided` takes it.
     decided: Option<String>,
-    /// Whether a seed was found in a cluster that stays apart, and the driver has yet to hear it.
+    /// Whether a seed was found in a cluster that is kept apart, and the driver has yet to be told.
     is_order_futile: bool,
     probation: probation::Probation,
-    /// Whether it forms its first cluster only when it is told that it may.
+    /// Whether this node needs the driver's permission to form its first cluster.
     asks_first: bool,
-    /// The cluster that it forms as soon as it may.
+    /// The cluster that this node will form once the driver gives permission.
     forming: Option<(ClusterId, Option<renewing::Claim>)>,
-    /// Addresses of members that were lost: another cluster may be there.
+    /// The addresses of lost members, which are probed for other clusters.
     lost: VecDeque<Address>,
-    /// Seeds that are or were members with this node.
+    /// The seeds that are or were in the same cluster as this node.
     met_seeds: BTreeSet<Address>,
-    /// Peers that were told lately that they, or this node, are no members.
+    /// The peers recently told that they or this node are not members. Used to rate-limit such
+    /// notices.
     warned: LiteMap<UniqueAddress, Instant>,
     send_queue: SendQueue,
     reported: ReportedState,
@@ -221,21 +240,21 @@ pub struct Membership {
     snapshot: OnceLock<ClusterState>,
 }
 
-/// When the next rounds are due; none while this node is no member.
+/// The due times of the periodic rounds. All are `None` while this node is not a member.
 #[derive(Debug, Default)]
 struct Rounds {
     gossip: Option<Instant>,
-    /// How late the latest round of gossip was.
+    /// The delay with which the latest gossip round ran.
     late_by: Duration,
     leader: Option<Instant>,
     probe: Option<Instant>,
 }
 
 impl Membership {
-    /// Makes the machine of a node that belongs to no cluster yet.
+    /// Creates the state machine for a node that does not belong to a cluster yet.
     ///
     /// # Errors
-    /// [`ClusterSettingsError`] if a knob is out of its range.
+    /// Returns [`ClusterSettingsError`] if a setting is out of range.
     pub fn new(setup: Setup) -> Result<Self, ClusterSettingsError> {
         let Setup { own, profile, settings, strategy, seed, started } = setup;
         settings.check()?;
@@ -310,7 +329,8 @@ impl Membership {
         })
     }
 
-    /// Takes a PDU from the peer that the association has shaken hands with.
+    /// Processes a received PDU. `from` is the peer's identity as established by the association's
+    /// handshake.
     pub fn handle_pdu(&mut self, now: Instant, from: &UniqueAddress, pdu: MembershipPdu) {
         match self.check_peer(from, &pdu) {
             Ok(()) => self.take(now, pdu.bounded()),
@@ -319,11 +339,10 @@ impl Membership {
         self.settle(now);
     }
 
-    /// Notes that any frame came from that peer.
+    /// Records the arrival of any frame from the peer, which counts as a sign of life.
     ///
-    /// Members that are Down or Exiting, or have said that they have left, are judged by their
-    /// heartbeats alone: such a node may have ended its membership and still have other things to
-    /// say.
+    /// Members that are `Down` or `Exiting`, or have confirmed their exit, are judged by heartbeats
+    /// alone. Such a node may keep sending other traffic after its membership has ended.
     pub fn handle_traffic(&mut self, now: Instant, from: &UniqueAddress) {
         match self.gossip.member(from).map(Member::status) {
             Some(status) if status.is_ending() || self.exiting_confirmed.contains(from) => {}
@@ -335,8 +354,9 @@ impl Membership {
         }
     }
 
-    /// Notes that another incarnation has shaken hands from the address of this one, which is dead
-    /// for certain. The new one is asked at once whether it is in a cluster.
+    /// Records that a new incarnation has completed a handshake from the address of `node`, which
+    /// proves that `node` is dead. Immediately asks the new incarnation whether it belongs to a
+    /// cluster.
     pub fn handle_replaced(&mut self, now: Instant, node: &UniqueAddress) {
         self.unwarned.remove(node);
         if self.is_member() && self.gossip.contains(node) {
@@ -347,7 +367,8 @@ impl Membership {
         }
     }
 
-    /// Notes that an incarnation is gone for this node: it is in quarantine.
+    /// Records that this node has quarantined the incarnation `node`, making `node` permanently
+    /// unreachable.
     pub fn handle_fenced(&mut self, now: Instant, node: &UniqueAddress) {
         if self.is_member() {
             self.terminate(node);
@@ -355,7 +376,7 @@ impl Membership {
         }
     }
 
-    /// Does what is due at this time.
+    /// Runs all timers that are due at `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.joiner.handle_timeout(now);
         if self.is_member() {
@@ -372,7 +393,7 @@ impl Membership {
         self.settle(now);
     }
 
-    /// Takes the next PDU to send.
+    /// Returns the next PDU to send, if any.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
         while let Some(entry) = self.next_pending_send() {
             if let Some(transmit) = self.transmit_of(entry) {
@@ -382,13 +403,13 @@ impl Membership {
         None
     }
 
-    /// Takes the next event.
+    /// Returns the next cluster event, if any.
     pub fn poll_event(&mut self) -> Option<ClusterEvent> {
         self.events.pop_front()
     }
 
-    /// Returns when to call [`handle_timeout`](Self::handle_timeout) if nothing else happens
-    /// before.
+    /// Returns when to call [`handle_timeout`](Self::handle_timeout), unless other input arrives
+    /// first.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let joiner = self.joiner.poll_timeout();
@@ -396,58 +417,60 @@ impl Membership {
             return joiner;
         }
         let Rounds { gossip, leader, probe, late_by: _ } = self.rounds;
-        // A decision that is never made would stay due.
+        // Ignore the downing timer while this node may not decide, or the timer would stay due
+        // forever.
         let decision = self.downing.poll_timeout().filter(|_| self.may_decide());
         let machines = [joiner, self.heartbeats.poll_timeout(), decision];
         machines.into_iter().chain([gossip, leader, probe]).flatten().min()
     }
 
-    /// Returns which node this is.
+    /// Returns this node's address and incarnation.
     #[must_use]
     pub fn own(&self) -> &UniqueAddress {
         &self.own
     }
 
-    /// Returns how far this node has come.
+    /// Returns the current phase of this node's membership.
     #[must_use]
     pub fn phase(&self) -> Phase {
         self.phase
     }
 
-    /// Returns the cluster that this node belongs to, or did before it stopped.
+    /// Returns the cluster that this node belongs to, or belonged to before its membership ended.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         self.cluster
     }
 
-    /// Returns what this node tells the others.
+    /// Returns the local cluster state, which this node gossips to other members.
     #[must_use]
     pub fn gossip(&self) -> &Gossip {
         &self.gossip
     }
 
-    /// Returns the expected time from a crash to the accusation, at most and with an even rhythm of
-    /// heartbeats.
+    /// Returns the longest expected time from a crash to the unreachability report, assuming
+    /// regular heartbeats.
     #[must_use]
     pub fn detection_time(&self) -> Duration {
         let interval = self.settings.heartbeat.interval;
         self.settings.detector.detection_time(interval).saturating_add(interval)
     }
 
-    /// Returns from when on others may have declared this node dead, if it is on a side that goes.
+    /// Returns the earliest time at which other members may have downed this node, if this node is
+    /// on a losing side.
     #[must_use]
     pub fn gives_way_at(&self) -> Option<Instant> {
         let at = self.downing.gives_way_at().or(self.leaver_gives_way_at())?;
         at.checked_sub(self.heartbeats.head_start()).or(Some(at))
     }
 
-    /// Returns the PDUs that were not believed, counted by their reasons.
+    /// Returns the counts of refused PDUs, by reason.
     #[must_use]
     pub fn refusals(&self) -> &Refusals {
         &self.refusals
     }
 
-    /// Returns how many PDUs were given up because too many waited to be sent.
+    /// Returns the number of PDUs dropped because the send queue was full.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.send_queue.dropped()
@@ -458,7 +481,7 @@ impl Membership {
             self.answer_stopped(now, &pdu, cause);
         } else if self.cluster.is_none() {
             if matches!(&pdu, MembershipPdu::Heartbeat(beat) if beat.is_proof()) {
-                // Only a member has something to say to that.
+                // Only a member can answer a membership challenge.
                 return;
             }
             self.note_refusing(now, &pdu);
@@ -483,7 +506,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Takes a PDU that counts from its sender.
+    /// Dispatches a PDU that has passed the sender checks in `trust`.
     fn take_as_member(&mut self, now: Instant, pdu: MembershipPdu) {
         match pdu {
             MembershipPdu::InitJoin { from, cluster, settings } => {
@@ -494,7 +517,7 @@ impl Membership {
                     self.take_ack_as_member(now, &from, cluster, &admission);
                 }
             }
-            // A seed that was probed, and is no member: all is well.
+            // A probed seed is not in any cluster, which needs no action.
             MembershipPdu::InitJoinNack { .. } => {}
             MembershipPdu::Join { from, profile, .. } => self.let_in(now, &from, profile),
             MembershipPdu::Welcome { .. } => self.refusals.note(RefusedPdu::Unasked),
@@ -510,7 +533,7 @@ impl Membership {
             MembershipPdu::Leave { node } => self.withdraw_join(&node),
             MembershipPdu::ExitingConfirmed { node } => self.confirm_exit(node),
             MembershipPdu::Card { from, card } => self.take_card(now, &from, card),
-            // It will ask when it has found the way here.
+            // The rejoining node will send its own request once it discovers this cluster.
             MembershipPdu::Returning { .. } => {}
             MembershipPdu::Offer { from, to, card, removed } => {
                 self.take_offer(now, reuniting::Offer { from, to, card, removed });
@@ -520,11 +543,11 @@ impl Membership {
         }
     }
 
-    /// Works out what follows from changes, until nothing more does.
+    /// Derives the consequences of state changes, repeating until no further change occurs.
     fn settle(&mut self, now: Instant) {
         self.take_join_steps(now);
         self.stop_if_exit_is_seen(now);
-        // An answer of theirs changes no gossip.
+        // A reply from a member in `unheard` does not change the gossip, so always check again.
         self.is_changed |= !self.reported.unheard.is_empty();
         while std::mem::take(&mut self.is_changed) {
             self.snapshot = OnceLock::new();
@@ -542,14 +565,14 @@ impl Membership {
         self.report_stop();
     }
 
-    /// Makes the state a new version.
+    /// Increments the vector clock after a local change.
     fn stamp(&mut self) {
         self.gossip.stamp(&self.own, self.mark());
         self.is_changed = true;
     }
 
-    /// Returns whether this node marks what it has as seen: not while it still hands over its
-    /// duties.
+    /// Returns whether this node marks its state as seen. An `Exiting` node withholds the mark
+    /// until its handoff is complete.
     fn mark(&self) -> OwnMark {
         match self.own_status() {
             Some(MemberStatus::Exiting) if self.ending.duties_done_at.is_none() => {
@@ -563,7 +586,7 @@ impl Membership {
         self.gossip.member(&self.own).map(Member::status)
     }
 
-    /// Returns whether this node takes part: it is a member and has not stopped.
+    /// Returns whether this node is a member and has not stopped.
     fn is_member(&self) -> bool {
         matches!(self.phase, Phase::Member | Phase::Exiting)
     }
@@ -577,14 +600,14 @@ impl Membership {
         }
     }
 
-    /// Dates a removal.
+    /// Converts `now` to the wall-clock timestamp used for tombstones.
     fn removal_time(&self, now: Instant) -> RemovalTime {
         let (at, time) = self.started;
         time.plus(now.saturating_duration_since(at))
     }
 
     fn next_pending_send(&mut self) -> Option<PendingSend> {
-        // Signs of life first: they are small, and late ones look like a crash.
+        // Send heartbeats first: they are small, and a late heartbeat looks like a crash.
         let signal = self.cluster.and_then(|cluster| {
             let signal = self.heartbeats.poll_signal()?;
             let beat = |sequence| Beat { from: self.own.clone(), cluster, sequence };

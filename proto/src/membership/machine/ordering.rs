@@ -1,4 +1,4 @@
-//! Seeds that people and programs name: where this node begins to join, and later orders.
+//! Join commands: the initial seeds, and seeds given later by an operator or by the application.
 
 use std::time::Instant;
 
@@ -6,11 +6,12 @@ use super::{JoinError, MAX_SEEDS, Membership, Phase};
 use crate::address::Address;
 
 impl Membership {
-    /// Takes further seeds for a member, which asks them at once whether they are in another
-    /// cluster.
+    /// Adds seeds to a node that is already a member, and immediately probes the seeds for other
+    /// clusters.
     ///
     /// # Errors
-    /// [`JoinError`] says what is wrong with them.
+    /// Returns [`JoinError`] if the list is empty or too long, or contains a seed of another
+    /// system.
     pub fn handle_join_as_member(
         &mut self,
         now: Instant,
@@ -22,14 +23,16 @@ impl Membership {
         Ok(())
     }
 
-    /// Begins to join through these seeds; only the first of the list may form a cluster.
+    /// Starts joining through these seeds. Only the first seed in the list may form a cluster.
     ///
-    /// A node that is joining already takes other seeds than before as an order: it asks them too,
-    /// in place of those of an earlier order. If it is the first of them itself, it waits for
-    /// nobody any more, unless a member answers that would let it in: then the order is spent.
+    /// If the node is already joining, different seeds are treated as a join command: the node
+    /// contacts them as well, in place of the seeds of any earlier command. If the command lists
+    /// this node first, the node stops waiting for other nodes and forms a cluster. An offer of
+    /// admission from a member cancels the formation.
     ///
     /// # Errors
-    /// [`JoinError`] says why not.
+    /// Returns [`JoinError`] if the seeds are invalid, if the node is already joining through the
+    /// same seeds, or if the node is or was a member.
     pub fn handle_join(&mut self, now: Instant, seeds: Vec<Address>) -> Result<(), JoinError> {
         match self.phase {
             Phase::Idle => {
@@ -50,10 +53,11 @@ impl Membership {
         Ok(())
     }
 
-    /// The same with seeds that somebody has typed: none of them is missed if it never answers.
+    /// Joins like `handle_join`, but with manually entered seeds. Such seeds may be mistyped, so
+    /// they are not reported if they never answer.
     ///
     /// # Errors
-    /// [`JoinError`] says why not.
+    /// Returns [`JoinError`] in the same cases as `handle_join`.
     #[doc(hidden)]
     pub fn handle_join_by_order(
         &mut self,
@@ -66,8 +70,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Begins to join as a node whose seeds [come later](Self::handle_seeds). Until then it forms
-    /// no cluster, unless it is told to.
+    /// Starts joining with seeds that are [supplied later](Self::handle_seeds). Until then, the
+    /// node forms a cluster only on a formation command.
     pub fn handle_await_seeds(&mut self, now: Instant) {
         if self.phase == Phase::Idle {
             self.phase = Phase::Joining;
@@ -76,12 +80,15 @@ impl Membership {
         }
     }
 
-    /// Begins to join through these seeds as a node that has another port than when it was in a
-    /// cluster last, with these members. They are asked too: where nodes move one after the other,
-    /// the cluster goes on there.
+    /// Starts joining through these seeds, for a node whose port has changed since it was last in a
+    /// cluster with `members`.
+    ///
+    /// The former members are contacted too, because the cluster survives among them when nodes
+    /// move one at a time.
     ///
     /// # Errors
-    /// [`JoinError`] says what is wrong with the seeds.
+    /// Returns [`JoinError`] if the seed list is empty or too long, or contains a seed of another
+    /// system.
     pub fn handle_moved(
         &mut self,
         now: Instant,
@@ -96,42 +103,43 @@ impl Membership {
         Ok(())
     }
 
-    /// Returns whether this node would form a cluster because it was told to, and may not yet.
+    /// Returns whether a formation command is waiting for a lease or for the driver's permission.
     #[doc(hidden)]
     #[must_use]
     pub fn is_order_held_up(&self) -> bool {
         self.joiner.goes_ahead && self.poll_forming().is_some()
     }
 
-    /// Ends an order to form a cluster: this node waits for whom it did before.
+    /// Cancels an expired formation command. The node resumes waiting as before the command.
     #[doc(hidden)]
     pub fn handle_order_lapsed(&mut self, now: Instant) {
         self.joiner.spend_order();
         self.settle(now);
     }
 
-    /// Returns whether an order to join through these seeds would change nothing. Whoever repeats
-    /// it to a node that waits for former members, for a cluster that refuses it, or for its lease,
-    /// knows better.
+    /// Returns whether a join command with these seeds would be redundant.
+    ///
+    /// A repeated command is not redundant while the node is waiting for former members, for a
+    /// cluster that refuses the node, or for its lease. The repetition is then taken as deliberate.
     fn is_doing_so(&self, seeds: &[Address]) -> bool {
         let waits = self.joiner.waits_for_former_members() || self.is_refused();
         !waits && !self.is_order_held_up() && self.joiner.is_latest(seeds)
     }
 
-    /// Notes that the node has opened: who looks for a member asks from now on, and what it has not
-    /// heard before proves nothing.
+    /// Records that the node has opened for connections. A joining node restarts its search,
+    /// because earlier silence proves nothing.
     pub fn handle_open(&mut self, now: Instant) {
         self.joiner.handle_open(now);
         self.settle(now);
     }
 
-    /// Notes whether the seeds that run, and this node, cannot prove to each other who they are.
-    /// They may be in a cluster, so it forms none then, unless it is told to.
+    /// Records whether authentication fails between this node and the running seeds. The seeds may
+    /// be in a cluster, so the node then forms a cluster only on a formation command.
     pub fn handle_unproven(&mut self, now: Instant, is_unproven: bool) {
         self.joiner.handle_unproven(now, is_unproven);
     }
 
-    /// Returns whether that keeps this node from forming a cluster.
+    /// Returns whether an authentication failure prevents this node from forming a cluster.
     #[must_use]
     pub fn waits_for_proof(&self) -> bool {
         self.phase == Phase::Joining && self.joiner.waits_for_proof()
@@ -148,7 +156,7 @@ impl Membership {
         }
     }
 
-    /// Returns whether a cluster has refused this node since it began to join.
+    /// Returns whether a cluster has refused this node since the join started.
     fn is_refused(&self) -> bool {
         self.refused.contains_key(&self.own)
     }

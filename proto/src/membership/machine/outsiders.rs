@@ -1,5 +1,5 @@
-//! Nodes that are no members, and that an operator may want to be: [`Missing`] ones, and those that
-//! are turned away.
+//! Non-member diagnostics: tracks nodes that an operator may expect to be members, namely
+//! [`Missing`] former members and refused joiners.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use crate::membership::returning::Returning;
 use crate::membership::sets::set_of;
 use crate::membership::shared::SharedSettings;
 
-/// The last question of a node with other settings.
+/// The latest request from a node with incompatible settings.
 #[derive(Debug, Clone)]
 pub(super) struct TurnedAway {
     at: Instant,
@@ -25,8 +25,10 @@ pub(super) struct TurnedAway {
 }
 
 impl Membership {
-    /// Notes each question of a node that is not let in as it is. Who is full is not at fault, and
-    /// who was removed begins anew.
+    /// Records each request refused because of incompatible settings.
+    ///
+    /// Other refusals are not tracked: a full cluster is not the joiner's fault, and a removed node
+    /// rejoins as a new incarnation.
     pub(super) fn note_turned_away(
         &mut self,
         now: Instant,
@@ -46,8 +48,9 @@ impl Membership {
         }
     }
 
-    /// Notes who does not let this node in: another member in place of one that says so no more, as
-    /// it may be outside itself.
+    /// Updates the record of the member that refuses this node. If the recorded member has stopped
+    /// refusing, another member takes its place, because the recorded member may have left the
+    /// cluster.
     pub(super) fn note_refusing(&mut self, now: Instant, pdu: &MembershipPdu) {
         let MembershipPdu::InitJoinAck {
             from, admission: Admission::Incompatible { names }, ..
@@ -67,14 +70,14 @@ impl Membership {
         }
     }
 
-    /// Returns whether a refusal of this node may still hold: who has refused it may be gone, and
-    /// the cluster too.
+    /// Returns whether the last refusal of this node is recent enough to still apply. The refusing
+    /// member, or its whole cluster, may be gone.
     pub(super) fn is_still_refused(&self, now: Instant) -> bool {
         let holds = REFUSES_AGAIN_WITHIN + 5 * self.settings.join.ask_interval;
         self.phase == Phase::Joining && self.refused_at.is_none_or(|at| now < at + holds)
     }
 
-    /// Returns who asks in vain to be let in.
+    /// Returns the refused nodes still asking for admission, with the reasons for refusal.
     pub(super) fn turned_away(&self, now: Instant) -> Vec<(Address, JoinRefusal)> {
         let still_asks = |joiner: &Address, at: Instant| {
             let mut former = self.gossip.members_at(joiner);
@@ -84,7 +87,8 @@ impl Membership {
         lately.map(|(joiner, it)| (joiner.clone(), it.why.clone())).collect()
     }
 
-    /// Returns which values they have in place of the cluster's.
+    /// Returns, for each refused node, a description of the differences from the cluster's
+    /// settings.
     pub(super) fn contrasts(&self) -> Vec<(Address, String)> {
         let mut all = Vec::new();
         for (joiner, question) in &self.turned_away {
@@ -95,9 +99,11 @@ impl Membership {
         all
     }
 
-    /// Returns the seeds that may be in another cluster: those that were never members with this
-    /// node, as far as it knows, and that not only an order has named. Of a node that is a member
-    /// alone, all others but those that have left it in order.
+    /// Returns the seeds that may belong to another cluster.
+    ///
+    /// These are the seeds not known to have been in a cluster with this node, excluding seeds
+    /// listed only by a join command. For a lone member, they are all other seeds except the seeds
+    /// that left gracefully.
     #[must_use]
     pub fn seeds_elsewhere(&self) -> Vec<Address> {
         if !self.is_member() {
@@ -107,7 +113,8 @@ impl Membership {
         let was_removed = |seed: &Address| {
             self.gossip.tombstones().any(|(removed, _)| is_same_place(removed.address(), seed))
         };
-        // Of one that was removed before this node came, nobody may be left who knows why.
+        // If a seed was removed before this node joined, the reason may be unknown to all current
+        // members.
         let is_known = |seed: &Address| match is_alone {
             true => !self.lost.contains(seed) && self.has_met(seed) && was_removed(seed),
             false => self.has_met(seed) || self.joiner.is_only_told(seed),
@@ -115,50 +122,53 @@ impl Membership {
         self.joiner.other_seeds().filter(|seed| !is_known(seed)).cloned().collect()
     }
 
-    /// Returns whom this node looks for besides its members: its seeds, and members that were lost.
+    /// Returns the addresses to probe for other clusters: the seeds and the lost members.
     pub fn known_elsewhere(&self) -> impl Iterator<Item = &Address> {
         self.joiner.other_seeds().chain(&self.lost)
     }
 
-    /// Returns where members were removed lately: who has left in order may be started again apart
-    /// from its cluster, as with itself as its only seed. Later it is gone for good, and nobody
-    /// should go on dialling it.
+    /// Returns the addresses of recently removed members.
+    ///
+    /// A member that left gracefully may be restarted outside its cluster, for example with itself
+    /// as the only seed. After `SOUGHT_FOR`, the member is assumed to be permanently gone and is no
+    /// longer dialled.
     pub(super) fn left_lately(&self, now: Instant) -> impl Iterator<Item = &Address> {
         let since = self.removal_time(now).minus(SOUGHT_FOR);
         let lately = self.gossip.tombstones().filter(move |(_, removed)| *removed >= since);
         lately.map(|(node, _)| node.address())
     }
 
-    /// Returns whether a member of this cluster was at an address, as far as is remembered.
+    /// Returns whether a removed member with this address still has a tombstone.
     pub(super) fn was_member(&self, node: &Address) -> bool {
         self.gossip.tombstones().any(|(removed, _)| removed.address() == node)
     }
 
-    /// Remembers which seeds are members: that they were removed is forgotten after a day.
+    /// Records which seeds are or were members, because their tombstones expire after a day.
     pub(super) fn note_met_seeds(&mut self) {
         let met = self.joiner.other_seeds().filter(|seed| self.has_met(seed)).cloned().collect();
         self.met_seeds = met;
     }
 
-    /// Remembers that a member which was removed was a seed.
+    /// Marks any seed with the host and port of a removed member as a former member.
     pub(super) fn note_removed_seed(&mut self, node: &Address) {
         let is_it = |seed: &&Address| is_same_place(seed, node);
         self.met_seeds.extend(self.joiner.other_seeds().filter(is_it).cloned());
     }
 
-    /// Returns whether a node is or was a member with this one, also in its former cluster.
+    /// Returns whether `node` is or was a member of this node's current or former cluster.
     fn has_met(&self, node: &Address) -> bool {
         let former = self.joiner.before().into_iter().flat_map(Returning::former);
         let members = self.gossip.members().map(|member| member.node().address());
         self.met_seeds.contains(node) || members.chain(former).any(|it| is_same_place(it, node))
     }
 
-    /// Notes that a node has shut down in order, if it was on its way from this node's former
-    /// cluster to the next one: it leaves no trace in either.
+    /// Records the graceful shutdown of a node that was between this node's former cluster and the
+    /// next cluster. Neither cluster's state shows such a departure.
     pub(super) fn note_departed(&mut self, node: &Address) {
         let is_between = match self.phase {
             Phase::Stopped(StopCause::Merged) => self.gossip.members_at(node).next().is_some(),
-            // Where nodes end with their membership, a goodbye is no sign of anybody's will.
+            // Where processes exit when their membership ends, a goodbye does not indicate an
+            // intentional shutdown.
             _ => !self.is_former_remembered && self.lost.contains(node),
         };
         if is_between && self.departed.len() < MOST_LOST && !self.departed.contains(node) {
@@ -166,20 +176,22 @@ impl Membership {
         }
     }
 
-    /// Returns who was with this node before its cluster was formed anew, and has not been in that
-    /// one.
+    /// Returns the members of this node's former cluster that have not appeared in the replacement
+    /// cluster.
     ///
-    /// In a cluster that has gone on, all know who was declared dead. Who has come from the same
-    /// host, at a port that none of them had, is one of those that were there, started again.
+    /// Returns an empty list if the former cluster survived, because its members then know which
+    /// nodes were downed. A newcomer on the host of a missing member, at a port that no former
+    /// member had, counts as the restart of the missing member.
     pub(super) fn missing(&self, now: Instant) -> Vec<Missing> {
-        // Those of one that goes on are not missing: it has a line of its own.
+        // If the former cluster is still running, its members are not missing. The cluster has its
+        // own diagnostic.
         let is_new = |former: &&Returning| {
             Some(former.cluster()) != self.cluster && !self.hears_of(now, former.cluster())
         };
         let former = self.joiner.before().filter(is_new).filter(|_| self.is_member());
         let (Some(former), Some(joined)) = (former, self.joined_at) else { return Vec::new() };
-        // Who takes longer to come back than a crash to be found is missed; at once who is silent
-        // when an order has ended the wait for it.
+        // A former member is reported once the failure detection time has passed. If a formation
+        // command ended the wait, silent members are reported immediately.
         let age = now.saturating_duration_since(joined);
         let is_early = age < self.detection_time();
         if is_early && !self.joiner.was_told_to_form || age >= MISSED_FOR {
@@ -193,7 +205,7 @@ impl Membership {
             .filter(|node| !here.contains(node) && !self.departed.contains(node))
             .collect();
         missing.retain(|node| !is_early || !self.joiner.has_heard(now, node));
-        // Nobody misses who was told to leave, or had not come up.
+        // Members that were asked to leave, or never became `Up`, are not reported.
         let views = self.former.iter().flat_map(View::members).chain(&self.former_leavers);
         for member in views {
             let is_unmissed = matches!(member.status, ViewStatus::Leaving | ViewStatus::Exiting)
@@ -201,7 +213,8 @@ impl Membership {
                 || self.former_leavers.contains(member);
             missing.retain(|node| !is_unmissed || *node != member.address.address());
         }
-        // Who was about to come up there may have moved, and its old address was not removed yet.
+        // A member that was still joining the former cluster may be a moved node whose old address
+        // had not been removed yet, so treat the member as a newcomer.
         let known = self.former.iter().chain(&self.former_centres).flat_map(View::members);
         let settled: Vec<_> = known.filter(|member| !member.status.is_arriving()).collect();
         here.retain(|node| !settled.iter().any(|member| member.address.address() == *node));
@@ -215,19 +228,20 @@ impl Membership {
     }
 }
 
-/// Returns whether two addresses are of one node: while a cluster moves to another network, its
-/// seeds are listed by both.
+/// Returns whether two addresses have the same host and port, and thus belong to the same node.
+/// While a cluster migrates to another transport, its seeds are listed under both schemes.
 pub(super) fn is_same_place(one: &Address, other: &Address) -> bool {
     (one.host(), one.port()) == (other.host(), other.port())
 }
 
-/// Time within which a node that was refused has asked again, if it still wants in: twice the
-/// longest pause between two dials over a long way.
+/// The maximum expected interval between the join requests of a refused node. The value is twice
+/// the longest dial backoff over a WAN.
 const ASKS_AGAIN_WITHIN: Duration = Duration::from_secs(60);
-/// Time within which a member that does not let this node in says so again: some rounds of its
-/// questions.
+/// The maximum expected interval between a member's refusals of this node. The value spans several
+/// rounds of join requests.
 const REFUSES_AGAIN_WITHIN: Duration = Duration::from_secs(5);
-/// How long it is looked whether a member that was removed has been started again.
+/// How long the address of a removed member is probed, in case the member has been restarted.
 const SOUGHT_FOR: Duration = Duration::from_secs(60);
-/// How long a former member is missed: somebody who is called has come by then.
+/// How long a former member is reported as missing. An on-call operator is expected to have
+/// responded by then.
 const MISSED_FOR: Duration = Duration::from_secs(15 * 60);

@@ -1,9 +1,9 @@
-//! Declaring a member dead by hand, before the strategy has decided, and what comes of that.
+//! Manual downing: downing a member before the strategy has decided, and the consequences.
 //!
-//! A member that is cut off hears nothing of it, and gives itself up only when its own side
-//! decides. Until then nobody should begin what it may still run. So it is with one that is removed
-//! on its way out, without any decision, as soon as it cannot be reached; and with those that
-//! are missing when others, which were started again, form their cluster anew.
+//! A partitioned member does not learn that it was downed, and stops only when its own side
+//! decides. Until then, no other node should start work that the member may still be running. The
+//! same applies to an exiting member that is removed without a decision as soon as it is
+//! unreachable, and to the members that are absent when restarted nodes form a replacement cluster.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -15,14 +15,14 @@ use crate::membership::explain::{list, seconds};
 use crate::membership::member::{Member, MemberStatus};
 
 impl Membership {
-    /// Returns when the strategy would have decided about members that were given up here without
-    /// it, and may not know that.
+    /// Returns the latest time at which the strategy would have decided about members that were
+    /// downed or removed without a decision and may still be running.
     #[must_use]
     pub fn unwarned_until(&self) -> Option<Instant> {
         Some(self.last_unwarned()?.0)
     }
 
-    /// The same, with the last of these members.
+    /// Returns the time from `unwarned_until`, together with the member that the time applies to.
     #[doc(hidden)]
     #[must_use]
     pub fn last_unwarned(&self) -> Option<(Instant, UniqueAddress)> {
@@ -33,9 +33,11 @@ impl Membership {
         last
     }
 
-    /// Declares members dead by hand, and says what comes of it if they still run.
+    /// Downs members manually, and returns warnings about the consequences if they are still
+    /// running.
     pub(super) fn overrule(&mut self, now: Instant, nodes: &[UniqueAddress]) -> Vec<String> {
-        // Also one that another member was told to declare dead: that member may be gone soon.
+        // Include a node that was already downed through another member, because the other member
+        // may soon be gone.
         let may_run = |node: &&UniqueAddress| match self.is_down(node) {
             true => **node != self.own && !self.gossip.has_seen(node) && !self.ended.contains(node),
             false => self.may_run_unwarned(node),
@@ -83,7 +85,8 @@ impl Membership {
         vec![runs_on, tips]
     }
 
-    /// Notes a member that is about to be removed, if it has not said that its duties are done.
+    /// Tracks an unreachable member that is about to be removed without having confirmed the end of
+    /// its handoff.
     pub(super) fn note_cut_off_leaver(&mut self, now: Instant, node: &UniqueAddress) {
         let is_cut_off = !self.gossip.reachability().is_reachable(node);
         if is_cut_off && self.may_run_unwarned(node) && !self.exiting_confirmed.contains(node) {
@@ -92,7 +95,8 @@ impl Membership {
         }
     }
 
-    /// Notes whether this node, if it is Exiting, may be such a one.
+    /// Records whether this node, if `Exiting`, is partitioned from remaining members and may be
+    /// removed before finishing its handoff.
     pub(super) fn note_out_of_reach(&mut self, now: Instant) {
         let own = self.gossip.member(&self.own).map(Member::status);
         if own != Some(MemberStatus::Exiting) {
@@ -106,11 +110,12 @@ impl Membership {
             }
         }
         if staying == 0 {
-            // The last one of a data centre is removed by the others.
+            // The last member of a data centre is removed by the other data centres.
             missing = self.reported.lost_centres.len();
         }
         let since = self.out_of_reach.map_or(now, |(since, _)| since);
-        // As if all had found out: until then it looks like a partial partition.
+        // Evaluate the split as if all members had detected it. Until they have, the split looks
+        // like a partial partition.
         let parted = || self.downing_view(now).parted_from(&self.reported.unreachable);
         let may_lose = staying == 0
             || 2 * missing >= staying
@@ -118,17 +123,21 @@ impl Membership {
         self.out_of_reach = (missing > 0).then_some((since, may_lose));
     }
 
-    /// Returns from when on others may begin what this node runs, if it is Exiting: no decision is
-    /// taken about it. Where it misses few, or those that lose, these have most likely crashed,
-    /// and are declared dead before that time.
+    /// Returns the time from which other members may take over the work of this `Exiting` node. No
+    /// downing decision is made about an exiting node.
+    ///
+    /// If only a few members or the losing side are unreachable, they have most likely crashed. The
+    /// returned time is then late enough for them to be downed first.
     pub(super) fn leaver_gives_way_at(&self) -> Option<Instant> {
         let (since, may_lose) = self.out_of_reach?;
         Some(if may_lose { since } else { since + self.stable_after() + self.detection_time() / 2 })
     }
 
-    /// Notes the former members without which a cluster is formed, and about which this node has
-    /// seen no decision: all if it was started again, else those of other data centres. They may
-    /// have been cut off only just before it found them silent.
+    /// Tracks the former members that are absent from a replacement cluster, and about which this
+    /// node has seen no downing decision.
+    ///
+    /// After a restart, this covers all absent members; otherwise, only the members of other data
+    /// centres. They may have been partitioned only just before this node found them silent.
     pub(super) fn note_left_out(&mut self, silent_since: Instant, company: &BTreeSet<Address>) {
         let undecided = match self.is_former_remembered {
             true => self.former.as_slice(),
@@ -136,7 +145,8 @@ impl Membership {
         };
         for former in undecided {
             let wait = self.settings.downing.stable_after.for_members(former.members().len());
-            // Who is set to miss nobody never gives up, so there is nothing to wait for.
+            // With an unbounded detection time, a partitioned member never downs itself, so there
+            // is no deadline to wait for.
             let Some(decided_at) = (silent_since + wait).checked_add(self.detection_time()) else {
                 return;
             };
@@ -148,7 +158,8 @@ impl Membership {
         }
     }
 
-    /// Notes who has seen that it was declared dead, or is here as another incarnation.
+    /// Stops tracking members that have seen their own downing, or that have been replaced by a new
+    /// incarnation.
     pub(super) fn note_warned(&mut self) {
         let gossip = &self.gossip;
         self.unwarned.retain(|node, _| {
@@ -165,11 +176,13 @@ impl Membership {
         self.gossip.member(node).is_some_and(|it| it.status() == MemberStatus::Down)
     }
 
-    /// Returns when the strategy would decide about a member, if that is cut off by now.
+    /// Returns when the strategy would decide about a member, assuming that the member is
+    /// partitioned by now.
     fn decided_at(&self, now: Instant, node: &UniqueAddress) -> Instant {
         let is_far = self.gossip.member(node).is_some_and(|it| !self.is_near(it));
         if is_far && !self.is_in_lost_centre(node) {
-            // Since when its own data centre misses it is not known here.
+            // This node does not know how long the member has been unreachable within its own data
+            // centre.
             let wait = self.settings.downing.stable_after.for_members(self.gossip.member_count());
             return now + self.detection_time() + wait;
         }
@@ -177,21 +190,23 @@ impl Membership {
             return now + self.detection_time() + self.stable_after();
         }
         if self.is_down(node) {
-            // It has no part in a forecast any more.
+            // A `Down` member no longer appears in the forecast.
             return now + self.stable_after();
         }
-        // About a lost data centre it never does.
+        // There is no forecast for an unreachable data centre, because the strategy never decides
+        // about it.
         self.forecast(now).map_or(now, |forecast| now + forecast.due_in)
     }
 
-    /// Returns how long the present members wait before they decide about one that is unreachable.
+    /// Returns how long the members wait before deciding about an unreachable member, given the
+    /// current size of the data centre.
     #[doc(hidden)]
     #[must_use]
     pub fn stable_after(&self) -> Duration {
         self.settings.downing.stable_after.for_members(self.view().neighbours().count())
     }
 
-    /// Returns whether this node goes if nothing changes.
+    /// Returns whether this node will be downed if nothing changes.
     fn is_outvoted(&self, now: Instant) -> bool {
         self.forecast(now).is_some_and(|forecast| forecast.nodes.contains(&self.own))
     }

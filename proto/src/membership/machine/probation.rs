@@ -1,9 +1,10 @@
-//! Probation: nodes of a host where newcomers die have to run for a while before they are let in.
+//! Crash loop protection: new nodes on a host whose recent joiners have failed must run for a
+//! probation period before admission.
 //!
-//! Each loss puts the decision of downing off. So a program that crashes again and again, at
-//! another port each time, would keep it from coming for ever: nobody would be removed, could
-//! leave, or take a singleton over. At one address that cannot be, since the next incarnation is
-//! let in only when the last one was removed.
+//! Each failure postpones the downing decision. A program that keeps crashing and restarting on a
+//! different port would postpone the decision forever, so that no member could be removed, leave,
+//! or take over a singleton. A crash loop at a fixed address is harmless, because a new incarnation
+//! is admitted only after the previous incarnation has been removed.
 
 use std::time::{Duration, Instant};
 
@@ -15,15 +16,16 @@ use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind, deduplicate};
 use crate::membership::downing::StableAfter;
 use crate::membership::explain::seconds;
 
-/// Who is on probation, as far as this member has been asked.
+/// The nodes on probation, among the nodes that have asked this member for admission.
 #[derive(Debug, Default)]
 pub(super) struct Probation {
-    /// When each has first asked. As long as there is one, the next of its host has to wait too.
+    /// The time of each node's first request. While a host has an entry, further nodes on the host
+    /// must wait too.
     since: LiteMap<UniqueAddress, Instant>,
 }
 
 impl Membership {
-    /// Notes that a node wants in; returns whether it has to wait.
+    /// Records a request for admission, and returns whether the node must wait.
     pub(super) fn holds_back(&mut self, now: Instant, node: &UniqueAddress) -> bool {
         let (time, host) = (self.probation_time(), node.address().host());
         if self.gossip.members_at(node.address()).next().is_some() {
@@ -43,7 +45,7 @@ impl Membership {
         is_held
     }
 
-    /// Forgets those that have asked long ago, and the hosts of those that were let in.
+    /// Removes expired entries, and all entries of a host once one of its nodes has been admitted.
     pub(super) fn end_probations(&mut self, now: Instant) {
         if self.probation.since.is_empty() {
             return;
@@ -59,7 +61,7 @@ impl Membership {
         });
     }
 
-    /// Reports the hosts whose nodes are on probation.
+    /// Returns a diagnostic for each host with nodes on probation.
     pub(super) fn probations(&self, now: Instant) -> Vec<Diagnostic> {
         let time = self.probation_time();
         let message = format!(
@@ -74,7 +76,8 @@ impl Membership {
         }))
     }
 
-    /// Returns whether several members of a host cannot be reached, and one has never come Up.
+    /// Returns whether several members on `host` are unreachable, including a member that never
+    /// became `Up`.
     fn loses_newcomers_of(&self, host: &str) -> bool {
         let (mut lost, mut has_newcomer) = (0, false);
         for node in &self.reported.unreachable {
@@ -87,15 +90,17 @@ impl Membership {
         lost > 1 && has_newcomer
     }
 
-    /// Returns the time in which a loss is noticed, decided about, and made up for. A cluster that
-    /// is set to wait for its operator keeps nobody out for as long.
+    /// Returns the probation period: the time to detect a failure, decide on downing and recover.
+    /// The period is capped, so that a cluster configured to wait for its operator does not block
+    /// admission for as long.
     fn probation_time(&self) -> Duration {
         let usual = StableAfter::Scaled.for_members(self.gossip.member_count());
         2 * self.detection_time().min(LONGEST_DETECTION) + self.stable_after().min(usual)
     }
 }
 
-/// What counts of the time to notice a loss, which may be set to for ever.
+/// The cap on the detection time in the probation period. The configured time may be unbounded.
 const LONGEST_DETECTION: Duration = Duration::from_secs(60);
-/// Nodes whose time is kept; that of further ones begins when there is room.
+/// The maximum number of tracked nodes. The probation of further nodes starts once there is
+/// capacity.
 const MOST_HELD: usize = 256;

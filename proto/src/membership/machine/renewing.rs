@@ -1,5 +1,5 @@
-//! Beginning anew: another membership after one that has ended, as another incarnation, without a
-//! restart of the process.
+//! Rejoining: starting a new membership as a new incarnation after the previous membership has
+//! ended, without restarting the process.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use crate::membership::returning::{Company, Returning};
 use crate::membership::sets::set_of;
 
 impl Membership {
-    /// Returns when this node, whose membership has ended, should begin anew; never after it has
-    /// left.
+    /// Returns when this node should rejoin, if its membership has ended. A node that left
+    /// gracefully never rejoins.
     ///
-    /// Who comes back in vain waits twice as long each time.
+    /// The backoff doubles after each consecutive short-lived membership.
     #[must_use]
     pub fn poll_renewal(&self) -> Option<Instant> {
         self.renewal_at
     }
 
-    /// Returns the cluster that this node was in, if it is on its way back or about to be.
+    /// Returns this node's former cluster, if the node is rejoining or about to rejoin.
     pub(super) fn former_cluster(&self, now: Instant) -> Option<ClusterId> {
-        // A node may be set to stay out.
+        // The node may be configured not to rejoin, in which case the rejoin becomes overdue.
         let is_due = || self.renewal_at.is_some_and(|at| now < at + OVERDUE);
         match self.phase {
             Phase::Stopped(_) => self.cluster.filter(|_| is_due()),
@@ -38,7 +38,8 @@ impl Membership {
         }
     }
 
-    /// Returns what this node tells another one of its former cluster.
+    /// Returns the cluster id to send to `node` in a `Returning` PDU: the real id if `node` was a
+    /// fellow member, and otherwise a sentinel.
     pub(super) fn as_named_to(
         &self,
         now: Instant,
@@ -52,28 +53,32 @@ impl Membership {
         }
     }
 
-    /// Returns whether a node at that address may have been in this node's former cluster at its
-    /// end. Who was not knows an older one, and must not count this node: of that it might have
-    /// more than half, while those go on who have won the later decision.
+    /// Returns whether a node at this address may have been in this node's former cluster when the
+    /// membership ended.
+    ///
+    /// Any other node knows only an older member list, and must not count this node. The node might
+    /// otherwise reach a majority of the older list while the winners of the later decision keep
+    /// running.
     fn was_with(&self, now: Instant, node: &UniqueAddress) -> bool {
         if self.outvoted.iter().any(|it| it.address() == node.address()) {
-            // Its removal may have been all that this node has missed.
+            // The node lost a downing decision, and this node may only have missed the removal.
             return false;
         }
         if matches!(self.phase, Phase::Stopped(_)) {
-            // The same that it will say when it has begun anew.
+            // Give the same answer as after the rejoin has started.
             let (former, leavers) = (self.last_view(now), self.unfinished_leavers());
             return addresses_of(Some(&former), &self.other_centres(), &leavers)
                 .contains(node.address());
         }
-        // Of very many, not all are known.
+        // If the list of former members was truncated, any node may have been a member.
         self.lost.len() >= MOST_LOST || self.lost.iter().any(|it| it == node.address())
     }
 
-    /// Returns the card of a cluster that goes on without this node, and of which it reaches a
-    /// member.
+    /// Returns the summary of a cluster that is running without this node, if this node reaches one
+    /// of its members.
     ///
-    /// Others that are in none may not reach any, and must not form a second one with this node.
+    /// Other non-members may not reach any member, and must not form a second cluster together with
+    /// this node.
     pub(super) fn known_card(&self, now: Instant) -> Option<Card> {
         match self.phase {
             Phase::Stopped(_) => self.destination.clone().or_else(|| self.last_card()),
@@ -81,7 +86,8 @@ impl Membership {
         }
     }
 
-    /// Returns what this node knew at its end of those that go on.
+    /// Builds a summary of the surviving members from the state in which this node's membership
+    /// ended.
     fn last_card(&self) -> Option<Card> {
         let reachability = self.gossip.reachability();
         let goes_on = |member: &&Member| {
@@ -101,11 +107,12 @@ impl Membership {
         })
     }
 
-    /// Begins anew as `own`, which is this node's address with another uid: the node looks for a
-    /// cluster through its seeds, its former members and those that it was sent to.
+    /// Starts rejoining as `own`, which is this node's address with a new UID. The node looks for a
+    /// cluster through its seeds, its former members, and the contacts of a cluster that it was
+    /// told to merge into.
     ///
-    /// No link of the former incarnation may be left. Without any effect on a node whose membership
-    /// has not ended.
+    /// All links of the previous incarnation must be closed first. Has no effect unless the
+    /// membership has ended.
     pub fn handle_renewal(&mut self, now: Instant, own: UniqueAddress) {
         if !matches!(self.phase, Phase::Stopped(_)) {
             return;
@@ -130,7 +137,8 @@ impl Membership {
         self.futile_returns = ended.futile_returns;
         self.departed = std::mem::take(&mut ended.departed);
         self.outvoted = std::mem::take(&mut ended.outvoted);
-        // Else a seed that has left would pass for one that may be in another cluster.
+        // Otherwise, a seed that has left would be reported as possibly belonging to another
+        // cluster.
         self.met_seeds = std::mem::take(&mut ended.met_seeds);
         self.events.push_back(ClusterEvent::Renewed { previous, own });
         self.joiner.keep_seeds(ended.joiner);
@@ -139,10 +147,11 @@ impl Membership {
         self.former_losses = late_losses;
     }
 
-    /// Begins to join as a node that was in `cluster` with these members before its process ended.
+    /// Starts joining as a restarted node that was in `cluster` with these members before its
+    /// process ended.
     ///
     /// # Errors
-    /// [`JoinError`] says why not.
+    /// Returns [`JoinError`] if there are too many seeds, or a seed belongs to another system.
     pub fn handle_remembered(
         &mut self,
         now: Instant,
@@ -153,11 +162,12 @@ impl Membership {
         self.handle_remembered_in(now, seeds, cluster, members, &[], &[])
     }
 
-    /// The same, with the members of each data centre, if there were several, and with each role
-    /// and who had it.
+    /// Starts joining like `handle_remembered`, with more detail about the former cluster.
+    /// `centres` lists the members of each data centre, if there were several, and `roles` pairs
+    /// each role with a member that had the role.
     ///
     /// # Errors
-    /// [`JoinError`] says why not.
+    /// Returns [`JoinError`] if there are too many seeds, or a seed belongs to another system.
     pub fn handle_remembered_in(
         &mut self,
         now: Instant,
@@ -182,7 +192,7 @@ impl Membership {
         };
         let member = |(up_number, address)| ViewMember {
             roles: roles_of(&address),
-            // Which incarnation it was does not matter.
+            // The incarnation is irrelevant, so use a placeholder UID.
             address: UniqueAddress::new(address, Uid::new(0)),
             status: ViewStatus::Up,
             up_number,
@@ -198,7 +208,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Returns the cluster that this node was in, as those see it who may go on with it.
+    /// Returns this node's former cluster, and the view that its possible survivors have.
     fn former_membership(&mut self, now: Instant) -> (Option<ClusterId>, Option<View>) {
         if self.cluster.is_none() {
             return (self.joiner.former_cluster(), self.former.take());
@@ -206,7 +216,7 @@ impl Membership {
         (self.cluster, Some(self.last_view(now)))
     }
 
-    /// The same, while this node still knows the state in which its membership has ended.
+    /// Returns the view of the former cluster, built from the state in which the membership ended.
     fn last_view(&self, now: Instant) -> View {
         let reachability = self.gossip.reachability();
         let goes_on = |member: &Member| {
@@ -214,7 +224,7 @@ impl Membership {
             *node != self.own && member.status().takes_part() && reachability.is_reachable(node)
         };
         if self.view().neighbours().any(goes_on) {
-            // They have decided about this node, or can.
+            // Reachable full members remain, which have decided about this node or are able to.
             self.downing_view(now)
         } else if let Some(view) = self.downing.undecided() {
             view.clone()
@@ -230,8 +240,8 @@ impl Membership {
         }
     }
 
-    /// Returns the other data centres of the cluster that this node was in. No decision here has
-    /// ended them, however small they are.
+    /// Returns a view of each other data centre of the former cluster. No local downing decision
+    /// applies to these data centres, however small they are.
     fn other_centres(&self) -> Vec<View> {
         if self.cluster.is_none() {
             return self.former_centres.clone();
@@ -249,8 +259,8 @@ impl Membership {
         all
     }
 
-    /// Returns who counted when all members last knew the same, and was declared dead or started
-    /// again since, each with those that were out of reach by then.
+    /// Takes the members that had a vote in the last agreed state and have since been downed or
+    /// restarted, each with the members that were unreachable at the time.
     fn late_losses(&mut self) -> Vec<LateLoss> {
         let lost = std::mem::take(&mut self.late_losses).into_iter();
         let lost = lost.filter_map(|(node, unaware)| {
@@ -260,8 +270,9 @@ impl Membership {
         lost.collect()
     }
 
-    /// Returns who is Exiting and may not have got that far itself, as after a shutdown whose time
-    /// was up. Started again, it counts itself, and so may others.
+    /// Returns the `Exiting` members that may not have finished leaving, for example after a
+    /// shutdown timed out. After a restart, such a node counts itself, and other nodes may count it
+    /// too.
     fn unfinished_leavers(&self) -> Vec<ViewMember> {
         if self.cluster.is_none() {
             return self.former_leavers.clone();
@@ -271,14 +282,14 @@ impl Membership {
         exiting.filter(|it| it.up_number().is_some() && !is_done(it.node())).map(as_up).collect()
     }
 
-    /// Returns the view of a cluster in which nobody is missing. Whichever rule its members had for
-    /// equal sides, two of them must not go on.
+    /// Builds a view in which all members are reachable. The view applies both tie-breaking rules,
+    /// so that two equal sides cannot both survive, whichever rule the members used.
     fn whole(&self, members: Vec<ViewMember>) -> View {
         let own = self.own.clone();
         View::new(own.clone(), Some(own), members, [], BTreeSet::new()).between_rules()
     }
 
-    /// Begins to look for a cluster, with what is known of the former one.
+    /// Starts looking for a cluster, using the available knowledge of the former cluster.
     fn return_from(
         &mut self,
         now: Instant,
@@ -291,7 +302,8 @@ impl Membership {
         self.lost = addresses.iter().take(MOST_LOST).cloned().collect();
         (self.former, self.can_form_since) = (former, None);
         let returning = cluster.map(|cluster| {
-            // Of very many not all are asked in one round.
+            // Contacting a large cluster takes several rounds, so replies must stay valid for
+            // longer.
             let rounds = u32::try_from(addresses.len() / ASKED_IN_A_ROUND).unwrap_or(u32::MAX);
             let rounds = rounds.saturating_mul(2).saturating_add(ANSWERS_HOLD);
             let patience = self.settings.join.ask_interval.saturating_mul(rounds);
@@ -305,19 +317,20 @@ impl Membership {
         self.settle(now);
     }
 
-    /// Forms a cluster with the nodes that say that they are in none, if they would have stayed by
-    /// the decision about their former cluster. Each of those before this node has some time to do
-    /// it.
+    /// Forms a replacement cluster with the nodes that report being non-members, if they would have
+    /// won the downing decision in their former cluster. Each node that precedes this node first
+    /// gets time to form the cluster.
     pub(super) fn form_again(&mut self, now: Instant, company: Company) {
         if company.nodes.is_empty() || !self.would_stay(&company.nodes) {
             self.can_form_since = None;
             return;
         }
         let since = *self.can_form_since.get_or_insert(now);
-        // Also if another one forms it, which may be gone before the wait is over.
+        // Track the absent members even if another node forms the cluster, because the other node
+        // may be gone before the wait ends.
         self.note_left_out(since, &company.nodes);
-        // It takes that long to be sure of those that do not answer, and the others may begin
-        // later.
+        // A turn covers the time needed to be sure about silent nodes, and allows for the other
+        // nodes starting later.
         let turn = self.settings.join.ask_interval.saturating_mul(2 * ANSWERS_HOLD);
         self.turn = turn.saturating_mul(company.before).saturating_add(company.patience);
         if now.saturating_duration_since(since) >= self.turn {
@@ -327,8 +340,8 @@ impl Membership {
         }
     }
 
-    /// Calls those on whom this node has counted to the cluster that it has just formed: one that
-    /// does not come may have formed another at the same moment.
+    /// Probes the nodes that this node counted toward the cluster that it has just formed. A node
+    /// that does not join may have formed another cluster at the same time.
     pub(super) fn call_company(&mut self, now: Instant) {
         let Some(claim) = self.claim.take() else { return };
         claim.company.iter().for_each(|node| self.call(now, node));
@@ -336,8 +349,9 @@ impl Membership {
         self.claim = Some(claim);
     }
 
-    /// Calls all that this node knows of, if it leads only newcomers since the full members have
-    /// died. These may have let in others at their last moment, who now do the same.
+    /// Probes all known non-members if every full member is `Down`, so that this node leads only
+    /// newcomers. Just before failing, the full members may have admitted other nodes, which are
+    /// now in the same position.
     pub(super) fn call_other_heirs(&mut self, now: Instant) {
         let full = || self.gossip.members().filter(|it| it.up_number().is_some());
         if full().next().is_some() && full().all(|it| it.status() == MemberStatus::Down) {
@@ -347,7 +361,8 @@ impl Membership {
         }
     }
 
-    /// Asks a node whether it is in another cluster, and has singletons wait a while for it.
+    /// Asks `node` whether it belongs to another cluster, and makes singletons wait briefly for the
+    /// node.
     fn call(&mut self, now: Instant, node: &Address) {
         if self.gossip.members_at(node).all(|it| it.status() == MemberStatus::Down) {
             self.unwarned.insert(UniqueAddress::new(node.clone(), Uid::new(0)), now);
@@ -355,7 +370,8 @@ impl Membership {
         }
     }
 
-    /// Says without whom this node has formed a cluster in place of its former one, if so.
+    /// Returns a log message that names the former members absent from the replacement cluster, if
+    /// there are any.
     fn account_for(&self, company: &BTreeSet<Address>) -> Option<String> {
         let mut missing = Vec::new();
         for node in self.joiner.before()?.former() {
@@ -373,35 +389,36 @@ impl Membership {
         ))
     }
 
-    /// Returns whether this node has formed a cluster in place of a former one, and should not
-    /// have, since a greater one is there: the former one goes on, or too many on whom it has
-    /// counted are in the other one.
+    /// Returns whether this node formed a replacement cluster by mistake, and must yield to the
+    /// larger cluster `other`. Either the former cluster is still running, or too many of the
+    /// counted nodes are in the other cluster.
     ///
-    /// Two nodes that do not reach each other can form one at the same moment, and count on the
-    /// same nodes in between.
+    /// Two nodes that cannot reach each other can form clusters at the same time, counting the same
+    /// nodes in between.
     pub(super) fn is_superseded_by(&mut self, from: &UniqueAddress, other: &Card) -> bool {
         let Some(mut claim) = self.claim.take() else { return false };
         let is_here = |node: &Address| self.gossip.members_at(node).next().is_some();
         let is_there = |node: &Address| other.contacts.contains(node) || node == from.address();
         claim.company.retain(|node| is_here(node) || !is_there(node));
         let is_deserted = !self.would_stay(&claim.company);
-        // A process that has slept takes itself for a member of the former one, with those that are
-        // here now, or does not reach any.
+        // A process resuming from a pause still claims membership in the former cluster. Its
+        // summary then lists nodes that are now here, or is unsettled because the process reaches
+        // no member.
         let goes_on = other.stance != Stance::Unsettled && !other.contacts.iter().any(is_here);
         let is_superseded = is_deserted || other.cluster == claim.former && goes_on;
         self.claim = Some(claim);
         is_superseded && self.card().is_some_and(|own| own.is_lesser_than(other))
     }
 
-    /// Notes that this node's membership has ended, and how long it should wait before it begins
-    /// anew.
+    /// Schedules the rejoin after this node's membership has ended, with jitter and backoff.
     pub(super) fn plan_renewal(&mut self, now: Instant, cause: StopCause) {
         let lived = self.joined_at.map(|at| now.saturating_duration_since(at));
         let is_futile = lived.is_none_or(|lived| lived < SHORT_LIFE);
         let spread = self.settings.gossip_interval.mul_f64(0.2 + 0.6 * self.rng.f64());
         let pause = match cause {
             StopCause::Left => return,
-            // Members that all go at once do not all knock at once.
+            // Spread the rejoins, so that the members of a dissolving cluster do not all join at
+            // once.
             StopCause::Merged => {
                 let members = u32::try_from(self.gossip.member_count()).unwrap_or(u32::MAX);
                 spread.max(EACH_MEMBER.saturating_mul(members).mul_f64(self.rng.f64()))
@@ -418,15 +435,16 @@ impl Membership {
         self.renewal_at = Some(now + pause);
     }
 
-    /// Returns whether the former members at these addresses may go on without the others, by the
-    /// rule for partitions, in each data centre.
+    /// Returns whether the former members at these addresses would survive a partition from the
+    /// other members, in every data centre.
     fn would_stay(&self, company: &BTreeSet<Address>) -> bool {
         let Some(former) = &self.former else { return true };
         if !self.former_centres.iter().all(|centre| self.would_stay_in(centre, company)) {
             return false;
         }
         let former = self.with_unheard_losses(former, company);
-        // Those that are missing may count the leavers, or not; and so those declared dead last.
+        // The absent members may or may not count the leaving members and the most recently downed
+        // members, so the group must win in each case.
         let stays_with = |more: &[ViewMember]| {
             self.would_stay_in(&former.clone().with_votes_of(more.to_vec()), company)
         };
@@ -439,7 +457,8 @@ impl Membership {
         stays_with(&[]) && stays_with(&self.former_leavers) && stays_with(&lost)
     }
 
-    /// Says who is in no cluster either, and adds nothing to those that are too few.
+    /// Describes the non-members that do not count toward forming a cluster, if the group is too
+    /// small.
     pub(super) fn outside_count(&self, now: Instant) -> Option<String> {
         if self.phase != Phase::Joining {
             return None;
@@ -479,20 +498,22 @@ impl Membership {
         }
         let missing = former.members().iter().filter(|member| !is_here(member));
         let missing = set_of(missing.map(|member| member.address.clone()));
-        // Nobody knows whose strategy the former cluster had, and each may keep another side.
+        // The former cluster's strategy is unknown, and different strategies may keep different
+        // sides.
         if here * 2 <= all && self.joiner.has_met_unlike() {
             return false;
         }
         match self.downing.decide(&former.parted_from(&missing)) {
             Decision::DownUnreachable => true,
-            // A strategy that keeps nobody has ended all: more than half are then proof enough.
+            // If the strategy downs all members, the former cluster has ended, and a majority is
+            // sufficient.
             Decision::DownAll => here * 2 > all,
             _ => self.downing.is_quorum_back(former, company),
         }
     }
 
-    /// Counts members that were declared dead, or started again, if none of those that are missing
-    /// can have heard of it: they count them still.
+    /// Returns `former` with votes restored for downed or restarted members, if none of the absent
+    /// members can have learned of the change. The absent members still count these votes.
     fn with_unheard_losses(&self, former: &View, company: &BTreeSet<Address>) -> View {
         let counted = former.members().iter().filter(|member| member.status.is_counted());
         let missing = counted.map(|it| &it.address).filter(|it| !company.contains(it.address()));
@@ -503,23 +524,24 @@ impl Membership {
     }
 }
 
-/// A member that was declared dead while others were out of reach.
+/// A member that was downed while other members were unreachable.
 #[derive(Debug, Clone)]
 pub(super) struct LateLoss {
     member: ViewMember,
-    /// Who cannot have heard of it.
+    /// The members that cannot have learned of the downing.
     unaware: Arc<BTreeSet<UniqueAddress>>,
 }
 
-/// What a node goes by that forms a cluster in place of a former one.
+/// The basis on which a node forms a cluster to replace its former cluster.
 #[derive(Debug)]
 pub(super) struct Claim {
     former: ClusterId,
-    /// Who was in no cluster then, on whom it counts.
+    /// The non-members that the node counted toward the formation.
     company: BTreeSet<Address>,
 }
 
-/// Returns where those were who may come back to a former cluster: not who has left it in order.
+/// Returns the addresses of the former members that may return, excluding members that left
+/// gracefully.
 fn addresses_of(
     former: Option<&View>,
     centres: &[View],
@@ -530,26 +552,27 @@ fn addresses_of(
     set_of(staying.chain(leavers).map(|member| member.address.address().clone()))
 }
 
-/// Returns whether a member counted when the membership ended; that it was downed itself may be why
-/// it ended.
+/// Returns whether a member had a vote when this node's membership ended. `Down` members are
+/// included, because their downing may be the reason that the membership ended.
 fn has_counted(member: &Member, is_founding: bool) -> bool {
     (is_founding || member.up_number().is_some()) && member.status() != MemberStatus::Exiting
 }
 
-/// Why more than half may be there, and wait all the same.
+/// Explains why a node keeps waiting although more than half of the former members are present.
 const WITHOUT_ITSELF: &str =
     "it does not count itself: it was declared dead, or not up yet, while others could go on";
-/// Nodes that are asked in one round, at least.
+/// The number of nodes that a single round of join requests is assumed to cover.
 const ASKED_IN_A_ROUND: usize = 64;
-/// Rounds of questions for which an answer holds.
+/// The number of request rounds for which a reply stays valid.
 const ANSWERS_HOLD: u32 = 4;
-/// Time after which a node that should have begun anew does not do so.
+/// The delay after the scheduled rejoin beyond which the node is assumed not to rejoin.
 const OVERDUE: Duration = Duration::from_secs(5);
-/// A membership that ends sooner was begun in vain.
+/// A membership shorter than this duration counts as a failed rejoin, and increases the backoff.
 const SHORT_LIFE: Duration = Duration::from_secs(60);
-/// Times that the wait of who comes back in vain doubles.
+/// The maximum number of times that the rejoin backoff doubles.
 const MOST_DOUBLINGS: u32 = 4;
-/// Time for each member of a cluster that gives itself up, over which they spread.
+/// The time per member over which the rejoins of a dissolving cluster are spread.
 const EACH_MEMBER: Duration = Duration::from_millis(5);
-/// Addresses of lost members that are remembered, so that clusters formed there are found.
+/// The maximum number of lost members' addresses that are kept for discovering clusters formed
+/// there.
 pub(super) const MOST_LOST: usize = 64;

@@ -1,4 +1,4 @@
-//! What this node knows, as a snapshot for users and as an explanation for operators.
+//! State reporting: cluster snapshots for applications, and explanations for operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -18,13 +18,14 @@ use crate::membership::member::{Member, MemberStatus};
 use crate::membership::state::{ClusterState, Convergence, StateParts};
 
 impl Membership {
-    /// Returns what this node knows of its cluster; made once for each state, and cheap to clone.
+    /// Returns a snapshot of the cluster as seen by this node. The snapshot is built once per state
+    /// change and is cheap to clone.
     #[must_use]
     pub fn state(&self) -> ClusterState {
         self.snapshot.get_or_init(|| self.take_snapshot()).clone()
     }
 
-    /// Explains why the cluster is as it is.
+    /// Explains the current state of the cluster, including the reasons for any delays.
     #[must_use]
     pub fn explain(&self, now: Instant) -> Explanation {
         let view = self.view();
@@ -76,7 +77,8 @@ impl Membership {
             removed: self.gossip.shared_tombstones().clone(),
             missing: self.missing(now),
             waiting,
-            // Of halves, nobody knows before the lease has answered.
+            // After an even split, the outcome is unknown until the lease request has been
+            // answered.
             downing: self.forecast(now).filter(|_| self.downing.poll_halves().is_none()),
             refusals: self.refusals.clone(),
             remarks: reported.iter().map(Diagnostic::to_string).collect(),
@@ -107,7 +109,7 @@ impl Membership {
         remarks
     }
 
-    /// Says why the cluster would not outlive the loss of a member, if so.
+    /// Returns a diagnostic if the cluster would not survive the loss of a single member.
     fn frailty(&self, now: Instant, view: &Perspective<'_>) -> Option<Diagnostic> {
         if !self.is_member() || view.neighbours().nth(1).is_none() {
             return None;
@@ -117,8 +119,8 @@ impl Membership {
         Some(about_cluster(Code::ClusterFragile, &message))
     }
 
-    /// Says what comes of it that the members are too few, unless somebody waits for that: such a
-    /// one has a line already.
+    /// Returns a diagnostic for a cluster below its minimum size. Returns `None` if a member is
+    /// waiting for the minimum, because the waiting member already has a diagnostic.
     fn shrinkage(&self, lack: &str, waiting: &[Waiting]) -> Option<Diagnostic> {
         let is_said = waiting.iter().any(|it| it.reason == WaitReason::TooFewMembers);
         let is_up = self.gossip.member(&self.own).is_some_and(|it| it.status() == MemberStatus::Up);

@@ -1,4 +1,5 @@
-//! Reuniting clusters that were formed, or went on, apart from each other.
+//! Cluster merge: combines clusters that formed separately or survived a split. Each cluster
+//! negotiates through a single member, its *speaker*.
 //!
 //! ```text
 //!   any member of A            speaker of A               speaker of B, the larger one
@@ -6,16 +7,18 @@
 //!        |                         |<-- Promise ------------------|  for PROMISE
 //!        |<======== Move(into B) ==|  each begins anew and joins B
 //! ```
-//! A speaker that has offered its cluster promises nothing until that is answered, or too late; one
-//! that has promised offers nothing until the promise is over. So no two clusters give themselves
-//! up for each other, nor do several in a ring, however old what they know of each other is. It
-//! promises when the members that it monitors have answered since the offer came: a crash that is
-//! not noticed yet may end B, and would end A with it.
 //!
-//! *Twins* are two sides of one cluster that have both gone on and removed each other, as when a
-//! partition ends at the moment of the decision. Their speakers do not talk to each other any more,
-//! so the smaller one gives itself up without an offer. If no two nodes of them talk, the last
-//! member of the smaller side begins anew: as another incarnation it is heard by both.
+//! A speaker that has offered to dissolve its cluster makes no promise until the offer is answered
+//! or expires. A speaker that has promised makes no offer until the promise expires. Two or more
+//! clusters therefore never dissolve into each other in a cycle, however stale their information
+//! is. A speaker promises only after its monitored members have answered a heartbeat sent after the
+//! offer arrived, because an undetected crash could end B, and A with it.
+//!
+//! *Twins* are two sides of the same cluster that have both survived and removed each other, for
+//! example when a partition heals at the moment of the decision. Their speakers can no longer
+//! communicate, so the smaller side dissolves without an offer. If no two nodes of the sides can
+//! communicate, the last member of the smaller side rejoins, because both sides accept a new
+//! incarnation.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -31,25 +34,26 @@ use crate::membership::member::Member;
 use crate::membership::pdu::MembershipPdu;
 use crate::membership::refusals::RefusedPdu;
 
-/// What this node has said to speakers of other clusters.
+/// The state of this node's merge negotiations with the speakers of other clusters.
 #[derive(Debug, Default)]
 pub(super) struct Pledges {
-    /// To whom it has offered its cluster, and when.
+    /// The cluster into which this node has offered to dissolve its own, and the time of the offer.
     offered: Option<(ClusterId, Instant)>,
-    /// The latest offer of another cluster, and the round of heartbeats that it waits for.
+    /// The latest offer from another cluster, and the heartbeat round that must be answered first.
     waiting: Option<(Offer, u64)>,
-    /// Until when its cluster does not give itself up.
+    /// The time until which this node has promised not to dissolve its cluster.
     promised: Option<Instant>,
-    /// In which second the youngest cluster with Up members was formed that has got a promise.
+    /// The formation time, in seconds since 1970, of the youngest cluster with `Up` members that
+    /// has received a promise.
     pub(super) taken_in: Option<u64>,
-    /// What this node knows, while its members stay the same, of removed ones that go on without
-    /// them.
+    /// The removed members known to be running as a twin cluster. Cleared when the member list
+    /// changes.
     estranged: Option<Estranged>,
-    /// The member that last said that it does not know this node.
+    /// The member that most recently reported not knowing this node.
     ghost: Option<Met>,
 }
 
-/// The offer of another cluster to give itself up for the cluster `to`.
+/// Another cluster's offer to dissolve into the cluster `to`.
 #[derive(Debug)]
 pub(super) struct Offer {
     pub(super) from: UniqueAddress,
@@ -58,15 +62,15 @@ pub(super) struct Offer {
     pub(super) removed: Vec<(UniqueAddress, RemovalTime)>,
 }
 
-/// The other side of a cluster whose sides have removed each other.
+/// The twin cluster: the other side of a split in which both sides have removed each other.
 #[derive(Debug)]
 struct Estranged {
     since: Instant,
-    /// Who has refused this node.
+    /// The members of the other side that have refused this node.
     members: BTreeSet<Address>,
 }
 
-/// A member that has said the same again and again.
+/// A member that has repeatedly reported not knowing this node.
 #[derive(Debug)]
 struct Met {
     node: UniqueAddress,
@@ -75,7 +79,7 @@ struct Met {
 }
 
 impl Pledges {
-    /// Returns whom the cluster is offered to at present.
+    /// Returns the target cluster of the current offer, unless the offer has expired.
     fn offered(&self, now: Instant) -> Option<ClusterId> {
         let offered = self.offered.filter(|(_, at)| now < *at + OFFER);
         offered.map(|(cluster, _)| cluster)
@@ -87,15 +91,16 @@ impl Pledges {
 }
 
 impl Membership {
-    /// Returns what this node says of its cluster; none while it is in none, or reaches nobody
-    /// who may speak for it.
+    /// Returns the summary of this node's cluster. Returns `None` if this node is not a member, or
+    /// if no eligible speaker is reachable.
     pub(super) fn card(&self) -> Option<Card> {
         let cluster = self.cluster.filter(|_| self.is_member())?;
         let up = || self.gossip.members().filter(|member| member.status().takes_part());
         let unreachable = self.unreachable();
-        // One that has confirmed its end answers nobody, and may be kept for long.
+        // A member that has confirmed its exit no longer answers, but may stay in the member list
+        // for a long time.
         let is_gone = |node| unreachable.contains(node) || self.exiting_confirmed.contains(node);
-        // So it stays while they are too few to come up.
+        // All members remain newcomers while the cluster is below its minimum size.
         let are_all_new = self.gossip.members().all(|member| member.status().is_entering());
         let may_speak = |member: &Member| are_all_new || member.status().takes_part();
         let well = || self.gossip.members().filter(|it| may_speak(it) && !is_gone(it.node()));
@@ -107,7 +112,8 @@ impl Membership {
         let stance = if self.keeps_apart() {
             Stance::Apart
         } else if is_anybody_missing || !view.is_converged() || self.may_be_removed() {
-            // Another data centre may be lost for long, and each settles its own affairs.
+            // Only the local data centre is checked. Another data centre may be unreachable for a
+            // long time, and each data centre converges independently.
             Stance::Unsettled
         } else if self.gossip.members().all(knows_how) {
             Stance::Ready
@@ -118,8 +124,9 @@ impl Membership {
         Some(Card { cluster, speaker, size, contacts: contacts.collect(), stance })
     }
 
-    /// Tells a member of another cluster that nobody speaks for this one at present, if so. Without
-    /// a card it would take this one for a cluster of the first version, and give its own up.
+    /// Sends a placeholder summary to a member of another cluster if this cluster currently has no
+    /// speaker. Without a summary, the receiver would take this cluster for a legacy cluster and
+    /// dissolve its own.
     pub(super) fn say_if_speechless(&mut self, to: &UniqueAddress) {
         if let (Some(cluster), None) = (self.cluster, self.card()) {
             let (speaker, contacts) = (self.own.clone(), vec![self.own.address().clone()]);
@@ -130,7 +137,7 @@ impl Membership {
         }
     }
 
-    /// Takes what another cluster says of itself, through one of its members.
+    /// Handles the summary of another cluster, received from one of its members.
     pub(super) fn take_card(&mut self, now: Instant, from: &UniqueAddress, other: Card) {
         let Some(own) = self.card() else { return };
         if own.cluster == other.cluster
@@ -140,10 +147,11 @@ impl Membership {
         }
         let is_news = self.note_card(now, from, &other);
         if self.is_superseded_by(from, &other) {
-            // The speakers of the two may not reach each other.
+            // Dissolve without an offer, because the two speakers may not reach each other.
             self.give_up_cluster(now, other);
         } else if other.yields_to(&own) {
-            // Its speaker may not have heard of this one; who has told it passes it on.
+            // The other speaker may not know of this cluster yet. The sender will forward the
+            // summary.
             if self.may_warn(now, from) {
                 self.send_card(from, own);
             }
@@ -151,19 +159,20 @@ impl Membership {
             if own.speaker == self.own {
                 self.offer(now, own, other);
             } else {
-                // That one asks there itself.
+                // The speaker will then probe the other cluster directly.
                 self.send_card(&own.speaker, other.with_contact(from.address()));
             }
         } else if own.cluster == other.cluster && own.is_lesser_than(&other) {
-            // That side may take members of this one for its own, and wait for them for ever.
+            // The other side may still list members of this side as its own, and wait for them
+            // forever.
             self.meet_twin(now, UNSETTLED);
         } else if is_news {
             self.pass_on(&other);
         }
     }
 
-    /// Tells some members of a cluster that has to be waited for: this node may be gone by then,
-    /// and members of earlier versions look for nobody else.
+    /// Forwards the summary of a cluster that cannot merge yet to a few members. This node may be
+    /// gone by the time of the merge, and members running earlier versions probe no other contacts.
     fn pass_on(&mut self, other: &Card) {
         let mut told = Vec::new();
         for member in self.gossip.members() {
@@ -177,9 +186,10 @@ impl Membership {
         }
     }
 
-    /// Takes the offer of another cluster to give itself up for this one.
+    /// Handles another cluster's offer to dissolve into this cluster.
     pub(super) fn take_offer(&mut self, now: Instant, offer: Offer) {
-        // Where rounds are far apart, offers are made again before one has been held.
+        // With a long heartbeat interval, an offer is repeated before the awaited round has run, so
+        // keep waiting for the same round.
         let round = match self.pledges.waiting.take() {
             Some((_, round)) if self.heartbeats.round() <= round => round,
             _ => self.heartbeats.round() + 1,
@@ -187,7 +197,8 @@ impl Membership {
         self.answer_offer(now, offer, round);
     }
 
-    /// Answers the offer that waits for members, if they have shown that they live.
+    /// Answers the pending offer, if the monitored members have replied to the awaited heartbeat
+    /// round.
     pub(super) fn weigh_offer(&mut self, now: Instant) {
         if let Some((offer, round)) = self.pledges.waiting.take() {
             self.answer_offer(now, offer, round);
@@ -205,11 +216,12 @@ impl Membership {
         }
         let Offer { from, card, removed, .. } = offer;
         match self.pledges.offered(now) {
-            // Each has offered itself to the other, from what it knew before.
+            // Both clusters have made an offer to each other, based on stale information. The lower
+            // cluster id survives.
             Some(cluster) if cluster == card.cluster && own.cluster < cluster => {
                 self.pledges.offered = None;
             }
-            // It is asked again when that is settled.
+            // The other speaker will repeat its offer once this node's own offer is resolved.
             Some(_) => return,
             None => {}
         }
@@ -226,8 +238,8 @@ impl Membership {
         self.send(&from, MembershipPdu::Promise { from: own_node, to, card: own });
     }
 
-    /// Returns whether the full members that this node monitors in its data centre have answered
-    /// that round of heartbeats, or a later one.
+    /// Returns whether all full members that this node monitors in its data centre have answered
+    /// heartbeat round `round` or a later round.
     fn have_all_answered(&self, round: u64) -> bool {
         for member in self.view().neighbours() {
             let has_answered = self.heartbeats.has_answered(member.node(), round);
@@ -238,7 +250,8 @@ impl Membership {
         true
     }
 
-    /// Takes the promise of another cluster to stay: this one gives itself up.
+    /// Handles another cluster's promise. Dissolves this cluster if the promise answers the current
+    /// offer.
     pub(super) fn take_promise(&mut self, now: Instant, to: ClusterId, card: Card) {
         let is_awaited = self.cluster == Some(to)
             && self.pledges.offered(now) == Some(card.cluster)
@@ -250,7 +263,7 @@ impl Membership {
         }
     }
 
-    /// Ends the membership in a cluster that gives itself up.
+    /// Ends this node's membership because its cluster is dissolving into `into`.
     pub(super) fn take_move(&mut self, now: Instant, into: Card) {
         let mut size = 0_usize;
         for member in self.gossip.members() {
@@ -268,8 +281,10 @@ impl Membership {
         self.stop(now, StopCause::Merged);
     }
 
-    /// Takes the word of a member of another cluster that it would let this node in. Only members
-    /// of the first version say no more of their cluster; the card of another one may be lost.
+    /// Handles an offer of admission from a member of another cluster.
+    ///
+    /// Only legacy members send no summary with the offer, but a summary can also be lost. The
+    /// cluster is therefore treated as legacy only after several replies without a summary.
     pub(super) fn take_foreign_ack(
         &mut self,
         now: Instant,
@@ -291,7 +306,7 @@ impl Membership {
         self.send(to, MembershipPdu::Card { from: self.own.clone(), card });
     }
 
-    /// Tells a member that this node's cluster has given itself up.
+    /// Tells a member that this node's cluster has dissolved.
     pub(super) fn tell_move(&mut self, now: Instant, to: &UniqueAddress) {
         let Some((cluster, into)) = self.cluster.zip(self.destination.clone()) else { return };
         if self.may_warn(now, to) {
@@ -306,7 +321,8 @@ impl Membership {
         let is_twin = own.cluster == other.cluster;
         let is_fenced = self.gossip.has_tombstone(&other.speaker);
         if is_twin || is_fenced || other.stance == Stance::Fixed {
-            // That one never gives itself up, or cannot be talked to since it was removed here.
+            // Skip the offer: the other cluster never dissolves, or its speaker was removed here
+            // and cannot be contacted.
             return self.give_up_cluster(now, other);
         }
         self.pledges.offered = Some((other.cluster, now));
@@ -325,11 +341,12 @@ impl Membership {
         self.take_move(now, into);
     }
 
-    /// Takes the sign that a removed member goes on in a cluster of its own, in which this node was
-    /// removed.
+    /// Handles evidence that a removed member is running in a twin cluster, which has removed this
+    /// node.
     ///
-    /// All that is known of that side is who has refused this node. If those are more than the
-    /// members here, this is the smaller side; else it may be that not all have been heard.
+    /// The only known members of the other side are the nodes that have refused this node. If they
+    /// outnumber the local members, this side is the smaller. Otherwise, this node waits longer,
+    /// because it may not have heard from all of them.
     pub(super) fn meet_estranged(&mut self, now: Instant, by: &UniqueAddress) {
         let Some(own) = self.card() else { return };
         let other = self.estranged(now);
@@ -339,7 +356,8 @@ impl Membership {
         self.meet_twin(now, if is_lesser { ESTRANGED } else { UNHEARD });
     }
 
-    /// Begins anew as the last member of a side that others have removed, if that has lasted.
+    /// Downs this node so that it rejoins, if the node is the last member in address order and the
+    /// twin split has lasted for `patience`.
     fn meet_twin(&mut self, now: Instant, patience: Duration) {
         let since = self.estranged(now).since;
         let is_last = self.gossip.members().last().is_some_and(|it| *it.node() == self.own);
@@ -356,10 +374,12 @@ impl Membership {
         self.pledges.estranged.get_or_insert_with(met)
     }
 
-    /// Takes the word of a member that it does not know this one. With nobody left who could tell
-    /// it of this side, it goes on alone, and would be waited for for ever. So here it counts as
-    /// lost, which makes twins of the two. Another data centre is not waited for, and hears of this
-    /// one late.
+    /// Handles a member's report that the member does not know this node.
+    ///
+    /// If no node remains to tell the member about this side, the member continues alone and would
+    /// be awaited forever. After repeated reports, the member is therefore marked as terminated,
+    /// which turns the two sides into twins. Members of other data centres are exempt, because they
+    /// are not awaited and learn of this node late.
     pub(super) fn meet_ghost(&mut self, now: Instant, ghost: &UniqueAddress) {
         let is_near = self.view().neighbours().any(|member| member.node() == ghost);
         if !is_near || self.gossip.has_seen(ghost) {
@@ -373,8 +393,8 @@ impl Membership {
         }
     }
 
-    /// Returns whether this node speaks for a cluster that is to give itself up for that of the
-    /// node at an address, once that one is ready for it.
+    /// Returns whether this node is the speaker of a cluster that will dissolve into the cluster of
+    /// `member`, once the other cluster is ready.
     pub(super) fn would_yield_to(&self, member: &Address) -> bool {
         let speaks = |card: &Card| card.speaker == self.own && card.stance == Stance::Ready;
         let Some(own) = self.card().filter(speaks) else { return false };
@@ -384,12 +404,12 @@ impl Membership {
         })
     }
 
-    /// Forgets what held for other members only.
+    /// Discards the twin state, which applied only to the previous member list.
     pub(super) fn forget_twin(&mut self) {
         self.pledges.estranged = None;
     }
 
-    /// Notes an address at which another cluster may be found later.
+    /// Records an address at which another cluster may be found later.
     pub(super) fn note_lost(&mut self, address: &Address) {
         if !self.lost.contains(address) {
             self.lost.push_back(address.clone());
@@ -400,16 +420,18 @@ impl Membership {
     }
 }
 
-/// Answers without a card after which a cluster counts as one of the first version, to which all
-/// others give way. Each takes a round trip.
+/// The number of replies without a summary after which a cluster is treated as a legacy cluster,
+/// into which all other clusters dissolve. Each reply takes a round trip.
 const BARE_ANSWERS: u8 = 4;
-/// Time after which a node begins anew to bring two sides together that do not talk.
+/// The delay after which a node rejoins in order to connect twins that cannot communicate.
 const ESTRANGED: Duration = Duration::from_secs(4);
-/// The same while the other side may be the smaller one.
+/// The delay used instead of `ESTRANGED` while the other side may be the smaller side.
 const UNHEARD: Duration = Duration::from_secs(30);
-/// The same while the other side does not agree: its news may just not have arrived here yet.
+/// The delay used instead of `ESTRANGED` while the other side has not converged. Its latest state
+/// may simply not have arrived yet.
 const UNSETTLED: Duration = Duration::from_secs(10);
-/// Time for which an offer stands.
+/// How long an offer stays valid.
 const OFFER: Duration = Duration::from_secs(3);
-/// Time for which a promise holds: longer than an offer stands, and than the news of it travels.
+/// How long a promise stays valid. The value exceeds the validity of an offer plus the time to
+/// notify the members.
 const PROMISE: Duration = Duration::from_millis(4_500);

@@ -1,22 +1,22 @@
-//! Who is believed, and for what.
+//! PDU authorization: the accepted senders for each kind of PDU.
 //!
-//! Whoever was let in by the node can say anything to its membership. What counts is decided here,
-//! for all PDUs and nowhere else.
+//! Any peer that passes the node's handshake can send arbitrary membership PDUs. All decisions on
+//! accepting a PDU are made in this module.
 //!
-//! | PDU to a member | counts from |
+//! | PDU sent to a member | Accepted from |
 //! |---|---|
-//! | `InitJoin`, `InitJoinNack`, `Returning`, `Heartbeat` | anybody: it asks, or is about its sender alone |
-//! | `Join` | whom this node has told that it may join |
-//! | `Status`, `Gossip`, `HeartbeatReply`, `Leave`, `ExitingConfirmed`, `Move` | members |
-//! | what an `InitJoin` says of a cluster, `InitJoinAck`, `Card`, `Offer`, `Promise` | members of the cluster that they speak for; who is not known as one has to [prove](Strangers) it first |
-//! | `Card` of another cluster that a member passes on | nobody: that cluster is asked itself |
+//! | `InitJoin`, `InitJoinNack`, `Returning`, `Heartbeat` | Any peer, because the PDU is a request or concerns only its sender |
+//! | `Join` | Nodes that were offered admission by this node |
+//! | `Status`, `Gossip`, `HeartbeatReply`, `Leave`, `ExitingConfirmed`, `Move` | Members |
+//! | `InitJoinAck`, `Card`, `Offer`, `Promise`, and the cluster id in an `InitJoin` | Members of the claimed cluster; an unknown sender must first [prove](Strangers) its membership |
+//! | A `Card` of another cluster, forwarded by a member | No sender; the other cluster is asked directly |
 //!
-//! | PDU to a node that looks for a cluster | counts from |
+//! | PDU sent to a joining node | Accepted from |
 //! |---|---|
-//! | `InitJoinAck`, `InitJoinNack`, `Returning`, `Card` | whom it has asked |
-//! | `Welcome` | the member that it has asked to add it |
+//! | `InitJoinAck`, `InitJoinNack`, `Returning`, `Card` | Nodes that the joining node has asked |
+//! | `Welcome` | The recipient of the `Join` |
 //!
-//! Of a client nothing counts: nobody can dial it, so it can be no member.
+//! All PDUs from clients are refused. A client cannot be dialled, and therefore cannot be a member.
 //!
 //! [`Strangers`]: crate::membership::strangers::Strangers
 
@@ -32,10 +32,10 @@ use crate::membership::member::Member;
 use crate::membership::pdu::{Admission, Beat, FIRST_PROOF, MembershipPdu};
 use crate::membership::refusals::RefusedPdu;
 
-/// From whom a PDU to a member counts.
+/// The senders from which a member accepts a PDU.
 enum Source {
     Anybody,
-    /// Who was told that it may join.
+    /// Nodes that have been offered admission.
     Admitted,
     Member,
     MemberOf(ClusterId),
@@ -49,7 +49,8 @@ impl Source {
             | MembershipPdu::InitJoinNack { .. }
             | MembershipPdu::Returning { .. }
             | MembershipPdu::Heartbeat(_)
-            // No member has asked for one, whoever sends it.
+            // A member never expects a `Welcome`, and refuses the PDU later regardless of the
+            // sender.
             | MembershipPdu::Welcome { .. } => Self::Anybody,
             MembershipPdu::Join { .. } => Self::Admitted,
             MembershipPdu::Status(_)
@@ -68,7 +69,7 @@ impl Source {
 }
 
 impl Membership {
-    /// Takes a PDU as a member, if it counts from its sender.
+    /// Processes a PDU as a member, if the sender is authorized to send the PDU.
     pub(super) fn weigh(&mut self, now: Instant, pdu: MembershipPdu) {
         let from = pdu.sender().clone();
         let is_member = self.gossip.contains(&from);
@@ -84,7 +85,8 @@ impl Membership {
             }
             (Source::MemberOf(cluster), pdu) if !self.is_in(now, &from, cluster) => {
                 if let MembershipPdu::InitJoin { settings, .. } = &pdu {
-                    // What it asks for is no secret; only what it says has to wait.
+                    // The reply contains no secrets, so answer now. Only the sender's claim must
+                    // wait for proof.
                     self.answer_init_join(now, &from, settings);
                 }
                 if !self.gives_way(&pdu) {
@@ -95,14 +97,16 @@ impl Membership {
         }
     }
 
-    /// Takes the proof of a node that it is in a cluster, and then what it has said before.
+    /// Handles the response to a membership challenge, and then processes the PDUs that were
+    /// waiting for the proof.
     pub(super) fn take_proof(&mut self, now: Instant, beat: &Beat) {
         for pdu in self.strangers.handle_answer(now, beat) {
             self.take(now, pdu);
         }
     }
 
-    /// Returns whether a node that looks for a cluster has asked for a PDU, if it is an answer.
+    /// Returns whether a joining node expects this PDU. A reply is expected only from a node that
+    /// was asked.
     pub(super) fn is_awaited(&self, pdu: &MembershipPdu) -> bool {
         match pdu {
             MembershipPdu::InitJoinAck { from, .. }
@@ -113,7 +117,7 @@ impl Membership {
         }
     }
 
-    /// Declares clients dead that a member without this rule has let in.
+    /// Downs any clients that were admitted by an older member, which does not refuse clients.
     pub(super) fn remove_clients(&mut self) {
         let is_client =
             |member: &&Member| member.node().address().is_nowhere() && !member.status().is_ending();
@@ -123,19 +127,21 @@ impl Membership {
         }
     }
 
-    /// Returns whether a node is a member of a cluster, as far as this node knows or has asked it.
+    /// Returns whether `node` is a member of `cluster`, according to the local state or to a recent
+    /// proof.
     fn is_in(&self, now: Instant, node: &UniqueAddress, cluster: ClusterId) -> bool {
         let is_here = self.cluster == Some(cluster) && self.gossip.contains(node);
         is_here || self.strangers.is_in(now, node, cluster)
     }
 
-    /// Returns whether a node was told that it may join, or is to hear why it may not.
+    /// Returns whether a `Join` from `node` is processed: the node was offered admission, or was
+    /// removed and must be told so.
     fn may_join(&self, now: Instant, node: &UniqueAddress) -> bool {
         self.gossip.has_tombstone(node) || self.strangers.is_admitted(now, node)
     }
 
-    /// Answers a node that takes itself for a member and is none as far as is known here: it was
-    /// removed, or whoever let it in is gone.
+    /// Answers a node that acts as a member but is missing from the local member list. Either the
+    /// node was removed, or the member that admitted the node is gone.
     fn answer_unknown(&mut self, now: Instant, pdu: &MembershipPdu) {
         self.refusals.note(RefusedPdu::UnknownSender);
         let (MembershipPdu::Status(_) | MembershipPdu::Gossip(_), Some(cluster)) =
@@ -149,14 +155,15 @@ impl Membership {
         } else if self.is_in(now, from, cluster) {
             self.invite(now, from);
         } else {
-            // Its state may be large, and has no say yet.
+            // The sender's state may be large and is not trusted yet, so queue an empty `Status` in
+            // its place.
             let (from, version) = (from.clone(), Version::of(&Gossip::default()));
             let greeting = MembershipPdu::Status(Status { from, cluster, version });
             self.demand_proof(now, cluster, greeting);
         }
     }
 
-    /// Lets a PDU wait until its sender has answered as a member of the cluster that it speaks for.
+    /// Queues a PDU and challenges the sender to prove its membership in `cluster`.
     fn demand_proof(&mut self, now: Instant, cluster: ClusterId, pdu: MembershipPdu) {
         let (to, sequence) = (pdu.sender().clone(), self.rng.u64(FIRST_PROOF..));
         if self.strangers.handle_claim(now, (cluster, sequence), pdu) {
@@ -165,8 +172,11 @@ impl Membership {
         }
     }
 
-    /// Lets another member speak for this cluster, if it is to give itself up for one that has
-    /// removed this node: members of the version before prove nothing to whom they have removed.
+    /// Downs this speaker if its cluster is to merge into a cluster that has removed this node, so
+    /// that another member becomes the speaker. Returns whether the node was downed.
+    ///
+    /// Members running the previous version do not answer challenges from nodes that they have
+    /// removed.
     fn gives_way(&mut self, pdu: &MembershipPdu) -> bool {
         let is_removed =
             matches!(pdu, MembershipPdu::InitJoinAck { admission: Admission::WasRemoved, .. });
@@ -177,8 +187,11 @@ impl Membership {
         gives_way
     }
 
-    /// Asks a cluster that a member speaks of what it says of itself: its speaker, or others if
-    /// that one was removed here and is not talked to any more, or a member has its address.
+    /// Verifies a forwarded summary by probing the other cluster directly.
+    ///
+    /// The probe goes to the other cluster's speaker. The other contacts are probed instead if the
+    /// speaker was removed here and can no longer be contacted, or if a local member has the
+    /// speaker's address.
     fn ask_about(&mut self, now: Instant, card: Card) {
         if self.gossip.contains(&card.speaker) {
             return;
@@ -188,8 +201,8 @@ impl Membership {
         let is_other = |address: &&Address| {
             *address != speaker && self.gossip.members_at(address).next().is_none()
         };
-        // The speaker may be a former incarnation of a member, which would take the question for
-        // the sign that it was removed.
+        // The speaker may be an earlier incarnation of a member, which would take the probe as a
+        // sign of its own removal.
         let is_replaced = self.gossip.members_at(speaker).next().is_some();
         let asked: Vec<_> = match is_removed || is_replaced {
             true => card.contacts.iter().filter(is_other).cloned().collect(),

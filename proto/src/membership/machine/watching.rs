@@ -1,4 +1,4 @@
-//! Failure detection: turns the silence of members into this node's statements about them.
+//! Failure detection: turns missed heartbeats into this node's reachability reports.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -16,7 +16,7 @@ use crate::membership::member::{Member, MemberStatus};
 use crate::membership::reachability::ReachabilityStatus;
 
 impl Membership {
-    /// Takes what the heartbeats have found.
+    /// Applies the findings of the heartbeat monitor to the cluster state.
     pub(super) fn take_findings(&mut self, now: Instant) {
         let mut is_news = false;
         while let Some(finding) = self.heartbeats.poll_finding() {
@@ -28,7 +28,8 @@ impl Membership {
                     let (mut members, mut known) = (0, 0);
                     for member in self.view().neighbours() {
                         members += 1;
-                        // The others may not have heard of the rest.
+                        // Count only voting members, because the other nodes may not know of the
+                        // rest.
                         known += usize::from(has_vote(member));
                     }
                     let wait = self.settings.downing.stable_after.for_members(known);
@@ -46,11 +47,12 @@ impl Membership {
         }
     }
 
-    /// Ends the doubt of a node that has slept, once half of the others that it monitors in its
-    /// data centre have answered, and does what has waited for them.
+    /// Clears `may_be_removed` after a process pause, once half of the monitored members in the
+    /// local data centre have answered. Also retries the deferred downing of replaced members.
     fn weigh_answers(&mut self) {
         let Some(round) = self.woke_in else { return };
-        // Newcomers have had no say in its removal, so they count only where there is nobody else.
+        // Newcomers had no part in a possible removal, so they count only if no full member is
+        // monitored.
         let (mut of_all, mut of_full) = (0, None);
         for member in self.view().neighbours() {
             if let Some(has_answered) = self.heartbeats.has_answered(member.node(), round) {
@@ -71,12 +73,15 @@ impl Membership {
         }
     }
 
-    /// Returns since when the side that goes on may have missed this node, if it has stood still
-    /// meanwhile. Each standstill puts off the time at which it finds that out, but not theirs.
+    /// Returns the time since which the surviving side may have found this node unreachable, if
+    /// this process has been paused in the meantime.
+    ///
+    /// Each pause delays this node's own failure detection, but not the detection by the other
+    /// members.
     #[doc(hidden)]
     #[must_use]
     pub fn missed_since(&self) -> Option<Instant> {
-        // It is asked after each PDU.
+        // Return early in the common case, because this method is called after every PDU.
         if !self.heartbeats.has_stood_still() {
             return None;
         }
@@ -90,20 +95,23 @@ impl Membership {
                 lead -= 1;
             }
         }
-        // Once they are found silent, the strategy says which side that is.
+        // Once the silent members are marked unreachable, the strategy determines the surviving
+        // side.
         since.filter(|_| is_open && lead > 0 || self.downing.gives_way_at().is_some())
     }
 
-    /// States that an incarnation will never answer again.
+    /// Reports an incarnation as terminated, meaning permanently unreachable.
     pub(super) fn terminate(&mut self, node: &UniqueAddress) {
         if *node != self.own && self.observe(node, ReachabilityStatus::Terminated) {
             self.stamp();
         }
     }
 
-    /// Declares an incarnation dead in whose place there is another one. A node that may have been
-    /// removed while it slept goes too: who could have told it is gone, and without that one it
-    /// might count itself a majority, and take over.
+    /// Downs an incarnation that has been replaced by a new incarnation.
+    ///
+    /// If this node may have been removed during a process pause, the node also downs itself. The
+    /// member that could have reported the removal is gone, and without this member the node might
+    /// consider itself a majority and take over.
     pub(super) fn down_replaced(&mut self, node: &UniqueAddress) {
         if matches!(self.woke_in, Some(round) if self.heartbeats.round() < round + TO_ANSWER) {
             if !self.replaced.contains(node) {
@@ -120,9 +128,12 @@ impl Membership {
         }
     }
 
-    /// Returns whether a node in doubt puts a state aside, in which another one has found members
-    /// replaced. That one may have slept too, and without these members nobody would be left whose
-    /// silence counts. So it goes on as if it had found them itself.
+    /// Returns whether to discard a received state in which another node has downed or removed
+    /// replaced members, while this node may itself have been removed during a pause.
+    ///
+    /// The other node may have been paused too, and accepting the state would drop the only members
+    /// whose silence counts against this node. This node therefore proceeds as if it had detected
+    /// the replacements itself.
     pub(super) fn doubts_state(&mut self, state: &Gossip) -> bool {
         let is_down = |node| state.member(node).is_some_and(|it| it.status() == MemberStatus::Down);
         if !self.may_be_removed() || !self.may_decide() || is_down(&self.own) {
@@ -132,7 +143,8 @@ impl Membership {
         for member in self.view().neighbours() {
             let node = member.node();
             let is_ended = state.reachability().aggregate(node) == ReachabilityStatus::Terminated;
-            // The leader of another data centre removes them without this node.
+            // A tombstone counts too, because the leader of another data centre can remove the
+            // members without this node.
             if has_vote(member) && (is_down(node) && is_ended || state.has_tombstone(node)) {
                 replaced.push(node.clone());
             }
@@ -143,7 +155,7 @@ impl Membership {
         !replaced.is_empty()
     }
 
-    /// Declares an incarnation dead that will never answer again.
+    /// Reports an incarnation as terminated and downs it.
     pub(super) fn down_terminated(&mut self, node: &UniqueAddress) {
         self.ended.insert(node.clone());
         let is_news = self.observe(node, ReachabilityStatus::Terminated);
@@ -155,8 +167,8 @@ impl Membership {
         }
     }
 
-    /// Hands the heartbeats whom to monitor: the members of the own data centre, and a few of the
-    /// others.
+    /// Updates the set of monitored members: the members of the local data centre, and a few
+    /// members of the other data centres.
     pub(super) fn monitor(&mut self, now: Instant) {
         let members: BTreeSet<_> = self.view().neighbours().map(Member::node).cloned().collect();
         let unreachable = self.gossip.reachability().all_unreachable();
@@ -178,9 +190,11 @@ impl Membership {
         Elsewhere { members, monitored }
     }
 
-    /// States whom this node hears in data centres of which it accuses others, and tells whether
-    /// that was news: without it nobody could tell a member that is heard from one that is not
-    /// watched.
+    /// Adds explicit `Reachable` reports for the members that this node hears in data centres where
+    /// it reports other members as unreachable. Returns whether the state changed.
+    ///
+    /// Without these reports, a reachable member would be indistinguishable from an unmonitored
+    /// member.
     fn vouch(&mut self, now: Instant) -> bool {
         let rows: Vec<_> = self.gossip.reachability().rows_of(&self.own).collect();
         let elsewhere = |node: &UniqueAddress| {
@@ -195,7 +209,7 @@ impl Membership {
             return false;
         }
         let is_due = |node: &&UniqueAddress| {
-            // In the order of the subjects.
+            // The rows are sorted by subject.
             rows.binary_search_by(|(subject, _)| (*subject).cmp(node)).is_err()
                 && elsewhere(node).is_some_and(|it| centres.contains_key(it))
         };
@@ -204,13 +218,15 @@ impl Membership {
         news.count() > 0
     }
 
-    /// Writes a statement of this node, and tells whether it was news.
+    /// Records this node's reachability report about `subject`, and returns whether the state
+    /// changed.
     fn observe(&mut self, subject: &UniqueAddress, status: ReachabilityStatus) -> bool {
-        // Who is no member any more needs no statement.
+        // A subject that is no longer a member needs no report.
         self.gossip.observe(&self.own, subject, status).unwrap_or(false)
     }
 }
 
-/// Rounds of heartbeats in which a node that has slept waits for answers: a member that was started
-/// again is found sooner than those that have slept with it can answer.
+/// The number of heartbeat rounds that a node waits for replies after a process pause, before
+/// downing a replaced member. A restart is detected sooner than members that were also paused can
+/// answer.
 const TO_ANSWER: u64 = 2;
