@@ -1,16 +1,18 @@
-//! Files that the library makes, and the names of those that it is given.
+//! File permissions, and safe display of user-supplied paths.
 //!
-//! What it makes may hold what users have said, so nobody but the owner reads it, whatever the
-//! umask.
+//! Files that the library creates may contain user data, so only their owner can read them,
+//! regardless of the umask.
 //!
-//! Floor 0.
+//! Layer 0.
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
 
-/// Returns options to write a file, which is its owner's alone if that makes it; one that is there
-/// keeps its mode. Where there are no modes, a file has the rights of its folder.
+/// Returns options for writing a file that, if newly created, only its owner can access.
+///
+/// An existing file keeps its mode. On platforms without file modes, a new file inherits the
+/// permissions of its directory.
 pub(crate) fn private() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true);
@@ -19,8 +21,10 @@ pub(crate) fn private() -> OpenOptions {
     options
 }
 
-/// Gives a file the owner, the group and the rights of the one whose place it is to take; returns
-/// whether this process may do all that. Another group gets none of the rights of the old one.
+/// Copies the owner, group and permissions of `from` to the file that will replace `from`. Returns
+/// whether the process was allowed to set both the owner and the group.
+///
+/// If the group cannot be copied, the file's group gets none of the old group's permissions.
 pub(crate) fn inherit(file: &File, from: &Path) -> io::Result<bool> {
     let old = from.metadata()?;
     #[cfg(unix)]
@@ -29,7 +33,7 @@ pub(crate) fn inherit(file: &File, from: &Path) -> io::Result<bool> {
 
         let new = file.metadata()?;
         let has_group = new.gid() == old.gid() || fchown(file, None, Some(old.gid())).is_ok();
-        // While it is still this process's own.
+        // The permissions are set first, while this process still owns the file.
         inherit_rights(file, from, old.mode(), has_group)?;
         let has_owner = new.uid() == old.uid() || fchown(file, Some(old.uid()), None).is_ok();
         Ok(has_group && has_owner)
@@ -38,10 +42,11 @@ pub(crate) fn inherit(file: &File, from: &Path) -> io::Result<bool> {
     file.set_permissions(old.permissions()).map(|()| true)
 }
 
-/// Gives a file the rights of another, which has this mode; those of the group if it is the same.
+/// Copies the permissions of `from`, whose mode is `mode`. The group's permissions are copied only
+/// if `has_group` is set.
 #[cfg(unix)]
 fn inherit_rights(file: &File, from: &Path, mode: u32, has_group: bool) -> io::Result<()> {
-    // Beside a list, the bits of the group are the most that it allows to anybody.
+    // With an ACL, the group bits hold the ACL mask, which limits all named users and groups.
     let has_list = inherit_acl(file, from, has_group)?;
     let mode = if has_group || has_list { mode } else { mode & !0o070 };
     file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(mode))
@@ -52,7 +57,8 @@ fn inherit_acl(_: &File, _: &Path, _: bool) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Gives a file the access control list of another, or none; returns whether there is one.
+/// Copies the POSIX access control list (ACL) of `from`, or removes the file's ACL if `from` has
+/// none. Returns whether the file has an ACL.
 #[cfg(target_os = "linux")]
 fn inherit_acl(file: &File, from: &Path, has_group: bool) -> io::Result<bool> {
     use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
@@ -61,7 +67,8 @@ fn inherit_acl(file: &File, from: &Path, has_group: bool) -> io::Result<bool> {
     let mut list = vec![0; LONGEST_ACL];
     match getxattr(from, ACL, &mut list[..]) {
         Ok(length) => {
-            // A version, and then rules: for whom in two bytes, the rights in two, an id in four.
+            // A 4-byte version precedes the entries. Each entry has a 2-byte tag, 2 bytes of
+            // permissions and a 4-byte id.
             for rule in (4..length).step_by(8) {
                 if !has_group && list[rule] == OF_OWN_GROUP {
                     list[rule + 2] = 0;
@@ -79,8 +86,8 @@ fn inherit_acl(file: &File, from: &Path, has_group: bool) -> io::Result<bool> {
     }
 }
 
-/// Names a file in errors and in the log. What leads nowhere and looks like a secret may be one
-/// that was given in place of its path, so that is not shown.
+/// Formats a path for errors and logs. A nonexistent path that looks like a secret is redacted,
+/// because the user may have passed the secret instead of its path.
 pub(crate) fn shown(path: &Path) -> String {
     match may_be_secret(path) {
         true => "a text in place of a path".to_owned(),
@@ -88,8 +95,10 @@ pub(crate) fn shown(path: &Path) -> String {
     }
 }
 
-/// Returns whether a path is none, but the text of a key or a secret: long, without a dot, and with
-/// a first folder that is not there either, since base64 has slashes too.
+/// Returns whether a supposed path is probably the text of a key or a secret.
+///
+/// Such a text contains a PEM header, or has a long component, no dot, and a first component that
+/// does not exist. A slash alone proves nothing, because base64 contains slashes too.
 fn may_be_secret(path: &Path) -> bool {
     let text = path.to_string_lossy();
     let is_long = || path.iter().any(|part| part.len() >= SHORTEST_SECRET);
@@ -98,16 +107,16 @@ fn may_be_secret(path: &Path) -> bool {
         || (!text.contains('.') && is_long() && !first().is_some_and(Path::exists))
 }
 
-/// Where Linux keeps the access control list of a file.
+/// The extended attribute in which Linux stores a file's ACL.
 #[cfg(target_os = "linux")]
 const ACL: &str = "system.posix_acl_access";
-/// How a rule in there says that it is for the group of the file.
+/// The tag of the ACL entry for the file's owning group.
 #[cfg(target_os = "linux")]
 const OF_OWN_GROUP: u8 = 4;
-/// The most bytes that it keeps there.
+/// The maximum size of the ACL attribute, in bytes.
 #[cfg(target_os = "linux")]
 const LONGEST_ACL: usize = 64 * 1024;
-/// Bytes between two slashes from which on a text is taken for a secret.
+/// The minimum length, in bytes, at which a path component may be a secret.
 pub(crate) const SHORTEST_SECRET: usize = 16;
 
 #[cfg(test)]
@@ -119,7 +128,8 @@ mod tests {
     fn a_file_that_takes_the_place_of_another_is_open_to_the_same_users() {
         use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-        // Its owner and user 1000 may read and write, and its group so much: tag, rights and id.
+        // The owner and user 1000 may read and write, and the owning group has the permissions
+        // `group`. Each entry is (tag, permissions, id).
         let with_group = |group| {
             let rules = [(1, 6, u32::MAX), (2, 6, 1_000), (4, group, u32::MAX), (16, 6, u32::MAX)];
             let mut list = 2_u32.to_le_bytes().to_vec();
@@ -139,10 +149,10 @@ mod tests {
         let set = |path: &Path, name| setxattr(path, name, &list, XattrFlags::empty());
         drop((make("plain"), make("listed")));
         if set(&folder.path().join("listed"), ACL).is_err() {
-            // This file system has none.
+            // The file system does not support ACLs.
             return;
         }
-        // New files begin with that of their folder.
+        // New files inherit the default ACL of their directory.
         set(folder.path(), "system.posix_acl_default").unwrap();
         for old in ["plain", "listed"] {
             assert!(inherit(&make("new"), &folder.path().join(old)).unwrap());

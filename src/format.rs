@@ -26,7 +26,7 @@ pub(crate) fn of<M: RemoteMessage>() -> String {
 
 /// Returns the format of `M` without the codec and its colon.
 pub(crate) fn manifest_with_hashes<M: RemoteMessage>() -> &'static str {
-    // One entry for each type that the program stores.
+    // The leak is bounded: there is a single entry for each type that the program stores.
     static KNOWN: RwLock<BTreeMap<TypeId, &'static str>> = RwLock::new(BTreeMap::new());
     if let Some(known) = KNOWN.read().get(&TypeId::of::<M>()) {
         return known;
@@ -34,7 +34,7 @@ pub(crate) fn manifest_with_hashes<M: RemoteMessage>() -> &'static str {
     KNOWN.write().entry(TypeId::of::<M>()).or_insert_with(|| describe::<M>().leak())
 }
 
-/// Splits a format into its wire name and the rest, if there is any.
+/// Splits a format into its wire name and its hashes, if any.
 pub(crate) fn split(format: &str) -> (&str, Option<&str>) {
     format.split_once(' ').map_or((format, None), |(name, hashes)| (name, Some(hashes)))
 }
@@ -51,7 +51,7 @@ pub(crate) fn wire_name(format: &str) -> &str {
     split(format).0
 }
 
-/// Decodes stored bytes, unless they were written with another schema.
+/// Decodes stored bytes. Fails if the bytes were written with another schema.
 pub(crate) fn decode<M: RemoteMessage>(
     registry: &CodecRegistry,
     format: &str,
@@ -65,8 +65,8 @@ pub(crate) fn decode<M: RemoteMessage>(
     decode_reply(registry.find(wire_name), wire_name, bytes)
 }
 
-/// Fails if this program has another hash for a type that `stored` names. The program's hashes come
-/// from the format `own`, whose types need not be registered, and otherwise from the registry.
+/// Fails if this program has a different hash for a type named in `stored`. The program's hashes
+/// come from the format `own`, whose types need not be registered, and otherwise from the registry.
 pub(crate) fn check(registry: &CodecRegistry, own: &str, stored: &str) -> Result<(), DecodeError> {
     for (wire_name, stored) in hashes(stored) {
         let own = hashes(own).find(|(name, _)| *name == wire_name).map(|(_, hash)| hash);
@@ -79,7 +79,7 @@ pub(crate) fn check(registry: &CodecRegistry, own: &str, stored: &str) -> Result
     Ok(())
 }
 
-/// Lists the wire names in a format that have a hash.
+/// Returns each wire name in a format that has a hash, together with the hash.
 fn hashes(format: &str) -> impl Iterator<Item = (&str, u64)> {
     let pairs = format.split(' ').zip(format.split(' ').skip(1));
     pairs.filter_map(|(name, hash)| Some((name, u64::from_str_radix(hash, 16).ok()?)))

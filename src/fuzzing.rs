@@ -1,7 +1,8 @@
-//! The readers of the wire that are not public, for fuzz targets.
+//! Fuzzing entry points for the private wire decoders.
 //!
-//! Floor 5, hidden, behind the feature `testkit`: `tests/fuzz` and `tests/protocol/corpora.rs` call
-//! it, nobody else should. It reads as a link does and adds only the checks that no input may fail.
+//! This hidden module is in layer 6 and requires the feature `testkit`. It is intended only for
+//! `tests/fuzz` and `tests/protocol/corpora.rs`. Frames are decoded as on a link, with additional
+//! assertions that must hold for every input.
 
 use std::error::Error;
 use std::fmt::Debug;
@@ -12,14 +13,13 @@ use crate::association::control::{Hello, decode_pdu, encode_pdu};
 use crate::frame::{ClusterFrame, FrameFault};
 use crate::wire::RawFrame;
 
-/// Reads a frame as far as its meaning goes: a Hello and a control PDU whole, the others up to
-/// their payload.
+/// Decodes a frame: a `Hello` or a control PDU completely, and any other frame up to its payload.
 ///
 /// # Errors
-/// Fails if the frame breaks the rules of the wire.
+/// Returns an error if the frame violates the wire format.
 ///
 /// # Panics
-/// Panics if a PDU that was read is written as another one.
+/// Panics if a decoded PDU changes when encoded and decoded again.
 pub fn read(raw: RawFrame<'_>) -> Result<(), impl Error + use<>> {
     match ClusterFrame::parse(raw)? {
         ClusterFrame::Hello(_, body) => check_round_trip(&decode_pdu::<Hello>(body)?)?,
@@ -43,7 +43,7 @@ pub fn read(raw: RawFrame<'_>) -> Result<(), impl Error + use<>> {
     Ok::<_, FrameFault>(())
 }
 
-/// Checks that a PDU is the same after writing and reading it.
+/// Asserts that a PDU is unchanged after encoding and decoding.
 fn check_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(
     pdu: &T,
 ) -> Result<(), FrameFault> {

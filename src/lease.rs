@@ -1,13 +1,15 @@
-//! Leases: who of several may do something, kept where all of them can ask.
+//! Leases: distributed locks with an expiry time, held in a backend that all nodes can reach.
 //!
 //! ```text
 //! take ─▶ Yours ── renewed every 5 s ──▶ … ── no renewal for 10 s, or others have it ─▶ lost
 //!   └──▶ Others ─▶ asked again each second
 //! ```
-//! A lease is for what membership alone cannot know: which half of a cluster goes on, or whether
-//! another cluster runs the same. When its engine is away for long, all that depends on one stops.
 //!
-//! Floor 3.
+//! A lease settles questions that membership alone cannot: which half of an evenly split cluster
+//! survives, and whether another cluster is running the same work. During a long outage of the
+//! backend, all work that depends on a lease stops.
+//!
+//! Layer 3.
 
 use std::fmt;
 use std::future::Future;
@@ -17,7 +19,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// Who of several may do something, kept where all of them can ask.
+/// A backend for leases: named locks with an expiry time, held in a store that all nodes can reach.
 ///
 /// ```
 /// use std::time::Duration;
@@ -30,41 +32,48 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 /// ```
 #[async_trait]
 pub trait Lease: fmt::Debug + Send + Sync + 'static {
-    /// Takes a lease that nobody has, or whose time is over, or extends one of this holder.
+    /// Acquires the lease `name` for `holder`, for the duration `time`.
+    ///
+    /// A free or expired lease is granted, and a lease that `holder` already holds is extended.
     ///
     /// # Errors
-    /// [`LeaseError`]: it may be taken all the same.
+    /// Returns `LeaseError` if the backend fails or does not answer. The lease may have been
+    /// acquired nevertheless.
     async fn take(&self, name: &str, holder: &str, time: Duration) -> Result<Taken, LeaseError>;
 
-    /// Gives it back, if this holder has it.
+    /// Releases the lease `name`, if `holder` holds the lease.
     ///
     /// # Errors
-    /// [`LeaseError`]: it may be given back all the same, and else is when its time is over.
+    /// Returns `LeaseError` if the backend fails or does not answer. The lease may have been
+    /// released nevertheless, and otherwise ends at its expiry.
     async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError>;
 
-    /// Returns what tells this engine from others, by whichever way it is reached. Nodes whose
-    /// engines differ do not become members of one cluster; without an id nobody checks that.
+    /// Returns an identifier of the backend, which must not depend on how the backend is reached.
+    ///
+    /// Nodes with different identifiers cannot be members of the same cluster. The default is
+    /// `None`, which skips this check.
     fn id(&self) -> Option<String> {
         None
     }
 }
 
-/// Who has a lease.
+/// The result of an attempt to acquire a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Taken {
-    /// Who has asked.
+    /// The caller holds the lease.
     Yours {
-        /// Higher than that of all holders before: a fencing token.
+        /// A fencing token, higher than the tokens of all previous holders.
         number: u64,
     },
-    /// Somebody else.
+    /// Another holder has the lease.
     Others {
-        /// Who.
+        /// The name of the current holder.
         holder: String,
     },
 }
 
-/// Why nobody knows who has a lease: its engine does not answer, or refuses to.
+/// The error returned when a lease backend does not answer or refuses a request. The holder of the
+/// lease is then unknown.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct LeaseError {
@@ -72,7 +81,8 @@ pub struct LeaseError {
 }
 
 impl LeaseError {
-    /// Makes one from what the engine says, or what keeps it from that. Never put a password there.
+    /// Creates an error from the backend's message, or from the reason why the backend is
+    /// unreachable. The message must never contain a password.
     pub fn new(why: impl Into<String>) -> Self {
         Self { why: why.into() }
     }
@@ -88,11 +98,11 @@ impl fmt::Debug for LeaseError {
     }
 }
 
-/// The lease that the services of a node ask.
+/// The lease backend that a node's services use.
 pub(crate) struct OfNode(pub(crate) Arc<dyn Lease>);
 
-/// One who has a lease, or wants to have it. Its name is a new one for each, so that who has lost a
-/// lease cannot extend that of the next one.
+/// A holder of a lease, or a candidate. Each holder gets a unique name, so that a former holder
+/// cannot extend its successor's lease.
 #[derive(Debug, Clone)]
 pub(crate) struct Holder {
     lease: Arc<dyn Lease>,
@@ -100,16 +110,16 @@ pub(crate) struct Holder {
     holder: Arc<str>,
 }
 
-/// A lease that somebody has.
+/// An acquired lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Held {
     pub(crate) number: u64,
-    /// When it was asked for last.
+    /// The time at which the latest successful request was sent.
     since: Instant,
 }
 
 impl Holder {
-    /// `who` says for people who it is.
+    /// Creates a holder with a unique name. `who` is the human-readable part of the name.
     pub(crate) fn new(lease: Arc<dyn Lease>, name: impl Into<Arc<str>>, who: &str) -> Self {
         let holder = format!("{who}#{:016x}", fastrand::u64(..)).into();
         Self { lease, name: name.into(), holder }
@@ -120,7 +130,7 @@ impl Holder {
         Self { lease: Arc::clone(lease), name: name.into(), holder: holder.into() }
     }
 
-    /// Acquires or renews the lease for `time`, with the usual timeout.
+    /// Acquires or renews the lease for `time`, with a timeout of `TO_ANSWER`.
     pub(crate) async fn take(&self, time: Duration) -> Result<Taken, LeaseError> {
         self.take_until(time, Instant::now() + TO_ANSWER).await
     }
@@ -130,18 +140,20 @@ impl Holder {
         timeout_at(deadline, self.lease.take(&self.name, &self.holder, time)).await.unwrap_or(late)
     }
 
-    /// Asks once; returns none if somebody else has it.
+    /// Makes a single attempt to acquire the lease. Returns `None` if another holder has the lease.
     pub(crate) async fn ask(&self) -> Result<Option<Held>, LeaseError> {
         self.ask_until(Instant::now() + TO_ANSWER).await
     }
 
-    /// The same for a first time, which may include a connection to the engine.
+    /// Makes a first attempt to acquire the lease. The timeout is longer than for `ask`, because
+    /// the attempt may have to connect to the backend.
     pub(crate) async fn ask_first(&self) -> Result<Option<Held>, LeaseError> {
         self.ask_until(Instant::now() + 5 * TO_ANSWER).await
     }
 
     async fn ask_until(&self, until: Instant) -> Result<Option<Held>, LeaseError> {
-        // From before the request is sent, so it is over here before it is there.
+        // The time is taken before the request is sent, so that the lease expires locally before it
+        // expires in the backend.
         let since = Instant::now();
         Ok(match self.take_until(FOR, until).await? {
             Taken::Yours { number } => Some(Held { number, since }),
@@ -149,7 +161,8 @@ impl Holder {
         })
     }
 
-    /// Waits until it has the lease. Others and errors are told to `note`, each time.
+    /// Waits until the lease is acquired. Calls `note` after each failed attempt, with the error,
+    /// or with `None` if another holder has the lease.
     #[cfg(feature = "store")]
     pub(crate) async fn wait(&self, mut note: impl FnMut(Option<LeaseError>)) -> Held {
         loop {
@@ -163,7 +176,8 @@ impl Holder {
         }
     }
 
-    /// Renews a lease until it is lost: another one has it, or it could not be renewed in time.
+    /// Keeps renewing a lease. Completes when the lease is lost, because another holder has
+    /// acquired the lease or a renewal did not succeed in time.
     pub(crate) fn lost(&self, mut held: Held) -> impl Future<Output = ()> + Send + 'static {
         let holder = self.clone();
         async move {
@@ -184,7 +198,8 @@ impl Holder {
         }
     }
 
-    /// Lets the next one have it at once. If the engine does not answer, its time ends it.
+    /// Releases the lease, so that the next holder can acquire it immediately. If the backend does
+    /// not answer, the lease ends when it expires.
     pub(crate) async fn give_back(&self) -> Result<(), LeaseError> {
         let given = self.lease.give_back(&self.name, &self.holder);
         timeout_at(Instant::now() + TO_ANSWER, given)
@@ -193,14 +208,15 @@ impl Holder {
     }
 }
 
-/// How long a lease is taken for.
+/// The duration for which a lease is acquired.
 pub(crate) const FOR: Duration = Duration::from_secs(15);
 pub(crate) const RENEW_EVERY: Duration = Duration::from_secs(5);
-/// What depends on a lease stops when it was not renewed for so long: that leaves it 5 s.
+/// The time without a renewal after which dependent work stops. This leaves the work 5 s to stop
+/// before the lease expires.
 const STOP_AFTER: Duration = Duration::from_secs(10);
-/// The time between two tries to have one that others have.
+/// The interval between attempts to acquire a lease that another holder has.
 pub(crate) const ASK_EVERY: Duration = Duration::from_secs(1);
-/// How long a try may take, and until when the next one begins.
+/// The timeout of a request, and the interval between retries of a failed renewal.
 const TO_ANSWER: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
@@ -211,7 +227,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers what it was told, and then not at all.
+    /// A backend that returns scripted responses, and then never responds.
     #[derive(Debug)]
     struct Script(Mutex<VecDeque<Result<Taken, LeaseError>>>);
 
@@ -230,7 +246,7 @@ mod tests {
         }
     }
 
-    /// Returns how long a lease is held that is answered so.
+    /// Returns how long a lease is held when the backend gives these responses.
     async fn held_for(answers: impl IntoIterator<Item = Result<Taken, LeaseError>>) -> Duration {
         let lease = Arc::new(Script(Mutex::new(answers.into_iter().collect())));
         let holder = Holder::new(lease, "name", "somebody");

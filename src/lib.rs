@@ -91,8 +91,8 @@
 #[macro_use(debug_in_words)]
 extern crate tellwire_proto;
 
-/// Writes `Debug` by the facts that tell one value of a type from another: `Node("tcp://…")`, or
-/// with names for them `Peer { address: …, .. }`.
+/// Implements `Debug` with only the values that identify an instance: as a tuple such as
+/// `Node("tcp://…")`, or with named fields as in `Peer { address: …, .. }`.
 macro_rules! debug_by {
     ($name:ident $(<$($of:ident),+>)?, |$it:ident| $value:expr) => {
         impl $(<$($of),+>)? std::fmt::Debug for $name $(<$($of),+>)? {
@@ -159,7 +159,7 @@ pub use tellwire_derive::RemoteMessage;
 #[doc(hidden)]
 pub use tellwire_proto::__private;
 
-/// Compiles the examples of the manual as doctests, each page with the features that it needs.
+/// Compiles the examples of the manual as doctests. Each page is gated on its required features.
 #[cfg(doctest)]
 mod manual {
     #[doc = include_str!("../README.md")]

@@ -1,4 +1,5 @@
-//! The log lines of a lasting problem: one at its start, reminders, and one at its end.
+//! Logging of persistent problems: a line when a problem starts, periodic reminders, and a line
+//! when the problem is resolved.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use tracing::field::display;
 use super::Throttle;
 use crate::diagnostic::{Code, Diagnostic};
 
-/// A problem that is active, and the state of its logging.
+/// An active problem, and the state of its logging.
 #[derive(Debug)]
 pub(crate) struct Condition {
     diagnostic: Diagnostic,
@@ -17,12 +18,12 @@ pub(crate) struct Condition {
     last_logged: Option<Instant>,
     /// Whether the current message has been logged.
     is_announced: bool,
-    /// Whether the problem has started so often that its next start would not be logged.
+    /// Whether the problem has recurred so often that the next occurrence would not be logged.
     is_flapping: bool,
 }
 
 impl Condition {
-    /// Starts a condition, and logs it.
+    /// Creates a condition and logs its start.
     pub(crate) fn start(diagnostic: Diagnostic, throttle: &Throttle) -> Self {
         let now = Instant::now();
         let mut condition = Self {
@@ -37,7 +38,7 @@ impl Condition {
         condition
     }
 
-    /// Starts, updates or resolves the condition in `slot`, so that it matches `diagnostic`.
+    /// Starts, updates or resolves the condition in `slot` to match `diagnostic`.
     #[cfg(feature = "store")]
     pub(crate) fn set(
         slot: &mut Option<Self>,
@@ -59,8 +60,8 @@ impl Condition {
         self.last_raised
     }
 
-    /// Records that the problem persists. Logs a changed message, or a reminder if one is due, and
-    /// returns whether it has logged a line.
+    /// Records that the problem persists. Logs a changed message, or a reminder if a reminder is
+    /// due. Returns whether a line was logged.
     pub(crate) fn repeat(&mut self, diagnostic: Diagnostic, throttle: &Throttle) -> bool {
         self.is_announced &= diagnostic.message == self.diagnostic.message;
         self.diagnostic = diagnostic;
@@ -76,7 +77,8 @@ impl Condition {
             let reason = display(message);
             let duration = self.since.elapsed();
             if self.is_flapping && duration < MIN_REMINDER {
-                // The last line must not suggest that all is well.
+                // The next occurrence will be suppressed, so the last line must not claim that the
+                // problem is resolved.
                 let title = code.title();
                 tracing::warn!(%code, subject, reason, "intermittent, and not logged for a minute: {title}");
             } else {
@@ -110,7 +112,7 @@ impl Condition {
     }
 }
 
-/// Limits the lines of a problem that comes and goes.
+/// The maximum number of logged starts per minute for an intermittent problem.
 const MAX_STARTS_PER_MINUTE: u32 = 3;
 const MIN_REMINDER: Duration = Duration::from_secs(60);
 const MAX_REMINDER: Duration = Duration::from_secs(24 * 60 * 60);

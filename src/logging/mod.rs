@@ -1,5 +1,5 @@
-//! Logging of recurring problems: one [`Throttle`] for all rate limits, and one [`Condition`] for
-//! the lines that mark the start and the end of a problem.
+//! Logging of recurring problems. [`Throttle`] implements all rate limits, and [`Condition`] logs
+//! the start and the end of a problem.
 
 mod condition;
 mod throttle;

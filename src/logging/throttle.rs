@@ -6,10 +6,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Limits the number of log lines per period, and counts the lines that it suppresses.
+/// Limits the number of log lines per period, and counts the suppressed lines.
 ///
 /// The `admit` methods return `None` if the line is suppressed. Otherwise they return the value of
-/// the line's `held_back` field: the number of lines suppressed since the last one, if any.
+/// the line's `held_back` field: the number of lines suppressed since the previous line, if any.
 #[derive(Debug)]
 pub(crate) struct Throttle {
     limit: u32,
@@ -42,12 +42,13 @@ impl Throttle {
         Self { limit: per_second, period, repeat_period: MINUTE, state: Mutex::default() }
     }
 
-    /// Admits one line per minute, or none if `per_second` is zero.
+    /// Creates a throttle that admits one line per minute, or no lines if `per_second` is zero.
     pub(crate) fn each_minute(per_second: u32) -> Self {
         Self { period: MINUTE, ..Self::new(per_second.min(1)) }
     }
 
-    /// Suppresses only repeats: lines whose key was admitted within `repeat_period`.
+    /// Creates a throttle that suppresses only repeats: lines whose key was admitted within
+    /// `repeat_period`.
     pub(crate) fn of_repeats(repeat_period: Duration) -> Self {
         Self { repeat_period, ..Self::new(u32::MAX) }
     }
@@ -57,8 +58,8 @@ impl Throttle {
         self.admit_in(&mut self.state.lock(), Instant::now())
     }
 
-    /// Admits one line per repeat period for each key. Use this method for lines that a peer can
-    /// provoke repeatedly.
+    /// Admits a single line per repeat period for each key. Use this method for lines that a peer
+    /// can provoke repeatedly.
     pub(crate) fn admit_once(&self, key: impl Hash) -> Option<Option<u64>> {
         self.admit_up_to(1, key)
     }
@@ -68,7 +69,7 @@ impl Throttle {
         self.admit_key(max_lines, hash(key))
     }
 
-    /// Returns the number of lines that were admitted for a key in its current repeat period.
+    /// Returns the number of lines admitted for a key in the current repeat period.
     pub(super) fn lines_of(&self, key: impl Hash) -> u32 {
         let hash = hash(key);
         self.state.lock().keys.iter().find(|key| key.hash == hash).map_or(0, |key| key.lines)
@@ -79,7 +80,7 @@ impl Throttle {
         self.state.lock().held_back += lines;
     }
 
-    /// Returns the number of suppressed lines that no line has reported yet, and resets it.
+    /// Returns and resets the number of suppressed lines that have not been reported yet.
     pub(crate) fn take_held_back(&self) -> u64 {
         let mut state = self.state.lock();
         let repeats: u64 =
@@ -130,7 +131,7 @@ fn hash(key: impl Hash) -> u64 {
 }
 
 const MINUTE: Duration = Duration::from_secs(60);
-/// The number of keys that are remembered. With more keys, only the limit per period applies.
+/// The maximum number of tracked keys. With more keys, only the limit per period applies.
 const MAX_KEYS: usize = 256;
 
 #[cfg(test)]
