@@ -240,7 +240,7 @@ fn a_node_alone_has_no_rounds_and_its_first_one_is_never_late() {
 fn many_silent_peers_are_asked_in_turn() {
     let (all, mut accused) = (nodes(60), BTreeSet::new());
     let mut scene = MonitorScene::monitoring(60, 2);
-    // Each that is accused has the next one on the ring monitored.
+    // Each unreachable peer causes the next peer on the ring to be monitored.
     while accused.len() < 59 {
         scene.run(1, |_| false);
         for finding in scene.findings() {
@@ -255,7 +255,7 @@ fn many_silent_peers_are_asked_in_turn() {
     assert_eq!(asked, accused, "within as many rounds as that takes");
 }
 
-/// Plays node 1 of a cluster against peers that answer at once or not at all.
+/// Simulates node 1 of a cluster whose peers answer either immediately or never.
 struct MonitorScene {
     machine: Heartbeats,
     now: Instant,
@@ -282,7 +282,7 @@ impl MonitorScene {
         self.machine.handle_members(self.now, members, unreachable);
     }
 
-    /// Holds a round, lets an interval pass, and gives the beats that were sent.
+    /// Runs a heartbeat round, advances time by one interval, and returns the heartbeats sent.
     fn round(&mut self) -> Vec<(UniqueAddress, u64)> {
         self.machine.handle_timeout(self.now);
         let mut beats = Vec::new();
@@ -318,7 +318,7 @@ fn with_detector(detector: Box<dyn FailureDetector>, monitored: usize) -> Heartb
     Heartbeats::new(node(1), settings, detector)
 }
 
-/// Returns members among whom node 1, monitoring one, no longer monitors `first`.
+/// Returns a member set in which node 1, monitoring a single peer, no longer monitors `first`.
 fn crowded_out(first: &UniqueAddress) -> BTreeSet<UniqueAddress> {
     let one = NonZeroUsize::MIN;
     let assigned = |size| monitored_by(&node(1), &nodes(size), &BTreeSet::new(), one);

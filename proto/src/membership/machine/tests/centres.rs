@@ -1,4 +1,4 @@
-//! Tests of how data centres watch each other.
+//! Tests of monitoring and partitions between data centres.
 
 use super::restarting::renew;
 use super::{
@@ -8,7 +8,7 @@ use super::{
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind, group};
 use crate::link_error::{LinkError, LinkErrorKind};
 
-/// Forms a cluster of nodes here and on the moon.
+/// Forms a cluster with nodes in the default data centre and in the data centre `moon`.
 fn formed(here: &[u16], moon: &[u16]) -> World {
     let mut world = World::new();
     here.iter().for_each(|n| world.start(*n, here));
@@ -27,7 +27,7 @@ fn start_on_moon(world: &mut World, n: u16, seeds: &[u16]) {
     world.start_with(n, seeds, settings(), moon);
 }
 
-/// Returns what a node has told of data centres.
+/// Returns the data centre reachability events that node `n` has emitted.
 fn alarms(world: &World, n: u16) -> Vec<String> {
     let alarm = |event: &ClusterEvent| match event {
         ClusterEvent::DataCentreUnreachable(_) | ClusterEvent::DataCentreReachable(_) => {
@@ -244,7 +244,7 @@ fn a_node_that_another_data_centre_has_removed_goes() {
     world.run(10);
     assert_eq!(world.members(1).len(), 2);
     world.heal();
-    // Links to removed members are refused, which is all that they hear.
+    // Links to removed members are refused, so the quarantine is their only sign of the removal.
     let by = world.nodes[&1].own().clone();
     world.with(11, |node, now| node.handle_quarantined_by(now, &by));
     assert!(matches!(world.nodes[&11].phase(), Phase::Stopped(StopCause::Downed)));
@@ -281,7 +281,7 @@ fn a_newcomer_whose_own_centre_is_cut_off_hears_that_it_never_gives_up() {
     assert!(said.contains("until the two meet") && !said.contains("gives up"), "{said}");
 }
 
-/// Lets seconds pass in which nodes begin anew, and returns how many are members then.
+/// Advances time while stopped nodes rejoin, and returns the resulting number of members.
 fn members_after(world: &mut World, seconds: u32) -> usize {
     for _ in 0..seconds {
         world.run(1);
@@ -301,7 +301,7 @@ fn a_data_centre_that_has_ended_behind_a_cut_waits_for_the_others() {
     let said = world.only_problem(12, Code::NodeNotJoined).message;
     assert!(said.contains("enough of each data centre"), "{said}");
 
-    // The others end as well, and enough of each are left.
+    // The other data centre ends as well, but enough nodes of each data centre remain.
     world.crash(2);
     world.crash(3);
     members_after(&mut world, 30);
@@ -422,7 +422,7 @@ fn cut_between_two_newcomers_is_one_diagnostic() {
     world.run(60);
     world.cut_off(&[11], &[12]);
     world.run(30);
-    // One diagnostic for the cut, and one for the crashed member.
+    // Expect a diagnostic for the partition and another for the crashed member.
     assert_eq!(world.problems(1), [11, 13].map(|n| (Code::MemberRemoteUnreachable, subject(n))));
 }
 

@@ -1,17 +1,19 @@
-//! Lets chance cut, pause, crash, restart and part nodes; whoever is left must agree in the end.
+//! Randomized fault injection: partitions, pauses, crashes, restarts and leaves. The surviving
+//! members must converge in the end.
 //!
-//! `FIRST_SEED` and `SEEDS` in the environment say which seeds and how many.
+//! The environment variables `FIRST_SEED` and `SEEDS` set the first random seed and the number of
+//! seeds.
 
 use super::{BTreeMap, ClusterId, Duration, MemberStatus, Phase, UniqueAddress, World, address};
 
 const ALL: [u16; 6] = [1, 2, 3, 4, 5, 6];
 
-/// A world that chance governs.
+/// A simulated network with randomly injected faults.
 struct Chance {
     seed: u64,
     rng: fastrand::Rng,
     world: World,
-    /// How far each node has seen each member come.
+    /// The latest status that each node has seen for each member.
     furthest: BTreeMap<(UniqueAddress, UniqueAddress), MemberStatus>,
 }
 
@@ -56,7 +58,7 @@ impl Chance {
         }
     }
 
-    /// Checks that no status goes backwards.
+    /// Asserts that no status moves backward.
     fn check_statuses(&mut self) {
         for node in self.world.nodes.values() {
             for member in node.state().members() {
@@ -67,7 +69,7 @@ impl Chance {
         }
     }
 
-    /// Ends all faults, and waits for what is left to agree.
+    /// Clears all faults, and waits for the surviving members to converge.
     fn settle(&mut self) {
         self.world.heal();
         for n in self.world.paused.clone() {
@@ -80,7 +82,8 @@ impl Chance {
         }
     }
 
-    /// Returns the members of each cluster that is left: more than one if a first seed was cut off.
+    /// Returns the members of each remaining cluster. There may be several clusters if a first seed
+    /// was partitioned.
     fn clusters(&self) -> BTreeMap<Option<ClusterId>, Vec<u16>> {
         let mut clusters: BTreeMap<_, Vec<u16>> = BTreeMap::new();
         for (n, node) in &self.world.nodes {

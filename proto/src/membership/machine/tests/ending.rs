@@ -1,4 +1,4 @@
-//! Ends memberships: by a farewell, by downing, by removal.
+//! Tests of membership termination by leaving, downing and removal.
 
 use super::{
     ClusterEvent, MemberStatus, MembershipPdu, Phase, RequestError, SECOND, StopCause, World,
@@ -90,8 +90,8 @@ fn who_leads_next_gives_no_place_in_the_order_of_age_a_second_time() {
     assert_eq!(world.ages(2), [(2, 2), (3, 4), (4, 3)]);
 }
 
-/// Returns a cluster in which node 1, the leader, is about to go, and has brought node 4 Up; node 2
-/// knows neither.
+/// Returns a cluster in which the leader, node 1, is `Exiting` and has promoted node 4 to `Up`.
+/// Node 2 knows of neither change.
 fn exiting_leader() -> World {
     let mut world = World::formed(&[1, 2]);
     world.with(1, |node, now| node.handle_leave(now, &address(1))).unwrap();
@@ -151,7 +151,7 @@ fn a_user_downs_a_member_that_lives_and_it_stops() {
     assert_eq!(refused, Err(RequestError::NotAMember { address: address(3) }));
 }
 
-/// Returns five members of which three have just become Exiting, behind a cut.
+/// Returns a cluster of five in which three members have just become `Exiting` behind a partition.
 fn shrinking() -> World {
     for tenths in 1..60 {
         let mut world = World::formed(&[1, 2, 3, 4, 5]);
@@ -174,7 +174,7 @@ fn shrinking() -> World {
 fn most_members_that_leave_wait_out_a_short_cut_for_those_that_stay() {
     let mut world = shrinking();
     world.run(7);
-    // Their processes end with their memberships.
+    // The nodes must stay `Exiting`, because their processes would end with their memberships.
     for n in [1, 2, 3] {
         assert_eq!(world.phase(n), Phase::Exiting);
     }
@@ -234,7 +234,7 @@ fn a_joiner_that_gave_up_unheard_is_removed_although_its_links_are_busy() {
 #[test]
 fn a_stopped_node_does_not_pass_for_alive_by_other_traffic() {
     let mut world = World::formed(&[1, 2, 3]);
-    // It downs itself, and nobody hears of it.
+    // Node 3 downs itself while partitioned, so no other member learns of the downing.
     world.cut_off(&[3], &[1, 2]);
     world.with(3, |node, now| node.handle_down(now, &address(3))).unwrap();
     world.heal();
@@ -289,7 +289,7 @@ fn the_last_of_all_that_leave_waits_for_none_that_said_goodbye() {
     while !world.node(1).view().is_converged() {
         world.run_for(SECOND / 100);
     }
-    // It knows that all leave, and no more than that.
+    // Node 3 knows that all members are leaving, but receives no later change.
     world.cut_off(&[3], &[1, 2]);
     world.run(3);
     world.end_duties();
@@ -338,7 +338,7 @@ fn nobody_waits_for_a_member_that_has_heard_that_it_is_dead() {
 #[test]
 fn each_who_is_told_to_declare_a_member_dead_waits_for_it_and_says_so() {
     let mut world = World::formed(&[1, 2, 3, 4, 5]);
-    // Nobody is removed while the fourth has not seen it.
+    // No member is removed until node 4 has seen the downing.
     world.cut_off(&[1, 2, 3], &[4, 5]);
     let order = |world: &mut World, by| {
         let said = world.with(by, |node, now| node.handle_down_with_warnings(now, &address(5)));

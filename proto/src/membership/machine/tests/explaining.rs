@@ -1,4 +1,4 @@
-//! What members say while some do not reach each other.
+//! Tests of the diagnostics reported during partitions and failed joins.
 
 use super::{
     Address, DetectorSettings, KeepMajority, Phase, Profile, SECOND, Uid, UniqueAddress, World,
@@ -12,8 +12,8 @@ use crate::membership::explain::{Forecast, Island, IslandOutlook, SilentSeed};
 use crate::membership::pdu::MembershipPdu;
 use crate::membership::settings::Islands;
 
-/// Lets failures be detected, but not downed. Asserts that each observer then reports exactly
-/// these subjects, on one line.
+/// Runs long enough for failures to be detected, but not downed. Asserts that each observer then
+/// reports exactly these subjects, on one line.
 #[track_caller]
 fn assert_one_line(world: &mut World, observers: &[u16], code: Code, subjects: &[u16]) {
     world.run(8);
@@ -59,14 +59,14 @@ fn who_does_not_let_a_node_in_is_named_as_long_as_it_is_a_member() {
         [1, 2].into_iter().find(|n| address(*n) == *by.address()).unwrap()
     };
     let first = refusing(&world);
-    // It gets the same settings as the one that it has refused, and is outside with it.
+    // The refusing member restarts with the joiner's settings, and is then refused as well.
     world.crash(first);
     world.start_with(first, &[1, 2], other, Profile::default());
     world.run(60);
     assert_eq!(refusing(&world), 3 - first);
 }
 
-/// Lets nodes say things to each other for a while that are none of membership.
+/// Simulates a minute of non-membership traffic between each pair of nodes.
 fn talk(world: &mut World, pairs: &[[u16; 2]]) {
     for _ in 0..60 {
         for [one, other] in pairs {
@@ -134,7 +134,7 @@ fn a_cluster_that_is_formed_by_order_misses_the_silent_at_once() {
     assert_eq!(Vec::from_iter(missing.into_iter().map(|it| it.node)), seeds(&[3, 4, 5]));
 }
 
-/// Begins the memberships anew that have ended, as their nodes do, while time passes.
+/// Advances time, and makes any of `nodes` rejoin when its rejoin is due, as the driver would.
 pub(super) fn run_renewing(world: &mut World, nodes: &[u16], seconds: u64) {
     for _ in 0..seconds {
         world.run(1);
@@ -377,7 +377,7 @@ fn fragile_quorum_is_reported_despite_members_without_its_role() {
     }
 }
 
-/// Starts a node again whose file has these members; the first three are the seeds.
+/// Restarts a node with a members file listing `former`. Nodes 1 to 3 are the seeds.
 fn start_by_file(world: &mut World, n: u16, former: &[u16], own: super::ClusterSettings) {
     let (cluster, former) = (world.nodes[&n].cluster().unwrap(), seeds(former));
     world.launch(n, own, Profile::default(), Box::new(KeepMajority::default()));
@@ -446,7 +446,8 @@ fn nodes_that_all_answer_say_why_they_form_no_cluster_yet() {
         world.paused.remove(&n);
         start_by_file(&mut world, n, &[1, 2, 3, 4, 5], settings());
     }
-    // As from one that has woken, and is about to hear of its end.
+    // Simulate a summary from a node that has resumed after a pause and does not yet know that its
+    // cluster has ended.
     let (from, cluster) = (world.nodes[&2].own().clone(), world.nodes[&2].cluster().unwrap());
     let contacts = vec![address(2)];
     let card = Card { cluster, speaker: from.clone(), size: 5, contacts, stance: Stance::Ready };
@@ -546,7 +547,7 @@ fn a_member_that_leaves_goes_on_missing_one_whose_other_accusers_are_declared_de
     world.with(3, |node, now| node.handle_leave(now, &address(3)).unwrap());
     world.run(3);
     assert_eq!(world.phase(3), Phase::Exiting);
-    // So it is not removed, and what it says counts for nobody else.
+    // The crash of node 5 prevents the removal of node 3, whose reports the other members ignore.
     world.crash(5);
     world.cut.insert((3, 2));
     world.run(7);

@@ -1,4 +1,4 @@
-//! Tests of what a lying or flooding peer, or another cluster, can do to a machine: nothing.
+//! Robustness tests: forged PDUs, floods and other clusters must not harm a machine.
 
 use super::{
     ClusterSettings, DetectorSettings, JoinError, KeepMajority, MemberStatus, Membership,
@@ -22,7 +22,7 @@ fn a_node_let_in_here_that_has_formed_a_cluster_elsewhere_is_removed() {
     world.drop_next = Some(|pdu| matches!(pdu, MembershipPdu::Welcome { .. }));
     world.start(3, &[2]);
     assert!([1, 2].iter().any(|n| world.status(3, *n) == Some(MemberStatus::Joining)));
-    // The same incarnation, as if it had found no cluster.
+    // Recreate the same incarnation, as if the node had found no cluster.
     let own = world.nodes[&3].own().clone();
     let started = (world.start, RemovalTime::since_1970(SECOND));
     let (profile, settings) = (Profile::default(), settings());

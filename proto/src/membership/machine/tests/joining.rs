@@ -1,4 +1,4 @@
-//! Lets nodes in: in any order, late, restarted, refused.
+//! Tests of joining: different start orders, late seeds, restarts and refusals.
 
 use super::explaining::run_renewing;
 use super::{
@@ -124,7 +124,7 @@ fn a_first_seed_that_other_settings_keep_out_forms_none_in_silence() {
     world.run(30);
     world.assert_agreed(&[2, 3]);
 
-    // In no cluster either, but as the old one was.
+    // Node 2 restarts as a non-member, but still has the old cluster's settings.
     world.crash(2);
     world.crash(3);
     world.start(2, &[1, 2]);
@@ -275,7 +275,7 @@ fn a_node_that_is_told_to_forms_a_cluster_although_others_wait_for_the_former_on
     }
     world.run(30);
     assert_eq!([world.phase(1), world.phase(2)], [Phase::Joining; 2]);
-    // Neither the first by address nor the first seed has to be the one that is told.
+    // The command may go to a node that has neither the lowest address nor the first seed position.
     world.join(2, &[2, 1]).unwrap();
     assert_eq!(world.phase(2), Phase::Member);
     world.run(20);
@@ -297,7 +297,7 @@ fn a_first_seed_that_comes_new_among_those_that_wait_can_be_told_to_go_on() {
     world.assert_agreed(&[1, 2]);
 }
 
-/// Loses a whole cluster at once, and starts some of its members again, which remember the others.
+/// Crashes a whole cluster at once, and restarts the nodes in `back` with members files.
 pub(super) fn lost_and_formed_anew(members: &[u16], back: &[u16]) -> World {
     let mut world = World::formed(members);
     let cluster = world.nodes[&members[0]].cluster().unwrap();
@@ -322,7 +322,7 @@ fn member_of_former_cluster_is_reported_until_it_returns() {
     world.start(4, &[1, 2]);
     world.run(20);
     assert_eq!(world.problems(1), []);
-    // What becomes of it in this cluster is known here.
+    // A later crash is handled by the new cluster, so the node is not reported as missing again.
     world.crash(4);
     world.run(60);
     world.assert_agreed(&[1, 2, 3]);
@@ -379,7 +379,8 @@ fn node_refused_for_its_settings_is_reported_while_it_asks() {
 
 #[test]
 fn who_is_told_to_join_waits_until_it_reaches_all_members() {
-    // Told to join a member, to form a cluster unless that one lets it in, or to form one at all.
+    // The three commands: join a member, form a cluster unless a listed member admits the node, and
+    // form a cluster with no other seed listed.
     for (begun, told) in [(&[9][..], &[1][..]), (&[9], &[4, 1]), (&[1, 2], &[4])] {
         let mut world = World::formed(&[1, 2, 3]);
         world.cut_off(&[4], &[3]);
@@ -414,8 +415,8 @@ fn who_is_told_to_form_a_cluster_does_so_once_the_one_that_it_reaches_in_part_is
     world.assert_agreed(&[4]);
 }
 
-/// Loses a whole cluster, the first seed for good, and starts the others again, which remember
-/// nothing.
+/// Simulates the loss of a whole cluster, after which all nodes except the first seed restart
+/// without members files.
 fn without_first_seed() -> World {
     let mut world = World::new();
     [2, 3, 4].iter().for_each(|n| world.start(*n, &[1, 2]));
@@ -431,7 +432,7 @@ fn who_waits_for_a_first_seed_that_is_gone_can_be_told_to_form_a_cluster() {
     world.run(20);
     world.assert_agreed(&[2, 3, 4]);
 
-    // One that is no seed asks those that are.
+    // A node that is not a seed reaches the others by probing its seeds.
     let mut world = without_first_seed();
     world.join(4, &[4]).unwrap();
     world.run(60);
@@ -481,7 +482,8 @@ fn a_mistyped_seed_costs_nothing_and_is_corrected_by_the_next_order() {
     world.run(10);
     assert_eq!(world.phase(3), Phase::Member);
 
-    // Nobody corrects it, and the first seed comes late; it is told of a wrong one itself.
+    // The mistyped seed is never corrected. The first seed starts late and is also given a wrong
+    // seed.
     let mut world = without_first_seed();
     world.join(3, &[9]).unwrap();
     world.start(1, &[1, 2, 5]);

@@ -1,4 +1,4 @@
-//! Tests of what a cluster does about silence, pauses and partitions.
+//! Tests of failure detection, process pauses and partitions.
 
 use super::{
     BTreeSet, ClusterEvent, DetectorSettings, Duration, MemberStatus, Phase, PhiSettings, Profile,
@@ -146,7 +146,7 @@ fn an_explanation_names_who_blocks_convergence_and_who_waits_for_it() {
     let due = forecast.due_in;
     world.run_for(due - SECOND / 10);
     assert_eq!(world.status(3, 1), Some(MemberStatus::Up));
-    // Node 4 has yet to find out that it does not hear node 3 either.
+    // Node 4 has yet to detect that node 3 is unreachable.
     world.run_for(due / 2);
     assert_eq!(world.status(3, 1), None);
 }

@@ -1,4 +1,5 @@
-//! Lets a few machines talk in virtual time, where every PDU arrives at once or never.
+//! Test harness: runs several membership machines in virtual time. Each PDU arrives either
+//! immediately or never.
 
 mod centres;
 mod chance;
@@ -56,22 +57,22 @@ fn settings() -> ClusterSettings {
     ClusterSettings::default()
 }
 
-/// The machines by their ports, the events they have reported, and which ways are cut.
+/// A simulated network: the machines by port, their emitted events, and the injected faults.
 struct World {
     now: Instant,
     start: Instant,
     nodes: BTreeMap<u16, Membership>,
     events: BTreeMap<u16, Vec<ClusterEvent>>,
-    /// From whom to whom nothing arrives.
+    /// The directed links, as (sender, receiver), that drop all PDUs.
     cut: BTreeSet<(u16, u16)>,
-    /// Machines that nobody drives.
+    /// The machines that are paused and receive no input.
     paused: BTreeSet<u16>,
-    /// What waits for paused machines.
+    /// The PDUs queued for paused machines.
     waiting: Vec<(u16, UniqueAddress, MembershipPdu)>,
     incarnations: u64,
-    /// The next PDU of this kind is lost.
+    /// A predicate that selects the next PDU to drop.
     drop_next: Option<fn(&MembershipPdu) -> bool>,
-    /// Between these two no gossip arrives, though everything else does.
+    /// A pair of nodes between which gossip is dropped, while all other PDUs arrive.
     gossipless: Option<[u16; 2]>,
 }
 
@@ -92,7 +93,7 @@ impl World {
         }
     }
 
-    /// Starts nodes that all join through the same seeds, and lets them come Up.
+    /// Starts nodes with the same seeds, and waits until all are `Up`.
     fn formed(nodes: &[u16]) -> Self {
         let mut world = Self::new();
         nodes.iter().for_each(|n| world.start(*n, &nodes[..nodes.len().min(2)]));
@@ -137,7 +138,7 @@ impl World {
         self.nodes.get_mut(&n).unwrap()
     }
 
-    /// Does something to a node, and lets everything that follows happen.
+    /// Calls `act` on node `n`, and then delivers all resulting PDUs.
     fn with<T>(&mut self, n: u16, act: impl FnOnce(&mut Membership, Instant) -> T) -> T {
         let now = self.now;
         let result = act(self.node(n), now);
@@ -188,7 +189,7 @@ impl World {
         self.pump();
     }
 
-    /// Lets a machine go on that was paused: first it gets what has waited.
+    /// Resumes a paused machine, delivering its queued PDUs before running its timers.
     fn resume(&mut self, n: u16) {
         self.paused.remove(&n);
         if let Some(node) = self.nodes.get_mut(&n) {
@@ -204,14 +205,14 @@ impl World {
         self.pump();
     }
 
-    /// Ends the duties of all that are Exiting.
+    /// Completes the handoff of all `Exiting` nodes.
     fn end_duties(&mut self) {
         let now = self.now;
         self.nodes.values_mut().for_each(|node| node.handle_exit_done(now));
         self.pump();
     }
 
-    /// Carries PDUs until nobody has any more.
+    /// Delivers PDUs until no machine has any left to send.
     fn pump(&mut self) {
         loop {
             let mut sent = Vec::new();
@@ -236,7 +237,7 @@ impl World {
         }
     }
 
-    /// Lets a node hear that frames of another arrive, which are none of membership.
+    /// Simulates non-membership traffic from one node to another.
     fn chatter(&mut self, from: u16, to: u16) {
         let from = self.nodes[&from].own().clone();
         self.with(to, |node, now| node.handle_traffic(now, &from));
@@ -262,7 +263,8 @@ impl World {
         }
     }
 
-    /// Gives a node a PDU whose sender proves what it is asked to, and returns the answers.
+    /// Delivers a PDU to a node, answers any membership challenge on the sender's behalf, and
+    /// returns the other PDUs that the node sends.
     fn say(&mut self, to: u16, pdu: &MembershipPdu) -> Vec<MembershipPdu> {
         let (now, from) = (self.now, pdu.sender().clone());
         let node = self.node(to);
@@ -296,7 +298,7 @@ impl World {
         self.nodes[&n].phase()
     }
 
-    /// Returns what node `n` knows: ports and statuses in their order.
+    /// Returns the port and status of each member, in order, as seen by node `n`.
     fn members(&self, n: u16) -> Vec<(u16, MemberStatus)> {
         let state = self.nodes[&n].state();
         state.members().iter().map(|m| (m.node().address().port(), m.status())).collect()
@@ -306,7 +308,7 @@ impl World {
         self.members(at).into_iter().find(|(n, _)| *n == of).map(|(_, status)| status)
     }
 
-    /// Checks that these are one converged cluster of Up members, and nobody else is in it.
+    /// Asserts that exactly these nodes form a converged cluster of `Up` members.
     fn assert_agreed(&self, nodes: &[u16]) {
         let first = self.nodes[&nodes[0]].state();
         for n in nodes {
@@ -323,7 +325,7 @@ impl World {
         }
     }
 
-    /// Returns the events of node `n` about the node at a port, as words.
+    /// Returns the names of the events that node `n` emitted about the node at port `about`.
     fn told(&self, n: u16, about: u16) -> Vec<String> {
         let words = self.events[&n].iter().filter_map(|event| {
             let (word, member) = match event {
@@ -352,7 +354,7 @@ impl World {
         words.collect()
     }
 
-    /// Returns the places of the members in the order of age, as node `n` knows them.
+    /// Returns the port and up number of each member, as seen by node `n`.
     fn ages(&self, n: u16) -> Vec<(u16, u32)> {
         let members = self.nodes[&n].gossip().members();
         let age = |m: &Member| Some((m.node().address().port(), m.up_number()?.get()));

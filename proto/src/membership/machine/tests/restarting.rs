@@ -1,10 +1,10 @@
-//! One node leaves, and is started again with the members that it remembers, at any moment of a
-//! partition.
+//! Tests of restarts and process pauses, including a node that leaves and restarts with its members
+//! file at any point during a partition.
 
 use super::*;
 use crate::membership::downing::{Alone, KeepOldest, StaticQuorum};
 
-/// What happens at some tenth of a second.
+/// An action scheduled at a multiple of 100 ms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Act {
     Cut,
@@ -14,7 +14,8 @@ enum Act {
     Resume(u16),
 }
 
-/// Returns the clusters that there are in the end, while the network is still parted.
+/// Runs a random scenario, and returns the clusters that exist at the end, while the network is
+/// still partitioned.
 fn play(seed: u64) -> BTreeSet<ClusterId> {
     let mut rng = fastrand::Rng::with_seed(seed);
     let mut all: Vec<u16> = (1..=rng.u16(3..=6)).collect();
@@ -56,7 +57,8 @@ fn play(seed: u64) -> BTreeSet<ClusterId> {
     members.filter_map(Membership::cluster).collect()
 }
 
-/// Has those begin anew whose time has come, but for one that may have been told to leave.
+/// Starts every rejoin that is due. Skips the node `but`, because the node may have been told to
+/// leave.
 pub(super) fn renew(world: &mut World, but: u16) {
     let is_due = |node: &Membership| node.poll_renewal().is_some_and(|at| at <= world.now);
     let due = world.nodes.iter().filter(|(n, node)| **n != but && is_due(node));
@@ -129,7 +131,7 @@ fn who_is_enough_by_its_file_forms_no_cluster_beside_one_that_refuses_it() {
     }
 }
 
-/// Starts a node whose file has these members.
+/// Starts a node with the given seeds and members file.
 fn start_by_file(world: &mut World, node: u16, (seed, file): (&[u16], &[u16]), is_unlike: bool) {
     let mut own = settings();
     own.heartbeat.interval *= 1 + u32::from(is_unlike);
@@ -243,7 +245,7 @@ fn a_node_without_a_file_and_with_other_settings_is_no_company_either() {
     assert!(said.contains("node:2 had other settings, so more than half"), "{said}");
 }
 
-/// Returns for whom the singletons of a node wait.
+/// Returns the address of the node awaited by the singletons of `node`.
 fn awaited(world: &World, node: u16) -> Option<Address> {
     Some(world.nodes[&node].last_unwarned()?.1.address().clone())
 }
@@ -276,7 +278,7 @@ fn singletons_of_a_newcomer_that_outlives_all_full_members_wait_for_others_like_
 fn who_has_slept_and_finds_the_other_replaced_says_why_it_goes() {
     let mut world = World::formed(&[1, 2]);
     let other = world.nodes[&2].own().clone();
-    // An answer from before its sleep is read only after its first round.
+    // Node 1 receives a reply from before its pause only after its first heartbeat round.
     world.paused.insert(2);
     world.run(2);
     world.paused.insert(1);
@@ -362,7 +364,8 @@ fn two_that_have_slept_together_are_no_proof_to_each_other() {
     assert!(world.node(1).poll_decided().is_some_and(|it| it.contains("has stood still")));
 }
 
-/// Has these sleep while all others remove them and end; returns who those were.
+/// Pauses `sleepers` while `others` remove them and then crash. Returns the incarnations of
+/// `others`.
 fn outlive(world: &mut World, sleepers: &[u16], others: &[u16]) -> Vec<UniqueAddress> {
     let former = others.iter().map(|n| world.nodes[n].own().clone()).collect();
     world.paused.extend(sleepers);
@@ -374,7 +377,8 @@ fn outlive(world: &mut World, sleepers: &[u16], others: &[u16]) -> Vec<UniqueAdd
 
 #[test]
 fn who_has_slept_does_not_go_on_because_another_sleeper_has_found_the_rest_replaced() {
-    // That one is in the same data centre, or alone in its own, and so never in doubt.
+    // The first node to resume is either in the same data centre, or alone in its own data centre
+    // and therefore never suspects its own removal.
     for (first, gap) in [1, 6].into_iter().flat_map(|n| (0..=8).map(move |gap| (n, gap))) {
         let mut world = World::formed(&[1, 2, 3, 4, 5]);
         if first == 6 {
@@ -395,7 +399,7 @@ fn who_has_slept_does_not_go_on_because_another_sleeper_has_found_the_rest_repla
             assert!(!is_alone(1) && !is_alone(2), "{first} woke {gap} s before");
         }
         assert!([1, 2].iter().all(|n| world.phase(*n) != Phase::Member), "{first}, {gap} s");
-        // Nor are the two enough to form the cluster anew.
+        // The two nodes are also too few to form a replacement cluster.
         world.nodes.remove(&6);
         for n in [1, 2] {
             let own = UniqueAddress::new(address(n), Uid::new(900 + u64::from(n)));

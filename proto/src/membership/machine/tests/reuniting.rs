@@ -1,4 +1,4 @@
-//! Tests of what speakers of two clusters say to each other.
+//! Tests of the merge negotiation between the speakers of two clusters.
 
 use std::time::Duration;
 
@@ -10,8 +10,7 @@ use crate::membership::card::{Card, Stance};
 use crate::membership::gossip::{Gossip, OwnMark};
 use crate::membership::settings::Islands;
 
-/// Returns two nodes that have formed clusters apart from each other, and the card of the one that
-/// gives its cluster up.
+/// Returns two separately formed clusters, and the summary of the cluster that is to dissolve.
 fn apart() -> (World, Card) {
     let mut world = World::new();
     world.cut_off(&[1, 3], &[2]);
@@ -25,7 +24,7 @@ fn apart() -> (World, Card) {
     (world, Card { cluster, speaker: own, size: 1, contacts, stance: Stance::Ready })
 }
 
-/// Returns what node 1 answers to the offer of node 2 to give itself up for a cluster.
+/// Returns the replies of node 1 to the offer of node 2 to dissolve into the cluster `to`.
 fn answer(world: &mut World, card: Card, to: ClusterId) -> Vec<MembershipPdu> {
     let from = card.speaker.clone();
     world.say(1, &MembershipPdu::Offer { from, to, card, removed: Vec::new() })
@@ -66,7 +65,7 @@ fn an_offer_to_a_cluster_that_a_node_has_left_is_answered_by_the_card_of_its_own
     assert!(matches!(&answer[..], [MembershipPdu::Card { .. }]), "{answer:?}");
 }
 
-/// Has node 2 hear from node 3 of the cluster of node 1.
+/// Sends node 2 the summary of the cluster of node 1, with node 3 as the sender.
 fn hear(world: &mut World, stance: Stance) {
     let from = world.nodes[&3].own().clone();
     let card = Card { stance, ..world.nodes[&1].card().unwrap() };
@@ -84,7 +83,7 @@ fn a_cluster_gives_itself_up_for_one_whose_speaker_was_removed_here() {
 
 #[test]
 fn a_speaker_that_the_other_cluster_never_hears_goes() {
-    // That one may have been unsettled for as long as it took to remove this node.
+    // The other cluster may have been unsettled for as long as the removal of this node took.
     for stance in [Stance::Ready, Stance::Unsettled] {
         let (mut world, _) = apart();
         let (now, by) = (world.now, world.nodes[&1].own().clone());
@@ -99,7 +98,7 @@ fn a_speaker_that_the_other_cluster_never_hears_goes() {
 #[test]
 fn who_is_unknown_to_a_member_that_goes_on_alone_begins_anew() {
     let mut world = World::formed(&[1, 2, 3]);
-    // As if node 2 had been cut off before node 3 came in, and node 1 had crashed since.
+    // Simulate that node 2 was partitioned before node 3 joined, and that node 1 has crashed since.
     let node = world.node(2);
     let own = node.gossip.member(node.own()).unwrap().clone();
     node.gossip = Gossip::default();
@@ -112,7 +111,7 @@ fn who_is_unknown_to_a_member_that_goes_on_alone_begins_anew() {
     assert!(world.nodes[&3].poll_renewal().is_some());
 }
 
-/// Has node 3 leave its cluster in order, and form one of its own so many seconds later.
+/// Makes node 3 leave gracefully, and form its own cluster `after` seconds later.
 fn left_and_formed_its_own(after: u64) -> World {
     let mut world = World::formed(&[1, 2, 3]);
     world.with(3, |node, now| node.handle_leave(now, &address(3))).unwrap();
@@ -131,7 +130,8 @@ fn left_and_formed_its_own(after: u64) -> World {
 
 #[test]
 fn who_left_in_order_and_forms_its_own_cluster_gives_it_up() {
-    // At once it takes the place of a member that not all have seen off; later nobody talks to it.
+    // An immediate restart replaces a member that is not yet fully removed. After a delay, no
+    // member sends traffic to the address.
     for pause in [0, 10] {
         let mut world = left_and_formed_its_own(pause);
         world.run(40);

@@ -1,4 +1,4 @@
-//! Tests of who is believed, and for what.
+//! Tests of PDU authorization: the accepted senders for each kind of PDU.
 
 use super::unique;
 use super::{MembershipPdu, Phase, Profile, RefusedPdu, Uid, UniqueAddress, World};
@@ -13,7 +13,8 @@ fn card(cluster: u64, speaker: &UniqueAddress) -> Card {
     Card { cluster: ClusterId::new(cluster), speaker, size: 9, contacts, stance: Stance::Fixed }
 }
 
-/// Gives a node a PDU, and returns whom it sends something then, and what.
+/// Delivers a PDU to a node, and returns the PDUs that the node then sends, with their destination
+/// ports.
 fn answers(world: &mut World, to: u16, pdu: MembershipPdu) -> Vec<(u16, MembershipPdu)> {
     let (now, from) = (world.now, pdu.sender().clone());
     let node = world.node(to);
@@ -132,7 +133,7 @@ fn a_client_is_no_member_whoever_has_let_it_in() {
     assert!(answers(&mut world, 1, join).is_empty());
     assert_eq!(world.nodes[&1].refusals().count(RefusedPdu::Client), 1);
 
-    // As a member of the version before would have done.
+    // Simulate a member of the previous version, which would have admitted the client.
     let node = world.node(2);
     node.gossip.add(Member::joining(client, Profile::default())).unwrap();
     node.stamp();
@@ -151,7 +152,8 @@ fn who_looks_for_a_cluster_listens_to_whom_it_has_asked() {
         admission: crate::membership::pdu::Admission::Granted,
     };
     assert!(answers(&mut world, 3, join(9)).is_empty());
-    // It has said nothing of its cluster, which may be lost.
+    // The `Ack` came without a cluster summary. The summary may have been lost, so the node asks
+    // again.
     let again = answers(&mut world, 3, join(2));
     assert!(matches!(&again[..], [(2, MembershipPdu::InitJoin { .. })]), "{again:?}");
     let requested = answers(&mut world, 3, join(2));
