@@ -1,19 +1,20 @@
-//! The clocks of a node: tokio's, so that paused time works in tests, and the wall clock.
+//! Clocks: the monotonic clock, which is tokio's so that tests can pause time, and the wall clock.
 //!
-//! A wall clock may be wrong by years, for a moment or for good. So nothing that lasts is decided
-//! by it alone: what has an age, counts it from when this node has heard of it, by tokio's clock.
+//! A wall clock can be wrong by years, briefly or permanently. No lasting decision therefore
+//! depends on the wall clock alone. Ages are measured on the monotonic clock, from the time at
+//! which this node learned of the item.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 
-/// Returns the present time.
+/// Returns the current time of tokio's clock.
 pub(crate) fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// Sleeps until `time`; for ever without one.
+/// Sleeps until `time`, or forever if `time` is `None`.
 pub(crate) async fn sleep_until(time: Option<Instant>) {
     match time {
         Some(time) => tokio::time::sleep_until(time.into()).await,
@@ -21,17 +22,17 @@ pub(crate) async fn sleep_until(time: Option<Instant>) {
     }
 }
 
-/// The present time by both clocks.
+/// A point in time, on both the monotonic clock and the wall clock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Moment {
     pub(crate) instant: Instant,
     pub(crate) since_1970: Duration,
 }
 
-/// The wall clock that a node goes by. Clones are the same one.
+/// The wall clock of a node. Clones share the same clock.
 ///
-/// It does not follow one that jumps, by a wrong answer of a time server, say, until that has
-/// lasted for a minute: until then it goes on with the monotonic clock.
+/// The clock ignores a large jump of its source, caused for example by a faulty time server, until
+/// the jump has persisted for a minute. Until then, the clock advances with the monotonic clock.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WallClock {
     source: Source,
@@ -46,17 +47,17 @@ enum Source {
     Test(TestClock),
 }
 
-/// What a wall clock has shown last, and when.
+/// The latest reading of a wall clock, and the monotonic time of the reading.
 #[derive(Debug, Clone, Copy)]
 struct Shown {
     since_1970: Duration,
     at: Instant,
-    /// Since when its source has shown another time.
+    /// The time since which the source has disagreed with the expected time.
     doubted: Option<Instant>,
 }
 
 impl WallClock {
-    /// Returns the time since 1970; none before that.
+    /// Returns the time since the Unix epoch, or zero for an earlier time.
     pub(crate) fn since_1970(&self) -> Duration {
         let (now, source) = self.source.read();
         let mut shown = self.shown.lock();
@@ -65,7 +66,7 @@ impl WallClock {
         next.since_1970
     }
 
-    /// Returns the millisecond since 1970.
+    /// Returns the time since the Unix epoch, in milliseconds.
     pub(crate) fn ms(&self) -> u64 {
         u64::try_from(self.since_1970().as_millis()).unwrap_or(u64::MAX)
     }
@@ -77,10 +78,11 @@ impl WallClock {
 }
 
 impl Source {
-    /// Returns the time since 1970, and the monotonic clock that goes along with it.
+    /// Returns the monotonic time that belongs to this source, and the time since the Unix epoch.
     fn read(&self) -> (Instant, Duration) {
         match self {
-            // It does not pause with tokio's.
+            // The system clock does not pause with tokio's clock, so `std`'s monotonic clock is
+            // used.
             Self::System => {
                 let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
                 (Instant::now(), since_1970.unwrap_or_default())
@@ -112,16 +114,18 @@ impl From<&TestClock> for WallClock {
     }
 }
 
-/// A step that is followed at once: clocks are set right by as much.
+/// The largest jump that is adopted immediately. Ordinary clock corrections are within this range.
 const NEAR: Duration = Duration::from_secs(60);
-/// How long a larger step has to last.
+/// How long a larger jump must persist before being adopted.
 const DOUBTED_FOR: Duration = Duration::from_secs(60);
 
-/// The wall clock of a node under test: it can be set, stepped and made to drift.
+/// A wall clock for tests, which can be set, stepped and made to drift.
 ///
-/// Between that it goes with tokio's time, which may be paused. A node follows a step of more than
-/// a minute when it has lasted for a minute. Clones are the same clock. Each node of a
-/// [`Network`](crate::testkit::Network) has one of its own; give others one with
+/// Between changes, the clock advances with tokio's time, which may be paused. A node adopts a step
+/// of more than a minute only after the step has persisted for a minute. Clones share the same
+/// clock.
+///
+/// Each node of a [`Network`](crate::testkit::Network) has its own test clock. For other nodes, use
 /// [`NodeBuilder::wall_clock`](crate::node::NodeBuilder::wall_clock).
 ///
 /// ```
@@ -138,48 +142,50 @@ pub struct TestClock {
     hands: Arc<Mutex<Hands>>,
 }
 
-/// What a clock showed when it was last touched.
+/// The state of a test clock at its latest change.
 #[cfg(feature = "testkit")]
 #[derive(Debug, Clone, Copy)]
 struct Hands {
     at: Instant,
     since_1970: Duration,
-    /// How many millionths of the time it gains, or loses if that is below zero.
+    /// The drift in parts per million. A negative value makes the clock run slow.
     drift: i32,
 }
 
 #[cfg(feature = "testkit")]
 impl TestClock {
-    /// Returns a clock that shows this time.
+    /// Creates a clock that starts at `time`.
     #[must_use]
     pub fn new(time: SystemTime) -> Self {
         let hands = Hands { at: now(), since_1970: since_1970(time), drift: 0 };
         Self { hands: Arc::new(Mutex::new(hands)) }
     }
 
-    /// Returns what it shows; never a time before 1970.
+    /// Returns the clock's current time, which is never before the Unix epoch.
     #[must_use]
     pub fn time(&self) -> SystemTime {
         SystemTime::UNIX_EPOCH + self.since_1970()
     }
 
-    /// Sets it to a time.
+    /// Sets the clock to `time`.
     pub fn set(&self, time: SystemTime) {
         self.touch(|hands| hands.since_1970 = since_1970(time));
     }
 
-    /// Steps it ahead.
+    /// Moves the clock forward.
     pub fn step_ahead(&self, by: Duration) {
         self.touch(|hands| hands.since_1970 = hands.since_1970.saturating_add(by).min(LATEST));
     }
 
-    /// Steps it back, to 1970 at most.
+    /// Moves the clock back, but not before the Unix epoch.
     pub fn step_back(&self, by: Duration) {
         self.touch(|hands| hands.since_1970 = hands.since_1970.saturating_sub(by));
     }
 
-    /// Makes it gain so many microseconds in each second from now on, or lose them if the number is
-    /// below zero. Quartz drifts by up to 100; a million less makes it stand still.
+    /// Makes the clock gain `per_million` microseconds per second from now on, or lose time if the
+    /// value is negative.
+    ///
+    /// A quartz clock drifts by up to 100 parts per million. A value of -1,000,000 stops the clock.
     pub fn drift(&self, per_million: i32) {
         self.touch(|hands| hands.drift = per_million.max(-1_000_000));
     }
@@ -214,7 +220,7 @@ fn since_1970(time: SystemTime) -> Duration {
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().min(LATEST)
 }
 
-/// The year 9999, which every system can show.
+/// The upper limit of a test clock: the year 9999, which every platform can represent.
 #[cfg(feature = "testkit")]
 const LATEST: Duration = Duration::from_secs(253_370_764_800);
 

@@ -1,4 +1,4 @@
-//! The context of a message handler.
+//! Handler context: replying, sending and stopping from within a message handler.
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,16 +37,17 @@ pub struct Context {
     number: u64,
     sender: Option<Arc<ActorPath>>,
     pub(super) reply: Option<ReplyTo>,
-    /// The route of the message, if it is a tell that came decoded.
+    /// The route of the message, if the message is a tell that arrived already decoded.
     pub(super) source: Option<Arc<TellSource>>,
-    /// Whether the message, or the one before, came with none of these three.
+    /// Whether the latest message had a bare envelope, so that `sender`, `reply` and `source` are
+    /// all `None`.
     is_of_bare: bool,
     pub(super) is_stopping: bool,
-    /// Whether the message at hand was not handled, although the actor returned.
+    /// Whether the current message was not handled, although the handler returned.
     pub(super) is_unhandled: bool,
-    /// The span that the message at hand is handled in.
+    /// The tracing span of the current message.
     span: HandlingSpan,
-    /// The entity that handles it, if it is one.
+    /// The entity that handles the message, if the actor is an entity.
     #[cfg(feature = "entities")]
     pub(super) entity: Option<super::Entity>,
     /// The effects of the current message that wait for the commit of the entity's state.
@@ -54,17 +55,18 @@ pub struct Context {
     pub(super) held: super::entity::HeldReply,
 }
 
-/// Why there is no reply.
+/// The error returned when a reply cannot be sent.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplyError {
-    /// The message is no ask and names no sender, or was replied to already.
+    /// The message has no recipient for a reply: the message is a tell without a sender, or the ask
+    /// has already been answered.
     #[error("nobody waits for a reply")]
     Nobody,
-    /// The sender's path gives no ref.
+    /// The sender's path cannot be resolved.
     #[error(transparent)]
     Resolve(#[from] ResolveError),
-    /// The reply was refused.
+    /// The reply was refused, like a failed tell.
     #[error(transparent)]
     Tell(#[from] TellError),
 }
@@ -91,38 +93,40 @@ impl Context {
         }
     }
 
-    /// Returns the actor's own whole path.
+    /// Returns the actor's full path, including the node's address.
     #[must_use]
     pub fn path(&self) -> &ActorPath {
         &self.path
     }
 
-    /// Returns the sender of the message, if it said who it is.
+    /// Returns the path of the message's sender, if the message names a sender.
     #[must_use]
     pub fn sender(&self) -> Option<&ActorPath> {
         self.sender.as_deref()
     }
 
-    /// Tells whether the message is an ask that waits for a reply.
+    /// Returns whether the message is an ask that is still waiting for a reply.
     #[must_use]
     pub fn is_ask(&self) -> bool {
         self.reply.as_ref().is_some_and(|reply| reply.handling().is_none())
     }
 
-    /// Takes the way back, to reply later or from elsewhere.
+    /// Takes the reply handle, in order to reply later or from another task.
     ///
-    /// In a persistent entity, a reply through the returned handle waits for the commit too.
+    /// In a persistent entity, a reply through the returned handle also waits for the commit.
     pub fn take_reply(&mut self) -> Option<ReplyTo> {
         self.reply.take()
     }
 
-    /// Replies to the message: to the asker, or else as a tell to the sender.
+    /// Replies to the current message. The reply to an ask goes to the caller, and the reply to a
+    /// tell is sent as a tell to the sender.
     ///
     /// In a persistent entity, the reply is sent after the state is committed. If the commit fails,
     /// the reply is discarded: an ask fails, and a tell becomes a dead letter.
     ///
     /// # Errors
-    /// [`ReplyError`]; an asker is told at once that there is no reply.
+    /// Returns [`ReplyError`] if the reply has no recipient or cannot be sent. A waiting caller is
+    /// then notified immediately that there is no reply.
     pub fn reply<R: RemoteMessage>(&mut self, reply: &R) -> Result<(), ReplyError> {
         if let Some(asker) = self.reply.take() {
             return Ok(asker.reply(reply)?);
@@ -131,13 +135,15 @@ impl Context {
         Ok(self.tell_after_commit(&self.resolve(sender)?, self.path.local(), reply)?)
     }
 
-    /// Tells an asker in words why there is no reply; does nothing if the message is a tell, or was
-    /// replied to already. A record of a journal has failed then, and comes again.
+    /// Fails the current ask with an error message. Sends nothing if the message is a tell or has
+    /// already been answered.
     ///
-    /// The asker gets [`AskError::ActorFailed`]. An actor that returns an error instead keeps the
-    /// words for this node's log, and the asker learns only that there is no reply.
+    /// The caller receives [`AskError::ActorFailed`] with the message. If a handler returns an
+    /// error instead, the error appears only in this node's log, and the caller learns only that
+    /// there is no reply.
     ///
-    /// In a persistent entity, the text is sent after the state is committed, like a reply.
+    /// If the message is a journal record, the record counts as failed and is delivered again. In a
+    /// persistent entity, the error is sent after the state is committed, like a reply.
     pub fn fail(&mut self, why: impl fmt::Display) {
         self.mark_failed();
         if let Some(asker) = self.reply.take() {
@@ -145,29 +151,31 @@ impl Context {
         }
     }
 
-    /// Tells another actor, with this one as the sender.
+    /// Sends a tell to another actor, with this actor as the sender.
     ///
-    /// The message is sent at once. In a persistent entity it does not wait for the commit, unlike
-    /// [`reply`](Self::reply) and [`forward`](Self::forward), so the receiver may act on a state
-    /// change that is never stored.
+    /// The message is sent immediately. In a persistent entity, the message does not wait for the
+    /// commit, unlike [`reply`](Self::reply) and [`forward`](Self::forward), so the receiver may
+    /// act on a state change that is never stored.
     ///
     /// # Errors
-    /// As for [`RemoteRef::tell`].
+    /// Returns the same errors as [`RemoteRef::tell`].
     pub fn tell<M: RemoteMessage>(&self, to: &RemoteRef, message: &M) -> Result<(), TellError> {
         to.tell_as(Some(self.path.local()), message)
     }
 
-    /// Hands a message on: an asker's reply will come from `to`, through this node.
+    /// Forwards a message to `to`. If the current message is an ask, the reply from `to` is relayed
+    /// to the caller through this node.
     ///
-    /// The sender stays who it was if `to` is on this node; a peer would not believe another node's
-    /// sender, so it sees this actor.
+    /// The original sender is preserved if `to` is on this node. A remote actor sees this actor as
+    /// the sender, because a peer does not accept a sender on a third node.
     ///
     /// In a persistent entity, the message is sent after the state is committed, and discarded if
-    /// the commit fails. If the outbox refuses the message then, an ask fails and a tell becomes a
-    /// dead letter.
+    /// the commit fails. If the outbox refuses the message after the commit, an ask fails and a
+    /// tell becomes a dead letter.
     ///
     /// # Errors
-    /// [`AskError`]: nothing was sent; an asker is told at once that there is no reply.
+    /// Returns `AskError` if the message was not sent. A waiting caller is then notified
+    /// immediately that there is no reply.
     pub fn forward<M: RemoteMessage>(
         &mut self,
         to: &RemoteRef,
@@ -190,7 +198,7 @@ impl Context {
         to.relay(&sender, message, asker)
     }
 
-    /// Sends a tell after the commit of a persistent entity, and at once for any other actor.
+    /// Sends a tell: after the commit for a persistent entity, and immediately for any other actor.
     fn tell_after_commit<M: RemoteMessage>(
         &self,
         to: &RemoteRef,
@@ -210,27 +218,28 @@ impl Context {
         to.tell_as(Some(sender), message)
     }
 
-    /// Returns the handle to another actor.
+    /// Returns a reference to another actor.
     ///
     /// # Errors
-    /// As for [`Node::resolve`](crate::Node::resolve).
+    /// Returns the same errors as [`Node::resolve`](crate::Node::resolve).
     pub fn resolve(&self, path: impl IntoActorPath) -> Result<RemoteRef, ResolveError> {
         let (path, peer) = self.core.locate(path.into_actor_path()?)?;
         Ok(RemoteRef::new(Arc::clone(&self.core), peer, path))
     }
 
-    /// Stops the actor after this message; what waits in its mailbox becomes dead letters.
+    /// Stops the actor after the current message. Messages that remain in the mailbox become dead
+    /// letters.
     pub fn stop(&mut self) {
         self.is_stopping = true;
     }
 
-    /// Stops the actor, and gives up the message at hand as well.
+    /// Stops the actor, and marks the current message as unhandled.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
     pub(crate) fn give_up(&mut self) {
         (self.is_stopping, self.is_unhandled) = (true, true);
     }
 
-    /// Returns the node, for its services.
+    /// Returns the node's shared state, for use by services.
     pub(crate) fn core(&self) -> &Arc<Core> {
         &self.core
     }
@@ -240,14 +249,14 @@ impl Context {
         self.number
     }
 
-    /// Takes what came with the next message, whose type has that name. Returns the span to handle
-    /// it in.
+    /// Prepares the context for the next message, whose type name is `message`. Returns the span in
+    /// which to handle the message.
     #[inline(always)]
     pub(super) fn open(&mut self, envelope: Envelope, message: &'static str) -> HandlingSpan {
         let span = HandlingSpan::new(&envelope.trace, &self.path, message);
         self.span.clone_from(&span);
         if self.is_of_bare && envelope.is_bare() {
-            // Spares each such message the drop of nothing, twice.
+            // A bare envelope owns no resources. Forgetting it saves two no-op drops per message.
             std::mem::forget(envelope);
         } else {
             self.take(envelope);
@@ -261,7 +270,7 @@ impl Context {
         (self.sender, self.reply) = (envelope.sender, envelope.reply);
     }
 
-    /// Notes that the actor has returned.
+    /// Finishes the current message after the handler has returned.
     #[inline]
     pub(super) fn close(&mut self) {
         self.span = HandlingSpan::none();
@@ -270,24 +279,26 @@ impl Context {
         }
     }
 
-    /// Returns who is told how this message ends, if a service of the node has delivered it.
+    /// Returns the callback for the outcome of the current message, if a service of the node
+    /// delivered the message.
     #[cfg(feature = "store")]
     pub(crate) fn handling(&self) -> Option<&Arc<dyn Handling>> {
         self.reply.as_ref()?.handling()
     }
 
-    /// Tells whoever waits for the message whether it was handled.
+    /// Reports to the waiting caller or service whether the message was handled.
     pub(super) fn end(&mut self, is_handled: bool) {
         match self.reply.take() {
             Some(reply) if is_handled => reply.confirm(),
             Some(reply) if reply.handling().is_some() => reply.fail(Reason::ActorStopped),
-            // An ask that nobody replied to ends here, with NoReply.
+            // Dropping the handle fails an unanswered ask with `NoReply`.
             reply => drop(reply),
         }
     }
 
-    /// Ends an ask whose handler was broken off, as a dead letter. Its asker learns that there is
-    /// no reply, and not that the actor had stopped: the ask may have been done.
+    /// Fails an ask whose handler was interrupted, and reports a dead letter.
+    ///
+    /// The caller gets `NoReply` instead of `ActorStopped`, because the ask may have taken effect.
     #[cold]
     pub(crate) fn break_off(&mut self) {
         let Some(asker) = self.reply.take_if(|reply| !reply.is_of_record()) else { return };
@@ -305,12 +316,13 @@ impl Context {
         });
     }
 
-    /// Shows the message as a failure in its trace, if it has one.
+    /// Marks the message's tracing span as failed, if the message is traced.
     pub(super) fn mark_failed(&self) {
         self.span.mark_failed();
     }
 
-    /// Logs the failure of a closure.
+    /// Logs the error that a closure handler returned, if any, and reports the error to the service
+    /// that delivered the message.
     pub(crate) fn note(&mut self, failure: Option<String>) {
         let Some(error) = failure else { return };
         self.mark_failed();

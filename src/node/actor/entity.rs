@@ -1,8 +1,9 @@
-//! Entities as their actors know them, and how one handles a message.
+//! Entity message handling: the entity's identity in its `Context`, and the handling of a single
+//! message.
 //!
-//! The [task of an actor](super::task) waits for messages for as long as the actor lives. An entity
-//! is one of millions, so it has a task only while there are some, and what runs it hands it one
-//! after the other.
+//! The [task of an ordinary actor](super::task) waits for messages for the actor's whole life. A
+//! node may have millions of entities, so an entity has a task only while messages are queued, and
+//! the entity service passes the messages to the entity individually.
 
 use std::future::Future;
 use std::pin::pin;
@@ -18,47 +19,47 @@ use crate::node::peer::turn::{Turn, TurnError};
 use crate::node::schedule::panics::panics;
 use crate::path::ActorPath;
 
-/// An entity: an actor of a kind that is known by its key.
+/// The identity of an entity, an actor that is addressed by a kind and a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Entity {
-    /// The kind that it is of.
+    /// The entity's kind.
     pub kind: Arc<str>,
-    /// Its key.
+    /// The entity's key.
     pub key: Arc<str>,
-    /// The number of the stay of its shard on this node, higher than those of all stays before: a
-    /// fencing token for what the entity does elsewhere.
+    /// The epoch of the shard's placement on this node, which is higher than all earlier epochs of
+    /// the shard. Use the epoch as a fencing token for the entity's external effects.
     pub number: u64,
 }
 
-/// What an entity does after a message.
+/// The outcome of handling a message, which determines whether the entity continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Handled {
     GoesOn,
-    /// Whether its kept state is to go with it.
+    /// The entity stops. If `forgets` is set, its persisted state is deleted too.
     Stops {
         forgets: bool,
     },
-    /// It has panicked.
+    /// The handler panicked.
     Failed,
 }
 
 /// The effects of the current message that wait for the commit of the entity's state.
 #[derive(Debug, Default)]
 pub(crate) struct HeldReply {
-    /// Whether the entity is persistent. If so, the caller of [`Context::handle`] has to call
-    /// [`release`](Self::release) after each handler that has returned.
+    /// Whether the entity is persistent. If so, the caller of [`Context::handle`] must call
+    /// [`release`](Self::release) after each handler returns.
     pub(crate) is_wanted: bool,
     is_forgotten: bool,
     open: Option<OpenTurn>,
 }
 
-/// A turn whose commit is still to come.
+/// A turn that has not been committed yet.
 #[derive(Debug)]
 struct OpenTurn {
     turn: Arc<Turn>,
     is_ask: bool,
-    /// The route of the message if it is a tell, to report a failed commit to its sender.
+    /// For a tell, the message's route, which is used to report a failed commit to the sender.
     source: Option<Arc<TellSource>>,
 }
 
@@ -103,33 +104,35 @@ impl Entity {
 }
 
 impl Context {
-    /// Makes the context of an entity, whose kind is registered at `path` with this number.
+    /// Creates the context of an entity. The entity's kind is registered at `path`, with the
+    /// registration number `number`.
     pub(crate) fn of_entity(core: Arc<Core>, path: ActorPath, number: u64, entity: Entity) -> Self {
         let mut cx = Self::new(core, path, number);
         cx.entity = Some(entity);
         cx
     }
 
-    /// Returns which entity handles the message, if it is one.
+    /// Returns the identity of the entity that handles the message, or `None` in an ordinary actor.
     #[must_use]
     pub fn entity(&self) -> Option<&Entity> {
         self.entity.as_ref()
     }
 
-    /// Stops the entity after this message, and forgets its state where that is
-    /// [kept](crate::service::entity::EntitiesBuilder::kept_in).
+    /// Stops the entity after the current message, and deletes its state if the entity is
+    /// [persistent](crate::service::entity::EntitiesBuilder::kept_in).
     pub fn forget(&mut self) {
         (self.is_stopping, self.held.is_forgotten) = (true, true);
     }
 
-    /// Has an entity handle a message, and returns what it does then.
+    /// Runs an entity's handler for a message, and returns whether the entity continues.
     pub(crate) fn handle<'a, T: Send + 'a, A: Actor<T>>(
         &'a mut self,
         actor: &'a mut A,
         message: T,
         envelope: Envelope,
     ) -> impl Future<Output = Handled> + Send + 'a {
-        // At once: it has to be accounted for even if this is dropped before it begins.
+        // The envelope is taken immediately, so that the message is accounted for even if the
+        // future is dropped before its first poll.
         let span = self.open(envelope, std::any::type_name::<T>());
         let turn = self.held.is_wanted.then(|| self.begin_turn());
         async move {
@@ -173,7 +176,7 @@ impl Context {
         &mut self.held
     }
 
-    /// Ends the message at hand of an entity that ends before its handler does.
+    /// Fails the current message of an entity that stops before its handler completes.
     #[cold]
     pub(crate) fn end_early(&mut self, has_begun: bool) {
         if !has_begun {
@@ -186,7 +189,7 @@ impl Context {
         self.give_up_on(Reason::ActorStopped, "the entity had begun to handle it");
     }
 
-    /// Ends the message at hand, which was not handled: its sender is told why.
+    /// Fails the current message as unhandled, and reports the reason to the sender.
     #[cold]
     pub(crate) fn give_up_on(&mut self, reason: Reason, why: &str) {
         self.mark_failed();

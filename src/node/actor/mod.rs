@@ -1,7 +1,8 @@
-//! Is the embedded actor: a task with a bounded mailbox, enough for a newcomer and for the
+//! The built-in actor: a task with a bounded mailbox, sufficient for getting started and for the
 //! examples.
 //!
-//! Bring your own actors for anything more; a [`Mailbox`](crate::node::Mailbox) is all they need.
+//! For more features, use your own actors, which only need to provide a
+//! [`Mailbox`](crate::node::Mailbox).
 
 mod context;
 #[cfg(feature = "entities")]
@@ -32,59 +33,61 @@ use crate::node::mailbox::peers::Peers;
 use crate::node::mailbox::route::{Acceptor, inbox_acceptor};
 use crate::path::ActorPath;
 
-/// Handles messages of one type, one after the other.
+/// An actor that handles messages of type `M` sequentially.
 ///
-/// An ask whose timeout has passed while it was queued is skipped, and becomes a dead letter with
-/// [`Reason::Expired`](crate::event::Reason::Expired). If a peer reads its replies more slowly than
-/// the actor produces them, that peer's messages wait while the actor serves other peers.
+/// An ask whose timeout passes while the ask is queued is skipped, and becomes a dead letter with
+/// [`Reason::Expired`](crate::event::Reason::Expired). If a peer reads replies more slowly than the
+/// actor produces them, the peer's messages wait while the actor serves other peers.
 ///
-/// Implemented for async closures `async |message: M, cx: &mut Context| { … }`, which may return
-/// `()` or a `Result`, and cannot capture anything. Give state to
-/// [`Node::spawn_with`](crate::Node::spawn_with), or implement this on a struct.
+/// The trait is implemented for async closures of the form
+/// `async |message: M, cx: &mut Context| { … }`, which may return `()` or a `Result`, and cannot
+/// capture variables. For an actor with state, use [`Node::spawn_with`](crate::Node::spawn_with),
+/// or implement the trait on a struct.
 pub trait Actor<M>: Send + 'static {
-    /// Handles one message. A panic stops the actor, nothing else.
+    /// Handles a message. A panic stops only this actor.
     fn receive(&mut self, message: M, cx: &mut Context) -> impl Future<Output = ()> + Send;
 }
 
-/// Is what an actor's closure may return.
+/// A value that an actor's closure can return: `()` or `Result<(), E>`.
 pub trait Outcome: Send {
-    /// Returns the text of a failure, for the log; what it concerned was accounted for where it
-    /// failed.
+    /// Returns the error message for the log, or `None` on success. The affected message has
+    /// already been accounted for where the failure occurred.
     fn failure(self) -> Option<String>;
 }
 
-/// Names the closures that are actors: `FnMut(M, &mut Context) -> Future`.
+/// A closure that can serve as an actor: `FnMut(M, &mut Context) -> Future`.
 pub trait ActorFn<'a, M>: FnMut(M, &'a mut Context) -> Self::Future {
-    /// What the closure's future gives.
+    /// The output of the closure's future.
     type Outcome: Outcome;
-    /// The closure's future.
+    /// The future that the closure returns.
     type Future: Future<Output = Self::Outcome> + Send + 'a;
 }
 
-/// Is the handle to an actor that was spawned. Dropping it leaves the actor running.
+/// A handle to a spawned actor. Dropping the handle leaves the actor running.
 #[derive(Debug)]
 pub struct LocalActor {
     path: ActorPath,
     stop: Arc<Stop>,
     stopped: CancellationToken,
-    /// Cancelled when an actor behind this one has started; none if there is no such one.
+    /// A token that is cancelled when the adapted framework actor has started, or `None` if there
+    /// is no adapted actor.
     started: Option<CancellationToken>,
 }
 
-/// Asks an actor to stop; looking at it costs no lock.
+/// The stop signal of an actor, which can be checked without a lock.
 #[derive(Debug)]
 struct Stop {
     is_asked: AtomicBool,
     asked: Notify,
-    /// Whether the actor ends because one behind it has panicked.
+    /// Whether the actor stops because the adapted framework actor has panicked.
     has_panicked: AtomicBool,
-    /// Ends it in the middle of a message too, as the end of the node does.
+    /// Interrupts the actor even in the middle of a message, as the shutdown of the node does.
     interrupted: CancellationToken,
 }
 
-/// Gathers the message types of an actor before it starts.
+/// A builder that collects the message types of an actor before the actor starts.
 ///
-/// The actor handles one type `T`; each accepted message type converts into it.
+/// The actor handles a single type `T`, and each accepted message type is converted into `T`.
 #[must_use = "the actor starts with `spawn`"]
 pub struct ActorBuilder<T, A> {
     core: Arc<Core>,
@@ -98,38 +101,41 @@ pub struct ActorBuilder<T, A> {
 }
 
 impl LocalActor {
-    /// Returns the actor's whole path.
+    /// Returns the actor's full path, including the node's address.
     #[must_use]
     pub fn path(&self) -> &ActorPath {
         &self.path
     }
 
-    /// Stops the actor after the message it handles; what waits in its mailbox becomes dead
+    /// Stops the actor after its current message. Messages that remain in the mailbox become dead
     /// letters.
     pub fn stop(&self) {
         self.stop.is_asked.store(true, Ordering::Release);
         self.stop.asked.notify_one();
     }
 
-    /// Stops the actor at its next await; the message that it handles is a dead letter too.
+    /// Stops the actor at its next await point. The current message becomes a dead letter too.
     pub(crate) fn interrupt(&self) {
         self.stop();
         self.stop.interrupted.cancel();
     }
 
-    /// Stops it because an actor behind this one has panicked.
+    /// Stops the actor because the adapted framework actor has panicked.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
     pub(crate) fn stop_by_panic(&self) {
         self.stop.has_panicked.store(true, Ordering::Release);
         self.stop();
     }
 
-    /// Waits until the actor has stopped, for whatever reason. Cancel safe.
+    /// Waits until the actor has stopped, for any reason.
+    ///
+    /// This method is cancel safe.
     pub async fn stopped(&self) {
         self.stopped.cancelled().await;
     }
 
-    /// Waits until it is told to stop; also after its end, for an actor behind it that goes on.
+    /// Waits until a stop is requested. The method also works after the actor has ended, for an
+    /// adapted actor that keeps running.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
     pub(crate) async fn told_to_stop(&self) {
         while !self.stop.is_asked.load(Ordering::Acquire) {
@@ -137,13 +143,14 @@ impl LocalActor {
         }
     }
 
-    /// Returns what is cancelled when the actor has started, unless it has by now.
+    /// Returns a token that is cancelled when the actor has started, or `None` if the actor has
+    /// already started.
     pub(crate) fn starting(&self) -> Option<CancellationToken> {
         self.started.clone().filter(|started| !started.is_cancelled())
     }
 
-    /// Returns a handle to the same actor that counts it as started, and as stopped, when these are
-    /// cancelled.
+    /// Returns another handle to the same actor. The new handle regards the actor as started and as
+    /// stopped when the respective token is cancelled.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
     pub(crate) fn between(&self, started: CancellationToken, stopped: CancellationToken) -> Self {
         let (path, stop) = (self.path.clone(), Arc::clone(&self.stop));
@@ -159,31 +166,33 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
         Self { core, path, actor, inbox, mailbox, acceptors: Vec::new(), when_full, from }
     }
 
-    /// Lets the actor take messages of type `M`, in one order with its other types.
+    /// Accepts messages of type `M`. Messages of all accepted types share a mailbox, and keep their
+    /// order.
     pub fn accept<M: RemoteMessage + Into<T>>(self) -> Self {
         self.accept_as(<M as Into<T>>::into)
     }
 
-    /// The same with a conversion of its own.
+    /// Accepts messages of type `M`, with a custom conversion.
     pub(crate) fn accept_as<M: RemoteMessage>(mut self, convert: impl Convert<M, T>) -> Self {
         self.acceptors.push(inbox_acceptor(self.mailbox.clone(), convert));
         self
     }
 
-    /// Adds what is known of the actor behind this one.
+    /// Adds an acceptor that represents the adapted framework actor.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
     pub(crate) fn behind(mut self, acceptor: Box<dyn Acceptor>) -> Self {
         self.acceptors.push(acceptor);
         self
     }
 
-    /// Chooses what happens when its mailbox is full.
+    /// Sets the behavior for a full mailbox.
     pub fn when_full(mut self, when_full: WhenFull) -> Self {
         self.when_full = when_full;
         self
     }
 
-    /// Refuses the messages of all other peers; actors of this node may always send to it.
+    /// Accepts messages only from the given peers. Actors on this node can always send to the
+    /// actor.
     pub fn only_from(mut self, peers: Peers) -> Self {
         self.from = Some(peers);
         self
@@ -192,7 +201,8 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
     /// Registers the actor and starts its task.
     ///
     /// # Errors
-    /// [`RegisterError`]: nothing was started.
+    /// Returns `RegisterError` if the actor cannot be registered at its path. The actor is then not
+    /// started.
     pub fn spawn(self) -> Result<LocalActor, RegisterError> {
         let Self { core, path, actor, inbox, mailbox, acceptors, when_full, from } = self;
         drop(mailbox);

@@ -1,4 +1,4 @@
-//! The span in which an actor handles a message, for traces: nothing without the feature `otel`.
+//! Tracing span for the handling of a message. Without the feature `otel`, the span is a no-op.
 
 use std::future::Future;
 
@@ -8,7 +8,7 @@ use tracing::{Instrument, Span};
 use crate::path::ActorPath;
 use crate::trace::Trace;
 
-/// The span of one message.
+/// The span in which a single message is handled.
 #[derive(Clone)]
 pub(super) struct HandlingSpan(#[cfg(feature = "otel")] Span);
 
@@ -39,12 +39,13 @@ impl HandlingSpan {
         Self(Span::none())
     }
 
-    /// Makes the span in which the actor at `path` handles a `message`; none without a trace.
+    /// Creates the span in which the actor at `path` handles a message of type `message`. The span
+    /// is disabled if the message has no trace context.
     pub(super) fn new(trace: &Trace, path: &ActorPath, message: &str) -> Self {
         Self(trace.span(path, message))
     }
 
-    /// Has what a future does belong to the span.
+    /// Instruments a future with the span.
     pub(super) fn around<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
         future.instrument(self.0)
     }

@@ -1,4 +1,4 @@
-//! The task that runs one actor.
+//! The message loop of a built-in actor.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,20 +16,20 @@ use crate::node::mailbox::{Delivery, Envelope};
 use crate::node::schedule::coop_budget::{CoopBudget, noting_wait};
 use crate::node::schedule::panics::panics;
 
-/// Runs one actor.
+/// The state of the task that runs an actor.
 pub(super) struct Task<T, A> {
     pub(super) actor: A,
     pub(super) inbox: Inbox<T>,
     /// The messages of peers that have too many unread replies.
     pub(super) paused: Paused<T>,
     pub(super) context: Context,
-    /// Whether the actor handles a message at the moment.
+    /// Whether a handler is currently running.
     pub(super) is_handling: bool,
     pub(super) place: Arc<Registered>,
     pub(super) stop: Arc<Stop>,
-    /// Tells the handle, whatever ends the task.
+    /// Signals `LocalActor::stopped`, regardless of how the task ends.
     pub(super) _stopped: DropGuard,
-    /// The last to go: whoever watches the actor has had all that it said.
+    /// Dropped last, so that watchers are notified only after all messages that the actor has sent.
     pub(super) life: Arc<Life>,
 }
 
@@ -43,7 +43,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         self.end();
     }
 
-    /// Handles messages until there is a reason to stop.
+    /// Handles messages until the actor stops or panics, or its mailbox is closed.
     async fn serve(&mut self) {
         let mut turn = CoopBudget::default();
         while !self.is_stopping() {
@@ -65,7 +65,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 let span = self.context.open(envelope, std::any::type_name::<T>());
                 self.is_handling = true;
                 let has_panicked = {
-                    // Pinned where it is made: each function in between would move the message.
+                    // The future is pinned where it is created, because each intermediate function
+                    // would move the message.
                     let cx = &mut self.context;
                     let receiving = pin!(span.around(self.actor.receive(message, cx)));
                     panics(receiving).await
@@ -83,8 +84,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
     }
 
-    /// Takes the next message as [`Inbox::pop`] does. A message that is skipped or set aside leaves
-    /// `message` empty.
+    /// Takes the next message as [`Inbox::pop`] does. If the message is skipped or paused,
+    /// `message` stays empty.
     #[inline(always)]
     fn pop(&mut self, message: &mut Option<T>) -> Option<Envelope> {
         if !self.paused.is_empty() {
@@ -101,7 +102,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     #[inline(never)]
     fn pop_while_paused(&mut self, message: &mut Option<T>) -> Option<Envelope> {
         if let Some(resumed) = self.paused.pop() {
-            // The resumed message has its own route in its envelope.
+            // The envelope of a resumed message already contains the route.
             self.inbox.take_source_of_last();
             return Some(unless_expired(resumed, message));
         }
@@ -109,7 +110,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         Some(self.screen(envelope, message))
     }
 
-    /// Decides whether the message from the mailbox is handled now, set aside or skipped.
+    /// Decides whether a message from the mailbox is handled now, paused or skipped.
     #[cold]
     #[inline(never)]
     fn screen(&mut self, mut envelope: Envelope, message: &mut Option<T>) -> Envelope {
@@ -132,7 +133,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         if !matches!(refill, Refill::Ended) {
             return refill;
         }
-        // The actor is unregistered, and still has to handle the paused messages.
+        // The actor is unregistered, but still has to handle the paused messages.
         tokio::select! { biased;
             () = self.stop.asked.notified() => {}
             () = resumed => {}
@@ -140,9 +141,9 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         Refill::Ready
     }
 
-    /// Gets more messages from the mailbox, and waits for them if there are none.
+    /// Takes more messages from the mailbox, and waits if the mailbox is empty.
     async fn refill(&mut self) -> Refill {
-        // Biased: a stopped actor takes no more messages.
+        // The select is biased, so that a stopped actor takes no more messages.
         let refilled = noting_wait(async {
             tokio::select! { biased;
                 () = self.stop.asked.notified() => true,
@@ -179,8 +180,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         self.context.core.observers.publish_event(NodeEvent::ActorPanicked { path });
     }
 
-    /// Ends the registration; a message that was interrupted and what waits become dead letters,
-    /// and their senders are told.
+    /// Unregisters the actor. An interrupted message and all queued messages become dead letters,
+    /// and their senders are notified.
     fn end(mut self) {
         self.context.core.unregister_exactly(&self.place);
         if self.stop.has_panicked.load(Ordering::Acquire) {
@@ -204,7 +205,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
     }
 
-    /// Reports the tell that the actor was handling.
+    /// Reports the tell that the actor was handling as a dead letter.
     fn interrupted(&self, reason: Reason, detail: &str) {
         let source = self.context.source.as_ref().or_else(|| self.inbox.source_of_last());
         if let Some(source) = source {
@@ -224,12 +225,12 @@ fn unless_expired<T>(delivery: Delivery<T>, message: &mut Option<T>) -> Envelope
     delivery.envelope
 }
 
-/// How an actor has got more messages.
+/// The result of refilling the actor's queue.
 enum Refill {
-    /// At once.
+    /// The actor can continue without having waited.
     Ready,
-    /// After others have run.
+    /// The actor has waited, so other tasks have had a chance to run.
     Waited,
-    /// There will never be any more.
+    /// The mailbox is closed, and no more messages will arrive.
     Ended,
 }

@@ -1,8 +1,8 @@
-//! The asks to one peer that have no reply yet, and their deadlines.
+//! Pending asks: the table of asks to a peer that are waiting for a reply, and their timeouts.
 //!
-//! A timer for each ask would cost as much as everything else in this file, and hardly any ever
-//! comes due. So one task watches the deadlines of all asks to a peer, from the first ask until
-//! none is left:
+//! A timer per ask would cost as much as the rest of this module, and few timers would ever fire.
+//! Instead, a single task watches the deadlines of all asks to a peer, from the first ask until no
+//! ask is pending:
 //!
 //! ```text
 //! open(1 s)  open(60 s)       open(60 s)      open(2 s)
@@ -34,41 +34,41 @@ use crate::node::ask::unanswered::Unanswered;
 use crate::node::clock::now;
 use crate::node::outbox::acks::{Passed, Position};
 
-/// The callback that ends one ask. It is called once, with the reply's bytes or with the reason why
-/// there is none.
+/// The callback that completes an ask. The callback is called once, with the encoded reply or with
+/// the reason for the failure.
 pub(crate) trait Completion: Send + Sync {
-    /// Takes the answer, and returns the waker of the asker if one waits.
+    /// Accepts the outcome, and returns the caller's waker if the caller is waiting.
     fn complete(&self, answer: Answer<'_>) -> Option<Waker>;
 }
 
-/// The end of an ask.
+/// The outcome of an ask.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Answer<'a> {
-    /// The reply, still encoded; `codec` is `None` if none of this node's codecs has that name.
+    /// The encoded reply. `codec` is `None` if this node has no codec for the wire name.
     Reply { wire_name: &'a str, codec: Option<&'static CodecEntry>, payload: &'a [u8] },
-    /// There will be no reply.
+    /// The ask failed for the given reason.
     Failed(Reason),
-    /// There will be no reply, and the actor says why.
+    /// The actor failed the ask with an error message.
     ActorFailed(&'a str),
-    /// The deadline has passed.
+    /// The ask timed out.
     Late,
 }
 
-/// The asks to one peer that wait for a reply, at most `limit` of them.
+/// The pending asks to a peer, at most `limit` at a time.
 #[derive(Debug)]
 pub(crate) struct Asks {
     inner: Mutex<AskTable>,
     limit: usize,
-    /// The wake-up of the watching task when a new deadline is earlier than its timer.
+    /// Wakes the deadline task when a new deadline is earlier than the task's timer.
     sooner: Arc<Notify>,
 }
 
-/// An ask that was added.
+/// A newly registered ask.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Opened {
     pub(crate) correlation: u64,
-    /// No task watches the deadlines yet: the caller must run [`watch`], whatever becomes of the
-    /// node.
+    /// Whether no deadline task is running. If so, the caller must run [`watch`], even if the node
+    /// is stopping.
     pub(crate) is_unwatched: bool,
 }
 
@@ -76,37 +76,42 @@ pub(crate) struct Opened {
 struct AskTable {
     waiting: HashMap<u64, PendingAsk, BuildHasherDefault<CorrelationHasher>>,
     last: u64,
-    /// The deadlines of waiting asks and, for a while, of asks that have ended.
+    /// The deadlines of pending asks and, until they are pruned, of completed asks.
     deadlines: BinaryHeap<Reverse<(Instant, u64)>>,
-    /// When the watching task looks at the deadlines next; `None` without such a task.
+    /// The time at which the deadline task next checks the deadlines, or `None` if no task is
+    /// running.
     next_look: Option<Instant>,
-    /// The last two times that frames to the peer ended, and why; asks among them fail. There are
-    /// two since the frames that were written when a link ended may be followed at once by those
-    /// that never were, with another reason.
+    /// The last two ranges of frames to the peer that were lost or discarded, with the reasons.
+    /// Asks in these ranges fail.
+    ///
+    /// Two ranges are kept because the frames that were written when a link ended can be followed
+    /// immediately by the unwritten frames, which have another reason.
     ended: [Option<(Passed, Reason)>; 2],
     unanswered: Unanswered,
 }
 
 struct PendingAsk {
-    /// The local path of the actor.
+    /// The local path of the target actor.
     target: Arc<str>,
     completion: Arc<dyn Completion>,
-    /// The ask's position among the frames to the peer; `None` until it is known.
+    /// The ask's position among the frames to the peer, or `None` until the position is known.
     position: Option<Position>,
-    /// The reply has come and is still to be decoded.
+    /// Whether the reply has arrived and is waiting to be decoded.
     has_reply: bool,
 }
 
 impl Asks {
-    /// Creates an empty table. Correlations are counted up from `first`, which is drawn at random,
-    /// so that a late reply to a former incarnation of this node is not taken for the answer to an
-    /// ask of this one.
+    /// Creates an empty table whose correlation numbers count up from `first`.
+    ///
+    /// `first` is random, so that a late reply to a former incarnation of this node does not match
+    /// an ask of the current incarnation.
     pub(crate) fn new(limit: usize, first: u64) -> Self {
         let inner = AskTable { last: first, ..AskTable::default() };
         Self { inner: Mutex::new(inner), limit, sooner: Arc::default() }
     }
 
-    /// Adds an ask of an actor with the deadline `until`; returns `None` if too many wait.
+    /// Registers an ask to `target` with the deadline `until`. Returns `None` if too many asks are
+    /// pending.
     pub(crate) fn open(
         &self,
         target: Arc<str>,
@@ -134,8 +139,8 @@ impl Asks {
         Some(Opened { correlation, is_unwatched })
     }
 
-    /// Ends the asks whose deadline has passed, and returns the next deadline; `None` if nothing
-    /// waits, so that the watching task may end.
+    /// Fails the asks whose deadline has passed, and returns the next deadline. Returns `None` if
+    /// no ask is pending, so that the deadline task can end.
     fn look(&self, now: Instant) -> Option<Instant> {
         let mut late = Vec::new();
         let mut inner = self.inner.lock();
@@ -153,7 +158,7 @@ impl Asks {
         next
     }
 
-    /// Ends every ask that waits, with [`Reason::NodeStopped`].
+    /// Fails all pending asks with [`Reason::NodeStopped`].
     fn abandon(&self) {
         let mut inner = self.inner.lock();
         inner.next_look = None;
@@ -165,12 +170,12 @@ impl Asks {
         waiting.into_values().for_each(|waiting| waiting.end(failed));
     }
 
-    /// Records the position of an ask among the frames to the peer; ends the ask if that frame has
-    /// ended meanwhile.
+    /// Records the position of an ask among the frames to the peer. Fails the ask if its frame has
+    /// been lost or discarded in the meantime.
     pub(crate) fn sent(&self, correlation: u64, position: Position) {
         let mut inner = self.inner.lock();
         match inner.waiting.get_mut(&correlation) {
-            // An ask whose reply has come does not fail with its link.
+            // An ask whose reply has arrived must not fail when its link breaks.
             Some(waiting) if waiting.has_reply => return,
             Some(waiting) => waiting.position = Some(position),
             None => {}
@@ -182,7 +187,8 @@ impl Asks {
         }
     }
 
-    /// Records that asks were taken out of their lane; they get another position later.
+    /// Clears the positions of asks that were removed from their lane. The asks get new positions
+    /// later.
     pub(crate) fn take_back(&self, correlations: &[u64]) {
         let mut inner = self.inner.lock();
         for correlation in correlations {
@@ -192,7 +198,7 @@ impl Asks {
         }
     }
 
-    /// Forgets an ask whose caller has given up.
+    /// Removes an ask whose caller has stopped waiting.
     pub(crate) fn forget(&self, correlation: u64) {
         let mut inner = self.inner.lock();
         let forgotten = inner.waiting.remove(&correlation);
@@ -203,15 +209,16 @@ impl Asks {
         drop(forgotten);
     }
 
-    /// Ends an ask and returns its position among the frames to the peer. The caller of an ask with
-    /// an unknown correlation has given up.
+    /// Completes an ask, and returns its position among the frames to the peer. An unknown
+    /// correlation number is ignored, because the caller has stopped waiting.
     pub(crate) fn complete(&self, correlation: u64, answer: Answer<'_>) -> Option<Position> {
         let (position, asker) = self.answer(correlation, answer)?;
         asker.into_iter().for_each(Waker::wake);
         position
     }
 
-    /// Ends an ask like `complete`, but leaves it to the caller to wake the asker, if one waits.
+    /// Completes an ask like `complete`, but returns the asker's waker, if any, instead of waking
+    /// the asker.
     pub(crate) fn answer(
         &self,
         correlation: u64,
@@ -221,9 +228,11 @@ impl Asks {
         Some((position, completion.complete(answer)))
     }
 
-    /// Records that the reply to an ask has come and is still to be decoded, since its link may end
-    /// meanwhile. Returns the ask's position among the frames to the peer, if that is known; the
-    /// outer `None` means that nobody waits for a reply, or one has come already.
+    /// Records that the reply to an ask has arrived, so that the ask does not fail if the link ends
+    /// before the reply is decoded.
+    ///
+    /// Returns the ask's position among the frames to the peer, if known. The outer `None` means
+    /// that the ask is not pending, or that a reply has already arrived.
     pub(crate) fn reached(&self, correlation: u64) -> Option<Option<Position>> {
         let mut inner = self.inner.lock();
         let waiting = inner.waiting.get_mut(&correlation).filter(|waiting| !waiting.has_reply)?;
@@ -231,7 +240,7 @@ impl Asks {
         Some(waiting.position.take())
     }
 
-    /// Fails every ask whose frame is covered by `passed`, and returns where those frames were.
+    /// Fails every ask whose frame is covered by `passed`, and returns the positions of the frames.
     pub(crate) fn fail_passed(&self, passed: Passed, reason: Reason) -> Vec<Position> {
         let ended: Vec<(u64, Position)> = {
             let mut inner = self.inner.lock();
@@ -247,22 +256,22 @@ impl Asks {
         ended.into_iter().map(|(_, position)| position).collect()
     }
 
-    /// Returns how many asks wait.
+    /// Returns the number of pending asks.
     pub(crate) fn len(&self) -> usize {
         self.inner.lock().waiting.len()
     }
 
-    /// Adds how asks have ended without a reply.
+    /// Adds this peer's counts of unanswered asks to `to`.
     pub(crate) fn add_unanswered(&self, to: &mut Unanswered) {
         to.add(&self.inner.lock().unanswered);
     }
 
-    /// Forgets the actors that have not answered.
+    /// Clears the list of unresponsive actors.
     pub(crate) fn forget_silence(&self) {
         self.inner.lock().unanswered.forget_silence();
     }
 
-    /// Returns the actors that have not answered lately.
+    /// Returns the actors whose recent asks have timed out.
     #[cfg(feature = "admin")]
     pub(crate) fn silent(&self) -> Vec<SilentActor> {
         self.inner.lock().unanswered.silent(now())
@@ -284,20 +293,20 @@ impl PendingAsk {
 
 impl Drop for Asks {
     fn drop(&mut self) {
-        // The watching task notices this and ends.
+        // Wakes the deadline task, which then finds the table gone and ends.
         self.sooner.notify_one();
     }
 }
 
 impl AskTable {
-    /// Takes an ask out that ends so.
+    /// Removes an ask and counts its outcome.
     fn end(&mut self, correlation: u64, answer: Answer<'_>) -> Option<PendingAsk> {
         let ask = self.waiting.remove(&correlation)?;
         self.unanswered.note(&ask.target, answer);
         Some(ask)
     }
 
-    /// Adds a deadline, and removes those of ended asks once they are the majority.
+    /// Adds a deadline, and prunes the deadlines of completed asks once they are the majority.
     fn add_deadline(&mut self, until: Instant, correlation: u64) {
         self.deadlines.push(Reverse((until, correlation)));
         if self.deadlines.len() > 2 * self.waiting.len() + SPARE_DEADLINES {
@@ -307,14 +316,14 @@ impl AskTable {
     }
 }
 
-/// Watches the deadlines of asks as long as some wait. If the future is dropped early, even before
-/// its first poll, all waiting asks end.
+/// Enforces the deadlines for as long as asks are pending. If the future is dropped early, even
+/// before its first poll, all pending asks fail.
 pub(crate) fn watch(asks: &Arc<Asks>) -> impl Future<Output = ()> + Send + use<> {
     let sooner = Arc::clone(&asks.sooner);
     let watch = DeadlineWatch { asks: Arc::downgrade(asks), is_over: false };
     async move {
         while let Some(next) = watch.asks.upgrade().and_then(|asks| asks.look(now())) {
-            // Biased: after an earlier deadline the present timer no longer matters.
+            // The select is biased, because an earlier deadline makes the current timer obsolete.
             tokio::select! { biased;
                 () = sooner.notified() => {}
                 () = tokio::time::sleep_until(next.into()) => {}
@@ -324,8 +333,8 @@ pub(crate) fn watch(asks: &Arc<Asks>) -> impl Future<Output = ()> + Send + use<>
     }
 }
 
-/// A guard that ends all waiting asks if the watching task is dropped early, as with its runtime:
-/// nobody else would.
+/// A guard that fails all pending asks if the deadline task is dropped early, for example at
+/// runtime shutdown. The asks would otherwise never complete.
 struct DeadlineWatch {
     asks: Weak<Asks>,
     is_over: bool,
@@ -345,11 +354,11 @@ impl Drop for DeadlineWatch {
     }
 }
 
-/// The number of deadlines of ended asks that are always tolerated.
+/// The number of stale deadlines that are always tolerated before pruning.
 const SPARE_DEADLINES: usize = 64;
 
-/// A hasher for correlations. This node counts them up itself, so nobody can choose numbers that
-/// collide.
+/// A fast hasher for correlation numbers. This node generates the numbers itself, so an attacker
+/// cannot choose colliding keys.
 #[derive(Debug, Default)]
 struct CorrelationHasher(u64);
 
@@ -381,7 +390,7 @@ mod tests {
     const REPLY: Answer<'static> = Answer::Reply { wire_name: "x", codec: None, payload: &[] };
 
     impl Asks {
-        /// Adds an ask without a watching task; returns its correlation.
+        /// Registers an ask without a deadline task, and returns its correlation number.
         fn open_unwatched(&self, completion: Arc<dyn Completion>) -> u64 {
             self.open("/user/a".into(), completion, now() + WAIT).unwrap().correlation
         }
@@ -441,7 +450,6 @@ mod tests {
         assert_eq!(Arc::strong_count(&held), 1);
     }
 
-    /// How an ask ended.
     #[derive(Debug, PartialEq, Eq)]
     enum End {
         Replied,
@@ -449,7 +457,7 @@ mod tests {
         Late,
     }
 
-    /// Opens an ask; returns a receiver for its end, and whether a watch is to be started.
+    /// Registers an ask. Returns a receiver for its outcome, and the registration.
     fn open(asks: &Asks, wait: Duration) -> (mpsc::Receiver<End>, Opened) {
         let (tx, rx) = mpsc::channel();
         let completion = Arc::new(move |answer: Answer<'_>| {
@@ -520,7 +528,8 @@ mod tests {
         asks.sent(correlation, Position::Ordinary(1));
         assert_eq!(asks.reached(correlation), Some(Some(Position::Ordinary(1))));
         assert_eq!(asks.reached(correlation), None, "one reply is enough");
-        // This happens when the asker is interrupted between its offer and this call.
+        // This order occurs when the caller is preempted between queueing the ask and calling
+        // `sent`.
         asks.sent(correlation, Position::Ordinary(1));
         asks.fail_passed(Passed { ordinary: 1, bulk: 0 }, Reason::LinkLost);
         assert!(rx.try_recv().is_err());

@@ -1,7 +1,7 @@
-//! A oneshot channel that brings the answer to an ask to the task that waits for it.
+//! Oneshot channel that delivers the outcome of an ask to the waiting task.
 //!
-//! Both sides share one allocation and a lock that each takes for a moment; a reply is decoded
-//! outside it.
+//! Both ends share a single allocation and a lock, which each end holds only briefly. A reply is
+//! decoded outside the lock.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
@@ -14,20 +14,20 @@ use crate::event::Reason;
 use crate::node::ask::{Answer, Completion};
 use crate::node::error::AskError;
 
-/// The slot that one reply goes into.
+/// The slot for the reply to a single ask.
 #[derive(Debug)]
 pub(crate) struct ReplySlot<R> {
     state: Mutex<State<R>>,
-    /// How long the asker waits, for the error if no reply comes in time.
+    /// The ask's timeout, which is reported in `AskError::Timeout`.
     wait: Duration,
 }
 
 #[derive(Debug)]
 enum State<R> {
-    /// There is no answer yet; the waker is that of the asker, once it waits.
+    /// No outcome has arrived yet. Holds the caller's waker once the caller has polled.
     Waiting(Waker),
     Answered(Result<R, AskError>),
-    /// The asker has taken the answer.
+    /// The caller has taken the outcome.
     Taken,
 }
 
@@ -36,7 +36,7 @@ impl<R> ReplySlot<R> {
         Self { state: Mutex::new(State::Waiting(Waker::noop().clone())), wait }
     }
 
-    /// Waits for the answer, which can be taken once. Cancel safe.
+    /// Waits for the outcome, which can be taken only once. This method is cancel safe.
     pub(crate) async fn recv(&self) -> Result<R, AskError> {
         poll_fn(|cx| self.poll(cx)).await
     }
@@ -96,7 +96,7 @@ mod tests {
         CodecEntry::new::<Item>(Origin::new("reply_slot.rs", 1, "reply_slot"));
     const WAIT: Duration = Duration::from_secs(3);
 
-    /// An asker that counts how often it was woken.
+    /// A waker that counts its wakeups.
     #[derive(Default)]
     struct Asker(AtomicU32);
 
@@ -116,7 +116,7 @@ mod tests {
         Answer::Reply { wire_name: "bincode:x.v1.Item", codec: Some(&ITEM), payload }
     }
 
-    /// Returns what the asker gets if the answer came before it waited.
+    /// Returns the caller's result for an outcome that arrives before the first poll.
     fn recv(answer: Answer<'_>) -> Result<Item, AskError> {
         let slot = ReplySlot::new(WAIT);
         assert!(slot.complete(answer).is_some());

@@ -1,4 +1,4 @@
-//! The asks that have ended without a reply, and the actors that owe one.
+//! Metrics of unanswered asks, and tracking of the actors whose asks time out.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,43 +10,44 @@ use crate::event::Reason;
 use crate::node::ask::Answer;
 use crate::node::clock::now;
 
-/// How asks to one peer have ended without a reply. Those of the nodes' own services do not count.
+/// Counts the asks to a peer that ended without a reply. Asks to built-in services are excluded.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Unanswered {
     failed: [u64; Reason::ALL.len()],
     late: u64,
     given_up: u64,
     actor_failed: u64,
-    /// Actors that have let the last asks go by, with how many and when the last one ended.
+    /// The actors whose latest asks timed out, each with the number of timeouts and the time of the
+    /// last timeout.
     silent: HashMap<Arc<str>, (u64, Instant)>,
 }
 
-/// An actor that has let the last asks go by.
+/// An actor whose latest asks timed out.
 #[cfg(any(test, feature = "admin"))]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SilentActor {
-    /// Its local path.
+    /// The actor's local path.
     pub(crate) path: Arc<str>,
-    /// How many asks, since its last reply.
+    /// The number of asks that have timed out since the actor's last reply.
     pub(crate) asks: u64,
 }
 
-/// How asks have ended without a reply.
+/// Counts of the asks that ended without a reply, by cause.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UnansweredAsks {
-    /// Their time was over.
+    /// The number of asks that timed out.
     pub late: u64,
-    /// Whoever asked did not wait any longer.
+    /// The number of asks whose caller stopped waiting.
     pub given_up: u64,
-    /// The actor has said in words why there is none.
+    /// The number of asks that the actor failed with an error message.
     pub actor_failed: u64,
-    /// They have failed for a reason; those that are not zero.
+    /// The number of asks that failed for each `Reason`. Reasons with a count of zero are omitted.
     pub failed: Vec<(Reason, u64)>,
 }
 
 impl Unanswered {
-    /// Takes note of how an ask has ended.
+    /// Records the outcome of an ask.
     pub(crate) fn note(&mut self, target: &Arc<str>, answer: Answer<'_>) {
         if !matches!(answer, Answer::Late) && !self.silent.is_empty() {
             self.silent.remove(target);
@@ -64,12 +65,13 @@ impl Unanswered {
         count.into_iter().for_each(|count| *count += 1);
     }
 
-    /// The same for one that was sent, and whose asker is gone.
+    /// Records an ask that was sent, but whose caller stopped waiting.
     pub(crate) fn note_given_up(&mut self, target: &str) {
         self.given_up += u64::from(!is_service(target));
     }
 
-    /// Forgets who has not answered: the node is another one, or no member any more.
+    /// Clears the list of unresponsive actors, because the peer has a new incarnation or is no
+    /// longer a member.
     pub(crate) fn forget_silence(&mut self) {
         self.silent.clear();
     }
@@ -81,8 +83,8 @@ impl Unanswered {
         }
     }
 
-    /// Returns the actors that have let an ask go by within the last minute, and have answered none
-    /// since.
+    /// Returns the actors that have had an ask time out within the last minute, and have not
+    /// answered since.
     #[cfg(any(test, feature = "admin"))]
     pub(crate) fn silent(&mut self, now: Instant) -> Vec<SilentActor> {
         self.silent.retain(|_, (_, last)| now < *last + LATELY);
@@ -93,7 +95,7 @@ impl Unanswered {
         self.silent.iter().map(actor).collect()
     }
 
-    /// Adds the counts of asks to another peer.
+    /// Adds the counts of another peer.
     pub(crate) fn add(&mut self, other: &Self) {
         self.late += other.late;
         self.given_up += other.given_up;
@@ -101,7 +103,6 @@ impl Unanswered {
         self.failed.iter_mut().zip(other.failed).for_each(|(count, more)| *count += more);
     }
 
-    /// Returns the counts.
     pub(crate) fn counts(&self) -> UnansweredAsks {
         let failed = Reason::ALL.into_iter().zip(self.failed).filter(|(_, count)| *count > 0);
         UnansweredAsks {
@@ -113,14 +114,14 @@ impl Unanswered {
     }
 }
 
-/// Returns whether an actor is a service of the node.
+/// Returns whether a path belongs to a built-in service.
 fn is_service(target: &str) -> bool {
     target.starts_with("/system/")
 }
 
-/// Actors that are named, for each peer.
+/// The maximum number of unresponsive actors tracked per peer.
 const MOST_SILENT: usize = 64;
-/// How long an actor that nobody asks any more is named.
+/// How long an actor is reported as unresponsive after its last timeout.
 #[cfg(any(test, feature = "admin"))]
 const LATELY: Duration = Duration::from_secs(60);
 
