@@ -1,4 +1,5 @@
-//! The certificate of a node, from environment variables: three files that belong together.
+//! TLS configuration from environment variables, which name three files that must be given
+//! together.
 
 use std::io::ErrorKind;
 
@@ -8,12 +9,13 @@ use crate::transport::Quic;
 #[cfg(feature = "tls")]
 use crate::transport::{Identity, Tls};
 
-/// The variables with the paths of the certificate, its key, and the authorities of the peers.
+/// The variables with the paths of the node's certificate, its private key, and the CA certificates
+/// for verifying peers.
 pub(super) const FILES: [&str; 3] = ["TLS_CERT", "TLS_KEY", "TLS_CA"];
 
 impl NodeBuilder {
-    /// Takes the transports that encrypt with the files that the variables name. An error has the
-    /// name of the variable that is at fault.
+    /// Adds the encrypted transports, using the files that the variables name. An error includes
+    /// the name of the offending variable.
     #[inline]
     pub(super) fn take_certificate(
         self,
@@ -32,7 +34,8 @@ impl NodeBuilder {
                 name,
                 format!("it is missing beside the others of {}", FILES.join(", ")),
             ))?;
-            // What is no path may be the key itself, which no error shows.
+            // The error omits the value, because a value that is not a path may be the private key
+            // itself.
             let found = std::fs::metadata(path);
             found.map_err(|error| match error.kind() {
                 ErrorKind::PermissionDenied => (name, format!("its file cannot be read: {error}")),
@@ -48,7 +51,8 @@ impl NodeBuilder {
         let [certificate, key, authorities] = files;
         let identity = Identity::from_pem_files(certificate, key, authorities);
         let identity = identity.map_err(|error| (FILES[error.place(files)], error.to_string()))?;
-        // The first one has the scheme of endpoints that name none.
+        // TLS is added before QUIC, because the first transport provides the scheme for endpoints
+        // without a scheme.
         self.replace_transport(Tls::new(identity.clone()));
         #[cfg(feature = "quic")]
         self.replace_transport(Quic::new(identity));
@@ -70,7 +74,7 @@ mod tests {
 
     use super::*;
 
-    /// Writes the files of a node at 127.0.0.1, and returns their paths.
+    /// Writes the certificate, key and CA files for a node at 127.0.0.1, and returns their paths.
     fn files(folder: &Path) -> [String; 3] {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -99,7 +103,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let [cert, key, ca] = files(folder.path());
         let all = [("TLS_CERT", &*cert), ("TLS_KEY", &key), ("TLS_CA", &ca)];
-        // In place of a transport that the program has given, too.
+        // The variables also replace a transport that the program has added.
         let builder = taken(&all).unwrap().encrypt([&cert, &key, &ca]).unwrap();
         let node = builder.encrypted_only().listen("127.0.0.1:0").start().await.unwrap();
         assert_eq!(node.address().scheme(), "tls");
@@ -111,7 +115,7 @@ mod tests {
         let (at_fault, why) = taken(&[all[0], ("TLS_KEY", &cert), all[2]]).unwrap_err();
         assert!(at_fault == "TLS_KEY" && why.contains("TLS_CERT holds no"), "{at_fault}: {why}");
         assert_eq!(taken(&[all[0], all[1], ("TLS_CA", &key)]).unwrap_err().0, "TLS_CA");
-        // Half written.
+        // Each file is truncated in turn, as if only partly written.
         for (name, path) in all {
             let whole = std::fs::read_to_string(path).unwrap();
             std::fs::write(path, &whole[..whole.len() / 2]).unwrap();

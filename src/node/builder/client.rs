@@ -1,5 +1,5 @@
-//! Clients: nodes that only call out. One has an address like any other node, at which nobody can
-//! be dialled.
+//! Client nodes, which only dial out. A client has an address like any other node, but the address
+//! cannot be dialled.
 
 use async_trait::async_trait;
 
@@ -7,16 +7,16 @@ use crate::address::{AddressError, Endpoint, NOWHERE, UniqueAddress};
 use crate::node::mailbox::sink::GossipSink;
 use crate::transport::{Link, Listener, TransportError};
 
-/// The listener of a client, to which nobody comes.
+/// The listener of a client, which never accepts a connection.
 #[derive(Debug)]
 pub(super) struct Nowhere(Endpoint);
 
-/// Drops gossip: no cluster has a member that the others cannot dial.
+/// Discards gossip. A client cannot be a member, because other members could not dial the client.
 #[derive(Debug)]
 pub(super) struct NoGossip;
 
 impl Nowhere {
-    /// Makes one at an endpoint that no other client has.
+    /// Creates a listener with a random endpoint, which is unique among clients.
     pub(super) fn new(scheme: &str, random: u64) -> Result<Self, AddressError> {
         Ok(Self(Endpoint::new(scheme, &format!("client-{random:016x}{NOWHERE}"), 1)?))
     }

@@ -1,4 +1,4 @@
-//! Gathers what the builder was told of the cluster, and makes the membership of a node from it.
+//! Cluster configuration of the builder, from which the node's membership is created.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,14 +23,14 @@ use crate::node::mailbox::sink::GossipSink;
 use crate::seeds::Seeds;
 use crate::settings::Settings;
 
-/// What the builder was told of the cluster; texts are checked at the start.
+/// The builder's cluster options. String values are validated when the node starts.
 #[derive(Default)]
 pub(crate) struct ClusterPlan {
     pub(crate) seeds: Vec<String>,
     pub(crate) seeds_file: Option<PathBuf>,
     pub(crate) seeds_from: Option<Arc<dyn Seeds>>,
     pub(crate) members_file: Option<PathBuf>,
-    /// Whether the node forms no cluster, even when others name it as a seed.
+    /// Whether the node never forms a cluster, even when other nodes use the node as a seed.
     pub(crate) is_standalone: bool,
     pub(crate) profile: Profile,
     pub(crate) roles: Option<Vec<String>>,
@@ -38,38 +38,42 @@ pub(crate) struct ClusterPlan {
     pub(crate) data_centre: Option<String>,
     pub(crate) settings: ClusterSettings,
     pub(crate) strategy: Option<Box<dyn DowningStrategy>>,
-    /// What decides which of two halves goes on.
+    /// The lease backend that breaks the tie when the cluster splits evenly.
     pub(crate) lease: Option<Arc<dyn Lease>>,
-    /// Whether the address of the node was given to it, and so may be that of another one.
+    /// Whether the node's address was configured with `advertise`, and so may belong to another
+    /// node.
     pub(crate) advertises: bool,
-    /// Takes the place of the membership.
+    /// A sink that receives gossip instead of the membership state machine.
     pub(crate) sink: Option<Arc<dyn GossipSink>>,
 }
 
-/// A node's membership before it begins.
+/// The parts of a node's membership, before their tasks start.
 pub(crate) struct Prepared {
     pub(crate) cluster: Cluster,
     pub(crate) sink: Arc<dyn GossipSink>,
-    /// None where a sink takes its place.
+    /// The state of the gossiper and discovery tasks, or `None` if a sink replaces the membership.
     pub(crate) tasks: Option<(gossiper::GossiperParts, SeekerParts)>,
     pub(crate) members_file: Option<MembersFile>,
 }
 
-/// Whom a node can ask for its cluster when it starts.
+/// The nodes that a starting node can contact to find its cluster.
 struct KnownNodes {
-    /// The seeds that the builder was given.
+    /// The seeds passed to the builder.
     given: Vec<Address>,
     file: Option<SeedsFile>,
-    /// The seeds in that file.
+    /// The seeds read from `file`.
     filed: Vec<Address>,
-    /// The members before its last end.
+    /// The members of the node's previous run, from the members file.
     remembered: Option<Remembered>,
     members_file: Option<MembersFile>,
 }
 
 impl ClusterPlan {
-    /// Makes the machine, which begins to join if there are seeds, its inbox and its handle;
-    /// `schemes` are those of the node's transports, and it begins at a moment with random bits.
+    /// Creates the membership state machine, its inbox and the `Cluster` handle. The machine starts
+    /// joining if there are seeds.
+    ///
+    /// `schemes` lists the schemes of the node's transports, `begun` is the start time, and `seed`
+    /// initializes the machine's random number generator.
     pub(crate) fn prepare(
         self,
         own: &UniqueAddress,
@@ -83,7 +87,7 @@ impl ClusterPlan {
             self.seeds_from.clone().map(|seeds| SeedsSource { seeds, rules: rules.clone() });
         let (seeds, join, profile) = (known.seeds()?, self.settings.join.clone(), self.profile()?);
         let may_get_seeds = source.is_some() || known.file.is_some();
-        // A node that was told of no seeds is one itself, for whoever names it.
+        // A node without any source of seeds acts as a seed for other nodes.
         let is_seed = seeds.is_empty() && !self.is_standalone && !may_get_seeds;
         let founding = if is_seed { Founding::WhenAsked } else { Founding::Never };
         let strategy = self.strategy.unwrap_or_else(|| Box::new(KeepMajority::new()));
@@ -115,7 +119,7 @@ impl ClusterPlan {
                 )?;
             }
             Some((Use::AskToo, Remembered { mut members, .. })) => {
-                // A scheme that no seed has any more is one that the cluster has moved from.
+                // If no seed uses a scheme any more, the cluster has migrated away from the scheme.
                 members.retain(|it| seeds.iter().any(|seed| seed.scheme() == it.scheme()));
                 machine.handle_moved(now(), seeds, members)?;
             }
@@ -133,8 +137,7 @@ impl ClusterPlan {
         Ok(Prepared { cluster, sink, tasks, members_file: known.members_file })
     }
 
-    /// Gathers whom the node can ask for its cluster; nobody, where a sink takes the place of the
-    /// membership.
+    /// Reads the seeds and the members file. Seeds are an error if a sink replaces the membership.
     fn known_nodes(&self, rules: &SeedRules) -> Result<KnownNodes, StartError> {
         let given = rules.read(&self.seeds)?;
         let file = self.seeds_file.clone().map(|path| SeedsFile { path, rules: rules.clone() });
@@ -167,7 +170,7 @@ impl ClusterPlan {
 }
 
 impl KnownNodes {
-    /// Returns all seeds, each once.
+    /// Returns all seeds, without duplicates.
     fn seeds(&self) -> Result<Vec<Address>, SeedError> {
         let mut seeds = self.given.clone();
         self.filed.iter().try_for_each(|seed| add(&mut seeds, seed.clone()))?;
@@ -175,18 +178,20 @@ impl KnownNodes {
     }
 }
 
-/// What the members are for that a node remembers.
+/// How a node uses the members listed in its members file.
 enum Use {
-    /// It is on its way back to them.
+    /// The node rejoins its former members.
     Return,
-    /// It asks them beside its seeds, and waits for none.
+    /// The node contacts the former members in addition to its seeds, but does not wait for them.
     AskToo,
     Nothing,
 }
 
-/// Returns what a node at this address does with the members that it remembers. One that has moved
-/// goes by its seeds if it has any: the others may have moved as well, and would be waited for in
-/// vain. On another host the file may be a copy, and the node none that belongs to them.
+/// Decides how the node at `own` uses its members file.
+///
+/// A node whose address has changed uses its seeds, if it has any, because the former members may
+/// have moved too and would never answer. On another host, the file may be a copy, and the node may
+/// not belong to the listed cluster at all.
 fn use_of(remembered: &Remembered, own: &Address, seeds: &[Address]) -> Use {
     let members = &remembered.members;
     let has_moved = !members.contains(own) && !remembered.is_entering && members.len() < MAX_SEEDS;

@@ -1,4 +1,4 @@
-//! Why a node does not start: [`StartError`].
+//! Startup errors; see [`StartError`].
 
 use crate::address::{Address, AddressError, Endpoint};
 use crate::codec::RegistryError;
@@ -10,105 +10,105 @@ use crate::node::mailbox::directory::RegisterError;
 use crate::settings::SettingsError;
 use crate::transport::{TransportError, how_to_add, with_causes};
 
-/// Why a node did not start; nothing is left running.
+/// The error returned when a node fails to start. No part of the node is left running.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// Neither `listen` nor `client` was called.
     #[error("no endpoint to listen on: call `listen`, or `client` for a node that only calls out")]
     NoEndpoint,
-    /// A client is to listen; the caller's fault.
+    /// A client was also configured to listen. This is a configuration error.
     #[error("a client listens nowhere: leave out either `client`, or `listen` and `advertise`")]
     ClientListens,
-    /// An endpoint or the system's name breaks the grammar; the caller's fault.
+    /// An endpoint or the system name is malformed. This is a configuration error.
     #[error(transparent)]
     Address(#[from] AddressError),
-    /// No transport speaks the scheme of the endpoint: add one with `transport`, or the feature
-    /// that brings it.
+    /// No transport supports the endpoint's scheme. Add a transport with `transport`, or enable the
+    /// Cargo feature that provides the scheme.
     #[error("no transport for scheme `{scheme}`: {}", how_to_add(scheme))]
     UnknownScheme {
-        /// The scheme.
+        /// The unsupported scheme.
         scheme: String,
     },
-    /// Two transports speak the same scheme; the caller's fault.
+    /// Two transports have the same scheme. This is a configuration error.
     #[error("two transports for scheme `{scheme}`")]
     DuplicateScheme {
-        /// The scheme.
+        /// The duplicate scheme.
         scheme: &'static str,
     },
-    /// Peers cannot dial an unspecified address: say with `advertise` how they reach this node.
+    /// The node's address is unspecified, such as `0.0.0.0`, so peers cannot dial the node. Set a
+    /// reachable address with `advertise`.
     #[error("{address} is no address that peers can dial: call `advertise`")]
     NotDialable {
-        /// The address that peers would have been told.
+        /// The address that would have been advertised.
         address: Address,
     },
-    /// The transport does not encrypt, and the endpoint is not on loopback: choose another
-    /// transport, or accept the risk with `allow_plaintext`.
+    /// The transport is unencrypted, and the endpoint is not on the loopback interface. Choose
+    /// another transport, or accept the risk with `allow_plaintext`.
     #[error(
         "{endpoint} is not on loopback and the transport does not encrypt: call `allow_plaintext` if that is meant"
     )]
     Plaintext {
-        /// The endpoint.
+        /// The unencrypted endpoint.
         endpoint: Endpoint,
     },
-    /// The transport does not encrypt, and the node is
+    /// The transport is unencrypted, and the node is
     /// [`encrypted_only`](crate::node::NodeBuilder::encrypted_only).
     #[error("{endpoint} is not encrypted, and this node is `encrypted_only`")]
     Unencrypted {
-        /// The endpoint.
+        /// The unencrypted endpoint.
         endpoint: Endpoint,
     },
-    /// A setting is out of its range; the caller's fault.
+    /// A setting is out of range. This is a configuration error.
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// The shared secret is too short, say; the caller's fault.
+    /// The shared secret is invalid, for example too short. This is a configuration error.
     #[error("the shared secret is of no use: {why}")]
     Secret {
-        /// What is wrong with it.
+        /// The reason why the secret is invalid.
         why: String,
     },
-    /// The engine of the [lease](crate::node::NodeBuilder::lease) refuses to be asked, or does not
-    /// answer.
+    /// The [lease backend](crate::node::NodeBuilder::lease) refused the request or did not answer.
     #[error("the lease cannot be asked for: {why}")]
     Lease {
-        /// What it says.
+        /// The backend's error message.
         why: String,
     },
-    /// A knob of the cluster is out of its range; the caller's fault.
+    /// A cluster setting is out of range. This is a configuration error.
     #[error(transparent)]
     Cluster(#[from] ClusterSettingsError),
-    /// A role, version or data centre is no label; the caller's fault.
+    /// A role, version or data centre is not a valid label. This is a configuration error.
     #[error(transparent)]
     Profile(#[from] ProfileError),
-    /// A seed is none; the caller's fault.
+    /// A seed is invalid. This is a configuration error.
     #[error(transparent)]
     Seed(#[from] SeedError),
-    /// The membership does not begin to join; the caller's fault.
+    /// The node cannot start joining through the given seeds. This is a configuration error.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// A client has no membership to join with, nor has a node whose gossip goes to a sink; the
-    /// caller's fault.
+    /// Seeds were given to a client or to a node with a gossip sink, neither of which can join a
+    /// cluster. This is a configuration error.
     #[error("a client, or a node with a gossip sink of its own, joins no cluster")]
     NoMembership,
-    /// The codec registry cannot be made, or lacks what is required.
+    /// The codec registry cannot be built, or lacks a required entry.
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    /// An actor of the builder is refused; the caller's fault.
+    /// An actor passed to the builder cannot be registered. This is a configuration error.
     #[error(transparent)]
     Register(#[from] RegisterError),
-    /// The transport cannot listen there.
+    /// The transport cannot listen on the endpoint.
     #[error("{}", with_causes(.0))]
     Transport(#[from] TransportError),
-    /// The [page](crate::node::NodeBuilder::page) cannot be served there.
+    /// The [dashboard](crate::node::NodeBuilder::page) cannot be served at the given address.
     #[cfg(feature = "page")]
     #[error("no page at {at}: {why}")]
     Page {
-        /// Where.
+        /// The dashboard's address.
         at: String,
-        /// What is in the way.
+        /// The reason for the failure.
         why: String,
     },
-    /// There is no tokio runtime to run in.
+    /// The node was started outside a tokio runtime.
     #[error("a node starts inside a tokio runtime")]
     NoRuntime,
 }

@@ -1,4 +1,5 @@
-//! Where a node is to be reached: what the builder was told, and what comes of it.
+//! Listener configuration: validates the builder's endpoints, binds the listeners, and determines
+//! the advertised address.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -13,11 +14,11 @@ use crate::node::observers::log_trouble;
 use crate::transport::TcpTransport;
 use crate::transport::{Listener, Plaintext, Privacy, Transport};
 
-/// What the builder was told of endpoints and networks; texts are checked at the start.
+/// The builder's endpoints and transports. String values are validated when the node starts.
 #[derive(Default)]
 pub(super) struct ListenPlan {
     pub(super) listen: Option<String>,
-    /// Further endpoints.
+    /// The additional endpoints from `also_listen`.
     pub(super) also: Vec<String>,
     pub(super) advertise: Option<String>,
     pub(super) is_client: bool,
@@ -25,21 +26,21 @@ pub(super) struct ListenPlan {
     pub(super) plaintext: Plaintext,
 }
 
-/// The transports of a node, by their schemes.
+/// The transports of a node, by scheme.
 type Transports = HashMap<&'static str, Arc<dyn Transport>>;
 
-/// A node's place in its networks.
+/// The bound listeners, address and transports of a node.
 pub(super) struct Bound {
-    /// The address that peers are told.
+    /// The advertised address.
     pub(super) address: Address,
     pub(super) listeners: Vec<Box<dyn Listener>>,
     pub(super) transports: Transports,
-    /// Where the node may dial without encryption.
+    /// The destinations that the node may dial without encryption.
     pub(super) plaintext: Plaintext,
 }
 
 impl ListenPlan {
-    /// Listens wherever the node is to; a client gets an address that no other one has.
+    /// Binds all listeners. A client gets a unique placeholder address instead.
     pub(super) async fn bind(self, system: &str, entropy: &Entropy) -> Result<Bound, StartError> {
         let (listen, advertise) = self.endpoints(system)?;
         let (scheme, plaintext) = (self.scheme(), self.plaintext);
@@ -55,7 +56,8 @@ impl ListenPlan {
             return Err(StartError::Unencrypted { endpoint: address.endpoint() });
         }
         if is_open(listener.endpoint().scheme()) && !is_open(address.scheme()) {
-            // Not refused, since a proxy in front of it may encrypt.
+            // This is not an error, because a proxy in front of the node may terminate the
+            // encryption.
             log_trouble(
                 "this node listens in the clear, unlike what it advertises: who reaches \
                  its port needs no certificate",
@@ -67,20 +69,20 @@ impl ListenPlan {
         }
         let can_encrypt = transports.values().any(|it| it.privacy() == Privacy::Encrypted);
         let plaintext = match plaintext {
-            // It has no other way.
+            // A node without an encrypted transport can only dial in plaintext.
             Plaintext::Loopback if !can_encrypt => Plaintext::Anywhere,
             plaintext => plaintext,
         };
         Ok(Bound { address, listeners, transports, plaintext })
     }
 
-    /// Returns the scheme of endpoints that name none.
+    /// Returns the default scheme, for endpoints without a scheme.
     fn scheme(&self) -> &'static str {
         self.transports.first().map_or("tcp", |transport| transport.scheme())
     }
 
-    /// Returns what to listen on, which a client does not, and what to advertise if that is
-    /// another.
+    /// Parses the endpoint to listen on and the endpoint to advertise. The first is `None` for a
+    /// client, and the second is `None` unless `advertise` was called.
     fn endpoints(&self, system: &str) -> Result<(Option<Endpoint>, Option<Endpoint>), StartError> {
         let scheme = self.scheme();
         let read = |text: &Option<String>| {
@@ -131,7 +133,7 @@ async fn listen_at(
     Ok(transport.listen(endpoint).await?)
 }
 
-/// Returns the address that peers are told.
+/// Returns the advertised address.
 fn address(
     system: &str,
     bound: &Endpoint,

@@ -1,4 +1,5 @@
-//! Starts a node: gathers what the user chose, checks it, binds, and lets it run.
+//! The node builder, which collects and validates the configuration, binds the listeners, and
+//! starts the node.
 
 mod certificate;
 mod client;
@@ -49,8 +50,8 @@ pub use self::variables::{SettingError, VariableError};
 /// Configures and starts a [`Node`]. Created by [`Node::builder`].
 ///
 /// A node must either [`listen`](Self::listen) or be a [`client`](Self::client); everything else
-/// has a default. [`start`](Self::start) validates the configuration and binds the listeners. It
-/// does not wait for the node to join a cluster; use
+/// has a default. [`start`](Self::start) validates the configuration and binds the listeners, but
+/// does not wait for the node to join a cluster. To wait, use
 /// [`Cluster::when_up`](crate::node::Cluster::when_up).
 ///
 /// | To | Call |
@@ -89,9 +90,9 @@ pub struct NodeBuilder {
     place: ListenPlan,
     registry: RegistryChoice,
     required: Vec<Table>,
-    /// Tables that the node has beside those of the user.
+    /// The node's built-in codec tables, in addition to the user's tables.
     own_codecs: Vec<Table>,
-    /// The formats in which it takes replies of any type.
+    /// The formats in which the node accepts replies of any type.
     reply_formats: Vec<String>,
     settings: Settings,
     secret: Option<SharedSecret>,
@@ -102,7 +103,7 @@ pub struct NodeBuilder {
     entropy: Entropy,
     clock: WallClock,
     lease: Option<Arc<dyn Lease>>,
-    /// Starts the actors that are there before any peer.
+    /// Callbacks that run before any peer can connect, mainly to start actors.
     actors: Vec<StartActor>,
     is_closed: bool,
 }
@@ -111,7 +112,7 @@ type Table = &'static [CodecEntry];
 
 type StartActor = Box<dyn FnOnce(&Node) -> Result<(), StartError> + Send>;
 
-/// Where the codec registry comes from.
+/// The source of the codec registry.
 enum RegistryChoice {
     Linked,
     Tables(Vec<Table>),
@@ -141,57 +142,62 @@ impl NodeBuilder {
         }
     }
 
-    /// Sets the endpoint to listen on, `scheme://host:port`; port 0 lets the system choose.
+    /// Sets the endpoint to listen on, as `scheme://host:port`. With port 0, the operating system
+    /// chooses a port.
     pub fn listen(mut self, endpoint: impl ToString) -> Self {
         self.place.listen = Some(endpoint.to_string());
         self
     }
 
-    /// Listens at one more endpoint, of the same network or another: TCP on the loopback beside TLS
-    /// for all others, say.
+    /// Adds another endpoint to listen on, with the same or another transport. For example, a node
+    /// can accept TCP on the loopback interface and TLS from all other hosts.
     ///
-    /// The node still has one address. Who dials it here by another one is told which that is, and
-    /// so finds the way from a seed.
+    /// The node still has a single address. A peer that dials the additional endpoint is told the
+    /// node's address, so the endpoint also works as a seed.
     ///
-    /// Plain TCP asks nobody for a certificate: every user of this machine can then do what the
-    /// manual says of nodes that listen on `tcp://`, whatever others need.
+    /// Plain TCP requires no certificate. With a `tcp://` endpoint, every user of this machine gets
+    /// the rights that the manual describes for nodes on `tcp://`, regardless of the credentials
+    /// that other peers need.
     pub fn also_listen(mut self, endpoint: impl ToString) -> Self {
         self.place.also.push(endpoint.to_string());
         self
     }
 
-    /// Makes the node a client, which only calls out: from behind a router, say, or for a command
-    /// that is over soon. It is no member of any cluster.
+    /// Makes the node a client, which only dials out and never joins a cluster. Clients suit
+    /// processes behind NAT and short-lived commands.
     ///
-    /// Peers answer it, and tell its actors, over the link that it has opened, and only while that
-    /// is there. It takes the first [transport](Self::transport) that it was given, or TCP.
+    /// Peers can reply to a client and send to its actors only over a link that the client has
+    /// opened, and only while the link is up. A client uses the first [transport](Self::transport)
+    /// that was added, or TCP by default.
     pub fn client(mut self) -> Self {
         self.place.is_client = true;
         self.cluster.sink = Some(Arc::new(NoGossip));
         self
     }
 
-    /// Sets the endpoint that peers dial, where it is not the one listened on; port 0 means the
-    /// port listened on.
+    /// Sets the endpoint that peers dial, if different from the endpoint that the node listens on.
+    /// Port 0 stands for the listening port.
     pub fn advertise(mut self, endpoint: impl ToString) -> Self {
         self.place.advertise = Some(endpoint.to_string());
         self
     }
 
-    /// Takes a transport, in place of one that speaks the same scheme.
+    /// Adds a transport, replacing any transport with the same scheme.
     #[cfg(feature = "tls")]
     fn replace_transport(&mut self, transport: impl Transport) {
         self.place.transports.retain(|known| known.scheme() != transport.scheme());
         self.place.transports.push(Arc::new(transport));
     }
 
-    /// Adds a transport. TCP with default settings is there unless another one speaks `tcp`.
+    /// Adds a transport. TCP with default settings is available unless another transport has the
+    /// scheme `tcp`.
     pub fn transport(mut self, transport: impl Transport) -> Self {
         self.place.transports.push(Arc::new(transport));
         self
     }
 
-    /// Takes the codecs from this table, and others given so, instead of everything linked.
+    /// Uses the codecs of this table, instead of all codecs linked into the program. Call the
+    /// method repeatedly to add more tables.
     pub fn codecs(mut self, table: &'static [CodecEntry]) -> Self {
         match &mut self.registry {
             RegistryChoice::Tables(tables) => tables.push(table),
@@ -202,43 +208,48 @@ impl NodeBuilder {
         self
     }
 
-    /// Takes this registry instead of everything linked.
+    /// Uses this codec registry, instead of all codecs linked into the program.
     pub fn registry(mut self, registry: CodecRegistry) -> Self {
         self.registry = RegistryChoice::Given(registry);
         self
     }
 
-    /// Refuses to start unless the registry has every entry of the table.
+    /// Makes startup fail unless the codec registry contains every entry of the table.
     pub fn require(mut self, table: &'static [CodecEntry]) -> Self {
         self.required.push(table);
         self
     }
 
-    /// Has peers reply in JSON wherever the type of the reply has that format: for a node that
-    /// [asks without types](crate::RemoteRef::ask_encoded). A `Result`, an `Option` or a `Vec` has
-    /// it if both nodes are built with the feature `admin`.
+    /// Requests replies in JSON whenever the reply type supports JSON. Intended for a node that
+    /// sends [untyped asks](crate::RemoteRef::ask_encoded).
+    ///
+    /// A `Result`, an `Option` or a `Vec` supports JSON if both nodes are built with the feature
+    /// `admin`.
     pub fn replies_in_json(mut self) -> Self {
         self.own_codecs.push(ANY_JSON);
         self
     }
 
-    /// Has peers reply in one of these formats with types that this node does not know: for a node
-    /// that learns its types at run time, and [asks without them](crate::RemoteRef::ask_encoded).
-    /// Other messages than replies are sent as ever.
+    /// Requests replies in the given formats, for reply types that this node does not know.
+    /// Intended for a node that learns its types at run time and sends [untyped
+    /// asks](crate::RemoteRef::ask_encoded).
+    ///
+    /// Messages other than replies are not affected.
     pub fn replies_in<F: Into<String>>(mut self, formats: impl IntoIterator<Item = F>) -> Self {
         self.reply_formats.extend(formats.into_iter().map(Into::into));
         self
     }
 
-    /// Has peers reply in the format that they would choose for a node that knows the type: to
-    /// [ask without types](crate::RemoteRef::ask_encoded) and hand the reply on as it is.
+    /// Requests replies in the format that a peer would choose for a node that knows the reply
+    /// type. Intended for a node that sends [untyped asks](crate::RemoteRef::ask_encoded) and
+    /// passes the replies on unchanged.
     pub fn replies_in_any_format(mut self) -> Self {
         self.own_codecs.push(ANY_FORMAT);
         self
     }
 
-    /// Starts an actor with the node, as [`Node::spawn`] does, but before any peer gets in: so it
-    /// misses nothing that peers send to a node that restarts.
+    /// Starts an actor as [`Node::spawn`] does, but before any peer can connect. The actor
+    /// therefore misses no message that peers send to a restarting node.
     pub fn spawn<M, A>(mut self, path: impl IntoActorPath, actor: A) -> Self
     where
         M: RemoteMessage,
@@ -252,8 +263,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Starts an actor that keeps a state, as [`Node::spawn_with`] does, but before any peer gets
-    /// in.
+    /// Starts a stateful actor as [`Node::spawn_with`] does, but before any peer can connect.
     pub fn spawn_with<S, M, F>(self, path: impl IntoActorPath, state: S, handle: F) -> Self
     where
         S: Send + 'static,
@@ -263,7 +273,7 @@ impl NodeBuilder {
         self.spawn::<M, _>(path, Stateful { state, handle })
     }
 
-    /// Has something done with the node before any peer gets in.
+    /// Registers a callback that runs during startup, before any peer can connect.
     #[cfg(any(feature = "admin", feature = "store"))]
     pub(crate) fn before_opening(
         mut self,
@@ -273,127 +283,141 @@ impl NodeBuilder {
         self
     }
 
-    /// Starts the node closed: it listens, but lets no peer in and joins no cluster until
-    /// [`Node::open`] is called. Until then register what needs the node, or time, to get ready.
-    /// What peers send meanwhile waits on their side.
+    /// Starts the node closed: the node listens, but accepts no peers and joins no cluster until
+    /// [`Node::open`] is called.
+    ///
+    /// Use this option to register actors that need the `Node` handle, or need time to initialize.
+    /// Messages that peers send in the meantime wait in the senders' outboxes.
     pub fn closed(mut self) -> Self {
         self.is_closed = true;
         self
     }
 
-    /// Sets every knob.
+    /// Replaces all `Settings` of the node.
     pub fn settings(mut self, settings: Settings) -> Self {
         self.settings = settings;
         self
     }
 
-    /// Lets a sink of your own take the tells in place of the directory; nothing can be registered
-    /// then.
+    /// Delivers incoming tells to a custom sink instead of the actor directory. No actors can be
+    /// registered on such a node.
     pub fn sink(mut self, sink: impl RemoteMessageSink) -> Self {
         self.sink = Some(Arc::new(sink));
         self
     }
 
-    /// Lets a sink of your own take the gossip that peers send, in place of this node's membership:
-    /// such a node joins no cluster.
+    /// Delivers incoming gossip to a custom sink instead of the node's membership. Such a node
+    /// never joins a cluster.
     pub fn gossip(mut self, sink: impl GossipSink) -> Self {
         self.cluster.sink = Some(Arc::new(sink));
         self
     }
 
-    /// Lets unencrypted links leave this machine: anyone on the network can then read and forge
-    /// them.
+    /// Allows unencrypted links to and from other machines. Anyone on the network can then read and
+    /// forge messages.
     ///
-    /// Without it a node listens on loopback only, where its transport does not encrypt; and one
-    /// that has a transport which does encrypt dials no other machine by one which does not.
+    /// By default, an unencrypted transport may listen only on the loopback interface, and a node
+    /// that has an encrypted transport does not dial other machines without encryption.
     pub fn allow_plaintext(mut self) -> Self {
         self.place.plaintext = Plaintext::Anywhere;
         self
     }
 
-    /// Has the node neither listen nor dial without encryption, on this machine either: else it
-    /// takes others here by plain TCP, and lets those into its cluster that listen so.
+    /// Forbids unencrypted listening and dialling, even on this machine. By default, a node accepts
+    /// plain TCP from local peers, and admits local nodes that listen on plain TCP to its cluster.
     ///
-    /// Links between processes of the same user ([Unix sockets](crate::transport), say) count as
-    /// encrypted. All members should do the same.
+    /// Links between processes of the same user, such as [Unix sockets](crate::transport), count as
+    /// encrypted. All members should use the same option.
     pub fn encrypted_only(mut self) -> Self {
         self.place.plaintext = Plaintext::Nowhere;
         self
     }
 
-    /// Compresses what is written at a time with LZ4, to and from peers that do so too: for
-    /// networks that are slower than the processor. Not where somebody can have texts of his choice
-    /// sent beside a secret, and see how long they become, encrypted or not.
+    /// Enables LZ4 compression of each written batch, on links with peers that also enable
+    /// compression. Compression helps if the network is slower than the CPU.
+    ///
+    /// Do not enable compression if an attacker can have chosen text sent together with a secret
+    /// and can observe the size of the traffic. The compressed size can reveal the secret, even on
+    /// an encrypted link.
     #[cfg(feature = "lz4")]
     pub fn compress(mut self) -> Self {
         self.packs = true;
         self
     }
 
-    /// Lets in only nodes that know a secret, and proves to them that this one does, over whatever
-    /// transport. It hides nothing: who reads along on an unencrypted link can still read it, and
-    /// take it over.
+    /// Requires mutual authentication with a shared secret, on every transport. Only nodes that
+    /// know the secret can connect.
     ///
-    /// See [`SharedSecret`] for how to change it in a running cluster.
+    /// The secret provides no encryption. An attacker who can intercept an unencrypted link can
+    /// still read the traffic and hijack the link.
+    ///
+    /// See [`SharedSecret`] for how to rotate the secret in a running cluster.
     pub fn shared_secret(mut self, secret: impl Into<SharedSecret>) -> Self {
         self.secret = Some(secret.into());
         self
     }
 
-    /// Joins the cluster of these seeds at the start: addresses, or endpoints of this node's own
-    /// system (`tcp://host:port`), in the order that all nodes list them.
+    /// Sets the seeds through which the node joins a cluster at startup. A seed is an address, or
+    /// an endpoint in the node's own system (`tcp://host:port`). All nodes should list the seeds in
+    /// the same order.
     ///
-    /// Only a node that is the first of its own list may form a new cluster, when none of the
-    /// others answers that it is in one. A node for which this is not called joins nothing by
-    /// itself, but forms a cluster for the first node that names it as a seed; so give every node
-    /// the same list, where more than one node has to be found first. An empty list is as none.
+    /// A node may form a new cluster only if it is the first seed in its own list, and no other
+    /// seed reports being in a cluster.
     ///
-    /// One text may hold several seeds, with commas or white space between them. A seed need not be
-    /// spelled as the node there advertises itself, and all the places of a name are asked: names
-    /// are looked up again in each round.
+    /// A node without seeds does not join a cluster on its own, but forms a cluster when another
+    /// node first uses it as a seed. If more than one node must be discoverable, give every node
+    /// the same list. An empty list is equivalent to no seeds.
+    ///
+    /// A string may contain several seeds, separated by commas or white space. A seed need not be
+    /// spelled as its node advertises itself. Host names are resolved again in each round, and all
+    /// resulting addresses are contacted.
     pub fn seeds<S: ToString>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
         self.cluster.seeds = seeds.into_iter().map(|seed| seed.to_string()).collect();
         self.cluster.is_standalone &= self.cluster.seeds.iter().all(|seed| seed.trim().is_empty());
         self
     }
 
-    /// Takes seeds from a file too, after those of [`seeds`](Self::seeds): one or more a line, and
-    /// what follows a `#` is a comment.
+    /// Reads additional seeds from a file, which follow the [`seeds`](Self::seeds) in order. Each
+    /// line has one or more seeds, and `#` starts a comment.
     ///
-    /// The file is read at the start, where a fault in it is an error, and again in each round
-    /// while this node looks for a cluster; later a fault is logged, and the seeds stay as they
-    /// were. If there are none at first, the node joins as soon as there are.
+    /// The file is read at startup, where an invalid file is an error, and again in each round
+    /// while the node looks for a cluster. Later errors are logged, and leave the seeds unchanged.
+    /// If there are no seeds at first, the node joins as soon as seeds appear.
     pub fn seeds_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.cluster.seeds_file = Some(path.into());
         self.cluster.is_standalone = false;
         self
     }
 
-    /// Takes seeds from what knows them, such as [DNS](crate::seeds), behind those of
-    /// [`seeds`](Self::seeds) and of the [file](Self::seeds_file).
+    /// Obtains additional seeds from a discovery source, such as [DNS](crate::seeds). The
+    /// discovered seeds follow the [`seeds`](Self::seeds) and the [seeds file](Self::seeds_file) in
+    /// order.
     ///
-    /// It is asked at the start, and again in each round while this node looks for a cluster. A
-    /// fault is logged, and the seeds stay as they were. As long as there are none, the node waits.
+    /// The source is queried at startup, and again in each round while the node looks for a
+    /// cluster. Errors are logged, and leave the seeds unchanged. The node waits as long as there
+    /// are no seeds.
     pub fn seeds_from(mut self, seeds: impl Seeds) -> Self {
         self.cluster.seeds_from = Some(Arc::new(seeds));
         self.cluster.is_standalone = false;
         self
     }
 
-    /// Remembers in this file who was a member with the node, for its next start.
+    /// Records the cluster's members in a file, for the node's next start. Two nodes must not share
+    /// a file.
     ///
-    /// A node that finds such a file asks those first, and forms no cluster without more than half
-    /// of them, however long they are silent: so a first seed that starts while it is cut off waits
-    /// for its cluster. Without a file it is a node like any other, so delete the file if the
-    /// others are gone for good. A node whose address has changed goes by its seeds instead, if it
-    /// has any. The file must not be shared by two nodes.
+    /// A node that finds the file contacts the listed members first, and does not form a cluster
+    /// without more than half of them, however long they stay silent. A first seed that starts
+    /// during a partition therefore waits for its cluster. A node without the file starts normally,
+    /// so delete the file if the other members are permanently gone.
+    ///
+    /// A node whose address has changed uses its seeds instead, if it has any.
     pub fn members_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.cluster.members_file = Some(path.into());
         self
     }
 
     /// Keeps the node out of any cluster until [`Cluster::join`](crate::node::Cluster::join) is
-    /// called. Tells and asks work all the same.
+    /// called. Tells and asks work as usual.
     pub fn standalone(mut self) -> Self {
         (self.cluster.seeds, self.cluster.seeds_file) = (Vec::new(), None);
         self.cluster.seeds_from = None;
@@ -401,88 +425,94 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets what this node says of itself to the other members.
+    /// Sets the profile that the node announces to the other members.
     pub fn profile(mut self, profile: Profile) -> Self {
         self.cluster.profile = profile;
         self
     }
 
-    /// Sets what this node is there for, in place of the roles of its profile.
+    /// Sets the node's roles, replacing the roles in its profile.
     pub fn roles<S: Into<String>>(mut self, roles: impl IntoIterator<Item = S>) -> Self {
         self.cluster.roles = Some(roles.into_iter().map(Into::into).collect());
         self
     }
 
-    /// Sets the version of the application that the other members see. Default `0.0.0`.
+    /// Sets the application version that the other members see. The default is `0.0.0`.
     pub fn app_version(mut self, version: impl Into<String>) -> Self {
         self.cluster.app_version = Some(version.into());
         self
     }
 
-    /// Sets the name of the data centre that this node is in. Default `default`.
+    /// Sets the name of the node's data centre. The default is `default`.
     pub fn data_centre(mut self, name: impl Into<String>) -> Self {
         self.cluster.data_centre = Some(name.into());
         self
     }
 
-    /// Sets every knob of the cluster; what members must have alike is compared when a node joins.
+    /// Replaces all cluster settings. Settings that must match on all members are compared when a
+    /// node joins.
     pub fn cluster_settings(mut self, settings: ClusterSettings) -> Self {
         self.cluster.settings = settings;
         self
     }
 
-    /// Sets what is done about unreachable members; all members must do the same. Default
+    /// Sets the downing strategy, which decides the fate of unreachable members. All members must
+    /// use the same strategy. The default is
     /// [`KeepMajority`](crate::membership::downing::KeepMajority).
     pub fn downing(mut self, strategy: impl DowningStrategy + 'static) -> Self {
         self.cluster.strategy = Some(Box::new(strategy));
         self
     }
 
-    /// Gives the node an engine for [leases](Lease), the same one for all members.
+    /// Sets the backend for [leases](Lease). All members must use the same backend.
     ///
-    /// If a cluster falls into halves, the one that gets the lease goes on, and the other one ends;
-    /// with an engine that is away, both wait. Without a lease, the half with the oldest member
-    /// goes on, so a crash of the older one of two nodes ends the other one too. Larger and smaller
-    /// sides need no engine. Nor does a cluster that runs; but without its answer, none is formed,
-    /// so that there is one of a system.
-    /// [Singletons](crate::service::singleton::SingletonBuilder::leased) may need one as well.
+    /// If the cluster splits into equal halves, the half that acquires the lease survives, and the
+    /// other half downs itself. While the backend is unavailable, both halves wait. Without a
+    /// lease, the half with the oldest member survives, so in a two-node cluster a crash of the
+    /// older node also downs the other node.
     ///
-    /// It is asked once at the start, which fails if it refuses, or does not answer.
+    /// Uneven splits and a running cluster do not depend on the backend. However, no new cluster is
+    /// formed without an answer from the backend, so that a system has only a single cluster.
+    /// [Singletons](crate::service::singleton::SingletonBuilder::leased) can use leases too.
+    ///
+    /// The backend is tested once at startup. Startup fails if the backend refuses the request or
+    /// does not answer.
     pub fn lease(mut self, lease: impl Lease) -> Self {
         self.lease = Some(Arc::new(lease));
         self
     }
 
-    /// Sets the times of links and cluster together, by where the nodes are. All members take the
-    /// same one.
+    /// Applies a preset for link and cluster timings, chosen by the network between the nodes. All
+    /// members use the same preset.
     ///
-    /// It is [`settings`](Self::settings) and [`cluster_settings`](Self::cluster_settings) in one
-    /// call, so whatever is set after it wins.
+    /// The method is equivalent to calling [`settings`](Self::settings) and
+    /// [`cluster_settings`](Self::cluster_settings), so later changes override the preset.
     pub fn preset(self, preset: Preset) -> Self {
         self.settings(preset.into()).cluster_settings(preset.into())
     }
 
-    /// Gives the node a wall clock of a test in place of the system's.
+    /// Replaces the system's wall clock with a test clock.
     #[cfg(feature = "testkit")]
     pub fn wall_clock(mut self, clock: &TestClock) -> Self {
         self.clock = clock.into();
         self
     }
 
-    /// Draws uid, jitter and the like from a seed, for tests that are run again.
+    /// Derives the UID, jitter and other random values from a seed, to make tests reproducible.
     #[cfg(feature = "testkit")]
     pub(crate) fn random_seed(mut self, seed: u64) -> Self {
         self.entropy = Entropy::seeded(seed);
         self
     }
 
-    /// Starts the node with these services.
+    /// Starts the node with the given services.
     pub(crate) async fn start_with(mut self, services: &[ServicePlan]) -> Result<Node, StartError> {
         self.check()?;
         let (actors, is_closed) = (std::mem::take(&mut self.actors), self.is_closed);
         let lease = self.lease.take();
         if let Some(lease) = &lease {
-            // Not first when it is needed.
+            // Tests the backend now, so that a failure does not first appear when a lease is
+            // needed.
             let holder = Holder::new(Arc::clone(lease), format!("start/{}", self.system), "start");
             holder
                 .ask_first()
@@ -509,7 +539,7 @@ impl NodeBuilder {
         fault.map_or(Ok(()), |why| Err(StartError::Secret { why }))
     }
 
-    /// Makes the node, which listens, but lets nobody in yet.
+    /// Creates the node, which listens but does not accept peers yet.
     async fn bind(self, services: &[ServicePlan]) -> Result<Node, StartError> {
         let runtime = Handle::try_current().map_err(|_| StartError::NoRuntime)?;
         let of_services = services.iter().map(|service| service.codecs);
@@ -555,8 +585,8 @@ impl NodeBuilder {
 }
 
 impl RegistryChoice {
-    /// Adds the node's `own` tables, and checks that nothing is missing of those that are
-    /// `required`.
+    /// Builds the registry, adds the node's `own` tables, and checks that every entry of the
+    /// `required` tables is present.
     fn build(self, own: &[Table], required: &[Table]) -> Result<CodecRegistry, RegistryError> {
         let chosen = match self {
             Self::Linked => CodecRegistry::linked(),

@@ -1,4 +1,4 @@
-//! The strategies of downing by the names that variables have for them.
+//! Parsing of downing strategies from the value of an environment variable.
 
 use std::num::NonZeroUsize;
 
@@ -7,7 +7,8 @@ use crate::membership::downing::{
 };
 use crate::membership::profile::Label;
 
-/// Reads a strategy, and behind it the role of the members that count: `static-quorum=3 role=db`.
+/// Parses a strategy, optionally followed by the role of the counted members, as in
+/// `static-quorum=3 role=db`.
 #[inline]
 pub(super) fn strategy(text: &str) -> Result<Box<dyn DowningStrategy>, String> {
     let (name, role) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
@@ -32,7 +33,7 @@ pub(super) fn strategy(text: &str) -> Result<Box<dyn DowningStrategy>, String> {
     }
 }
 
-/// Has the strategy count the members with a role alone, if there is one.
+/// Restricts the strategy to the members with `role`, if a role is given.
 fn of<'a, S: DowningStrategy + 'static>(
     strategy: S,
     role: Option<&'a str>,

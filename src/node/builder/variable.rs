@@ -1,26 +1,26 @@
-//! One variable of the environment, and whether it has what it should.
+//! Validation of a single environment variable.
 //!
-//! `SHOP_SECRET` has a text itself, and `SHOP_SECRET_FILE` the path of the file with it. Each
-//! refuses what the other one takes, and names that one. No refusal shows the value, which may be
-//! the secret.
+//! `SHOP_SECRET` holds a value directly, and `SHOP_SECRET_FILE` holds the path of a file with the
+//! value. Each variable rejects a value meant for the other, and the error names the right
+//! variable. Errors never include the value, which may be a secret.
 
 use std::io::ErrorKind;
 use std::path::Path;
 
 use crate::files::SHORTEST_SECRET;
 
-/// A variable that is set.
+/// An environment variable with a value.
 #[derive(Clone, Copy)]
 pub(super) struct Variable<'a> {
-    /// What its name begins with: `SHOP_`.
+    /// The prefix of the name, such as `SHOP_`.
     pub(super) prefix: &'a str,
-    /// The rest of its name.
+    /// The name without the prefix.
     pub(super) name: &'a str,
     pub(super) value: &'a str,
 }
 
 impl<'a> Variable<'a> {
-    /// Returns the value, unless it is the path of a file.
+    /// Returns the value, or an error if the value looks like a file path.
     pub(super) fn itself(self) -> Result<&'a str, String> {
         let Self { prefix, name, value } = self;
         match is_path(Path::new(value)) {
@@ -29,8 +29,9 @@ impl<'a> Variable<'a> {
         }
     }
 
-    /// Returns the secret that the value is, and warns if it only holds the place of one. That is
-    /// no error: all nodes agree on it, so a cluster may run with it.
+    /// Returns the value as a secret, and warns if the value is an unexpanded placeholder. A
+    /// placeholder is not an error, because all nodes agree on the value, so a cluster may be
+    /// running with it.
     pub(super) fn secret(self) -> Result<&'a str, String> {
         let Self { prefix, name, value } = self;
         if is_placeholder(value) {
@@ -42,8 +43,8 @@ impl<'a> Variable<'a> {
         self.itself()
     }
 
-    /// Returns the addresses that the value is, unless it reads like a secret: an error about an
-    /// address would show it.
+    /// Returns the value as addresses. A value that looks like a secret is rejected here, because
+    /// an address parse error would reveal the value.
     pub(super) fn addresses(self) -> Result<&'a str, String> {
         let Self { prefix, value, .. } = self;
         match value.len() >= SHORTEST_SECRET && !value.contains([':', '.', ',', ' ']) {
@@ -54,7 +55,7 @@ impl<'a> Variable<'a> {
         }
     }
 
-    /// Returns what is in the file that the value names.
+    /// Returns the contents of the file that the value names.
     pub(super) fn contents(self) -> Result<Vec<u8>, String> {
         let (prefix, itself) = (self.prefix, self.name.trim_end_matches("_FILE"));
         std::fs::read(self.value).map_err(|error| match error.kind() {
@@ -65,7 +66,7 @@ impl<'a> Variable<'a> {
         })
     }
 
-    /// Returns the path that the value is, unless it is an address.
+    /// Returns the value as a path, or an error if the value looks like a network address.
     pub(super) fn path(self) -> Result<&'a str, String> {
         let port = self.value.rsplit(':').next().filter(|port| port.len() < self.value.len());
         let is_address = port.is_some_and(|port| port.parse::<u16>().is_ok());
@@ -77,12 +78,14 @@ impl<'a> Variable<'a> {
         }
     }
 
-    /// Returns whether the value goes on with `NAME=`, as when two variables stand in one line.
+    /// Returns whether the value contains a further `NAME=`, as when two variables are written on
+    /// the same line.
     #[inline]
     pub(super) fn has_further(self) -> bool {
         let is_capital = |it: char| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_';
         let Self { prefix, name, value } = self;
-        // A line of base64 may end so, and a file may be named after a subject: `O=Shop, CN=web`.
+        // A line of base64 can end with `=`, and a file can be named after a certificate subject
+        // such as `O=Shop, CN=web`.
         let is_free = matches!(name, "SECRET" | "SECRET_FORMER") || Path::new(value).exists();
         value.match_indices(|it: char| it.is_whitespace() || it == ';' || it == ',').any(|found| {
             let (at, gap) = found;
@@ -92,7 +95,7 @@ impl<'a> Variable<'a> {
         })
     }
 
-    /// Returns whether the value says yes.
+    /// Parses the value as a boolean.
     pub(super) fn is_true(self) -> Result<bool, String> {
         match self.value.to_ascii_lowercase().as_str() {
             "true" | "1" | "yes" | "on" => Ok(true),
@@ -102,7 +105,8 @@ impl<'a> Variable<'a> {
     }
 }
 
-/// Returns whether a text is all that a shell, Kubernetes or a template should have replaced.
+/// Returns whether the whole text is a placeholder that a shell, Kubernetes or a template engine
+/// should have expanded.
 pub(super) fn is_placeholder(text: &str) -> bool {
     let is_name = |name: &str| name.bytes().all(|it| it.is_ascii_uppercase() || it == b'_');
     let is_between = |[open, close]: [&str; 2]| text.starts_with(open) && text.ends_with(close);
@@ -110,15 +114,16 @@ pub(super) fn is_placeholder(text: &str) -> bool {
         || text.strip_prefix('$').is_some_and(is_name)
 }
 
-/// Returns whether there is a file, or at least the folder for it: the file may be missing.
+/// Returns whether a value is probably a path. The file itself may be missing, so an existing
+/// parent directory is enough.
 fn is_path(path: &Path) -> bool {
-    // The root is the folder of any text that begins with a slash, as secrets may.
+    // The root directory does not count, because a secret may start with a slash.
     let folder = path.parent().filter(|folder| folder.parent().is_some());
     path.exists() || folder.is_some_and(Path::is_dir) || reads_as_path(path)
 }
 
-/// Returns whether a text is the path of a file that somebody has forgotten to bring: words in
-/// small letters behind slashes, as no secret has them.
+/// Returns whether a text looks like the absolute path of a missing file: lowercase words separated
+/// by slashes, which is unlikely for a secret.
 fn reads_as_path(path: &Path) -> bool {
     let text = path.to_str().unwrap_or_default();
     let is_word = |word: &str| {

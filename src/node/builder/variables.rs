@@ -1,4 +1,4 @@
-//! A node's place, and its settings, from environment variables.
+//! Configuration from environment variables, and changing single settings by path.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -15,76 +15,79 @@ use crate::membership::ClusterSettings;
 use crate::secret::SharedSecret;
 use crate::settings::{Preset, Settings};
 
-/// An environment variable that says nothing that a node can use; nothing was started.
+/// The error returned for an invalid environment variable. No node was started.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the environment variable {name}: {why}")]
 #[non_exhaustive]
 pub struct VariableError {
-    /// Its name.
+    /// The name of the variable.
     pub name: String,
-    /// What is wrong with it.
+    /// The reason why the variable is invalid.
     pub why: String,
 }
 
-/// A setting that a node does not have, or a value that is none for it.
+/// The error returned for an unknown setting or an invalid value.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the setting `{path}`: {why}")]
 #[non_exhaustive]
 pub struct SettingError {
-    /// Its path, as it was given.
+    /// The path of the setting, as given by the caller.
     pub path: String,
-    /// What is wrong with it.
+    /// The reason why the path or the value is invalid.
     pub why: String,
 }
 
 debug_in_words!(VariableError, SettingError);
 
-/// One setting, as a tree of texts for serde.
+/// A single setting as a tree of strings, which serde can deserialize.
 enum Tree<'a> {
     Leaf(&'a str),
     Branch(&'a str, Box<Tree<'a>>),
 }
 
 impl NodeBuilder {
-    /// Takes what the variables say whose names begin with this prefix and `_`; others, and empty
-    /// ones, change nothing.
+    /// Applies the environment variables whose names start with `prefix` and `_`. Other variables
+    /// and empty variables are ignored.
     ///
-    /// | variable | as |
+    /// | Variable | Equivalent |
     /// |---|---|
     /// | `SHOP_LISTEN`, `SHOP_ADVERTISE` | [`listen`](Self::listen), [`advertise`](Self::advertise) |
-    /// | `SHOP_SEEDS`, `SHOP_SEEDS_FILE` | [`seeds`](Self::seeds), with commas or spaces; [`seeds_file`](Self::seeds_file) |
+    /// | `SHOP_SEEDS`, `SHOP_SEEDS_FILE` | [`seeds`](Self::seeds), separated by commas or spaces; [`seeds_file`](Self::seeds_file) |
     /// | `SHOP_MEMBERS_FILE` | [`members_file`](Self::members_file) |
-    /// | `SHOP_ROLES` | [`roles`](Self::roles), with commas or spaces |
+    /// | `SHOP_ROLES` | [`roles`](Self::roles), separated by commas or spaces |
     /// | `SHOP_DATA_CENTRE`, `SHOP_APP_VERSION` | [`data_centre`](Self::data_centre), [`app_version`](Self::app_version) |
-    /// | `SHOP_SECRET`, `SHOP_SECRET_FILE` | [`shared_secret`](Self::shared_secret), itself or the file that has it |
-    /// | `SHOP_SECRET_FORMER`, `SHOP_SECRET_FORMER_FILE` | [`SharedSecret::or`], while the secret is changed |
-    /// | `SHOP_SECRET_OPTIONAL` | [`SharedSecret::optional`], if it is `true` |
-    /// | `SHOP_ALLOW_PLAINTEXT` | [`allow_plaintext`](Self::allow_plaintext), if it is `true` |
-    /// | `SHOP_ENCRYPTED_ONLY` | [`encrypted_only`](Self::encrypted_only), if it is `true` |
-    /// | `SHOP_TLS_CERT`, `SHOP_TLS_KEY`, `SHOP_TLS_CA` | the files of `Identity::from_pem_files`, for `tls://` and `quic://`, where the features are on |
+    /// | `SHOP_SECRET`, `SHOP_SECRET_FILE` | [`shared_secret`](Self::shared_secret), given directly or in a file |
+    /// | `SHOP_SECRET_FORMER`, `SHOP_SECRET_FORMER_FILE` | [`SharedSecret::or`], for rotating the secret |
+    /// | `SHOP_SECRET_OPTIONAL` | [`SharedSecret::optional`], if `true` |
+    /// | `SHOP_ALLOW_PLAINTEXT` | [`allow_plaintext`](Self::allow_plaintext), if `true` |
+    /// | `SHOP_ENCRYPTED_ONLY` | [`encrypted_only`](Self::encrypted_only), if `true` |
+    /// | `SHOP_TLS_CERT`, `SHOP_TLS_KEY`, `SHOP_TLS_CA` | The files of `Identity::from_pem_files`, for `tls://` and `quic://` if their features are enabled |
     /// | `SHOP_PRESET` | [`preset`](Self::preset): `local`, `lan` or `wan` |
     /// | `SHOP_DOWNING_STRATEGY` | [`downing`](Self::downing): `keep-majority`, `static-quorum=3`, `keep-oldest`, `keep-oldest=alone` ([`Alone::Keep`](crate::membership::downing::Alone::Keep)) or `down-all`; ` role=db` may follow the first four |
-    /// | `SHOP_OUTBOX_MAX_BYTES` and the like | one of the [`Settings`] or [`ClusterSettings`], by its path: `16MiB`, `5s`, `fixed=20s` |
+    /// | `SHOP_OUTBOX_MAX_BYTES` and similar | A field of [`Settings`] or [`ClusterSettings`], named by its path, with a value such as `16MiB`, `5s` or `fixed=20s` |
     ///
-    /// Settings are changed after the preset, whatever the order of the variables.
+    /// The preset is applied before individual settings, regardless of the order of the variables.
     ///
     /// # Errors
-    /// [`VariableError`] for a value that is of no use, and a name that is probably misspelt. One
-    /// that has `SECRET`, `KEY` or `TLS` in it and is none of these is logged as a warning, and so
-    /// is one that is one of these but for its small letters.
-    // Inline, as is all that reads single settings: only programs that call this compile it. It is
-    // a large part of the library.
+    /// Returns [`VariableError`] if a value is invalid, or if a name is probably a misspelling of a
+    /// known variable.
+    ///
+    /// Some unknown variables only cause a logged warning: names that contain `SECRET`, `KEY` or
+    /// `TLS`, and names that differ from a known variable only in case.
+    // All code that parses single settings is `#[inline]`, so that only programs that call the code
+    // compile it. The code is a large part of the library.
     #[inline]
     pub fn from_env(self, prefix: &str) -> Result<Self, VariableError> {
         self.take_variables(prefix, env::vars_os())
     }
 
-    /// Changes one of the [`Settings`] or [`ClusterSettings`] by its path, as in
-    /// `outbox.max_bytes`, to what a text says: `16MiB`, `5s`. Call it after
-    /// [`preset`](Self::preset).
+    /// Sets a field of [`Settings`] or [`ClusterSettings`] by its path, such as `outbox.max_bytes`,
+    /// from a string such as `16MiB` or `5s`.
+    ///
+    /// Call this method after [`preset`](Self::preset), which replaces all settings.
     ///
     /// # Errors
-    /// [`SettingError`] for a value that is of no use, and for a path that is no setting.
+    /// Returns [`SettingError`] if the path names no setting, or if the value is invalid.
     #[inline]
     pub fn setting(mut self, path: &str, value: &str) -> Result<Self, SettingError> {
         let refused = |why| SettingError { path: path.to_owned(), why };
@@ -166,7 +169,7 @@ impl NodeBuilder {
             "ALLOW_PLAINTEXT" if variable.is_true()? => self.allow_plaintext(),
             "ENCRYPTED_ONLY" if variable.is_true()? => self.encrypted_only(),
             "SECRET_OPTIONAL" | "ALLOW_PLAINTEXT" | "ENCRYPTED_ONLY" => self,
-            // They are taken together.
+            // `take_certificate` has already processed these variables together.
             name if certificate::FILES.contains(&name) => self,
             "DOWNING_STRATEGY" => {
                 self.cluster.strategy = Some(strategy(value)?);
@@ -212,7 +215,7 @@ impl NodeBuilder {
         Ok(self)
     }
 
-    /// Changes the secret that the other variables, or the program, have given.
+    /// Modifies the secret that other variables or the program have set.
     fn change_secret(
         mut self,
         change: impl FnOnce(SharedSecret) -> Result<SharedSecret, String>,
@@ -222,21 +225,21 @@ impl NodeBuilder {
         Ok(self.shared_secret(change(secret)?))
     }
 
-    /// Refuses what the start would refuse of the profile, while it is known which variable said
-    /// so.
+    /// Validates the profile now instead of at startup, so that the error can name the offending
+    /// variable.
     fn checked(self) -> Result<Self, String> {
         self.cluster.profile().map_err(|error| error.to_string())?;
         Ok(self)
     }
 }
 
-/// Returns a value without white space around it, and without the quotes that files of variables
-/// may leave there. Those of a secret may belong to it.
+/// Trims white space from a value, and removes the quotes that env files may leave. A secret keeps
+/// its quotes, which may be part of the secret.
 fn plain<'a>(name: &str, value: &'a str) -> &'a str {
     let value = value.trim();
     let within = |quote| {
         let inner = value.strip_prefix(quote)?.strip_suffix(quote)?;
-        // Of a list, each word may have its own.
+        // In a list, each item may have its own quotes.
         (!inner.contains(quote)).then_some(inner.trim())
     };
     match name {
@@ -245,7 +248,7 @@ fn plain<'a>(name: &str, value: &'a str) -> &'a str {
     }
 }
 
-/// Changes the setting of that name; returns whether there is one.
+/// Changes the setting with the given variable name. Returns whether the setting exists.
 fn change<K: Knobs + Clone>(settings: &mut K, name: &str, value: &str) -> Result<bool, String> {
     let known = names::<K>();
     let Some(path) = known.iter().find(|path| variable(path) == name) else { return Ok(false) };
@@ -255,7 +258,8 @@ fn change<K: Knobs + Clone>(settings: &mut K, name: &str, value: &str) -> Result
     Ok(true)
 }
 
-/// Lets the variables of the program itself pass, unless one is nearly the name of a setting.
+/// Rejects an unknown variable whose name is close to a known name. Other unknown variables may
+/// belong to the application, and are allowed.
 #[inline]
 fn refuse_misspelt(name: &str) -> Result<(), String> {
     let near = known().filter(|known| distance(name, known) <= known.len().min(10) / 5);
@@ -267,8 +271,8 @@ fn refuse_misspelt(name: &str) -> Result<(), String> {
     }
 }
 
-/// Refuses a value that holds a further variable: that one would not count, and an error about the
-/// value would show it. The program's own values may be anything.
+/// Rejects a value that contains a further variable. The further variable would have no effect, and
+/// a parse error would reveal its value. The application's own variables may have any value.
 #[inline]
 fn refuse_further(variable: Variable<'_>) -> Result<(), VariableError> {
     let Variable { prefix, name, .. } = variable;
@@ -285,7 +289,7 @@ fn refuse_further(variable: Variable<'_>) -> Result<(), VariableError> {
     Ok(())
 }
 
-/// Says that a variable changes nothing because its prefix is written in other letters.
+/// Warns about a variable that is ignored because its prefix has the wrong case.
 #[inline]
 fn warn_of_prefix(name: &OsStr, start: &str) {
     if let Some(meant) = name.to_str().and_then(|name| with_prefix(name, start)) {
@@ -293,8 +297,7 @@ fn warn_of_prefix(name: &OsStr, start: &str) {
     }
 }
 
-/// Returns the variable that was meant by one whose prefix differs in small and capital letters
-/// alone.
+/// Returns the intended variable name if the prefix of `name` differs from `start` only in case.
 fn with_prefix(name: &str, start: &str) -> Option<String> {
     let (prefix, rest) = name.split_at_checked(start.len())?;
     let is_other = prefix != start && prefix.eq_ignore_ascii_case(start);
@@ -302,13 +305,13 @@ fn with_prefix(name: &str, start: &str) -> Option<String> {
     Some(format!("{start}{meant}"))
 }
 
-/// Returns when a variable is taken: the preset first, and the others by their names, since a
-/// former secret needs the present one.
+/// Returns the sort key that orders the variables. The preset comes first. The rest are ordered by
+/// name, because `SECRET_FORMER` requires the current secret to be set.
 fn turn(name: &str) -> (bool, &str) {
     (name != "PRESET", name)
 }
 
-/// Says which secret counts if there is one beside a file that has another.
+/// Warns if both `SECRET` and `SECRET_FILE` are set. The file takes precedence.
 fn warn_of_two_secrets(variables: &[(String, String)], start: &str) {
     let is_set = |wanted: &str| variables.iter().any(|(name, _)| name == wanted);
     if is_set("SECRET") && is_set("SECRET_FILE") {
@@ -316,27 +319,27 @@ fn warn_of_two_secrets(variables: &[(String, String)], start: &str) {
     }
 }
 
-/// Returns the variable that somebody has meant who does not know that capital letters matter.
+/// Returns the known variable that matches `name` when case is ignored.
 #[inline]
 fn in_capitals(name: &str) -> Option<String> {
     known().find(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// Returns the setting that a name of several words is the end of.
+/// Returns the variable of a setting that ends with `name`, if `name` has several words.
 #[inline]
 fn with_group(name: &str) -> Option<String> {
     let end = name.contains('_').then(|| format!("_{name}"))?;
     settings().map(|path| variable(&path)).find(|known| known.ends_with(&end))
 }
 
-/// Returns whether a variable is about secrets and certificates, by its name: the program's own, or
-/// one that was meant to protect the node.
+/// Returns whether a variable's name suggests a secret or a certificate. Such a variable may belong
+/// to the application, or may have been meant to secure the node.
 fn protects(name: &str) -> bool {
     let name = name.to_ascii_uppercase();
     name.contains("SECRET") || name.contains("TLS") || name.split('_').any(|word| word == "KEY")
 }
 
-/// Returns the names of all variables, without their prefix.
+/// Returns the names of all known variables, without the prefix.
 #[inline]
 fn known() -> impl Iterator<Item = String> {
     settings().map(|path| variable(&path)).chain(PLACE.iter().map(|it| (*it).to_owned()))
@@ -354,7 +357,7 @@ fn names<K: Knobs>() -> Vec<String> {
     names
 }
 
-/// Returns the name that a variable has for a setting.
+/// Converts the path of a setting to its variable name.
 fn variable(path: &str) -> String {
     path.replace('.', "_").to_ascii_uppercase()
 }
@@ -367,7 +370,8 @@ impl<'de, 'a: 'de> IntoDeserializer<'de, Fault> for Tree<'a> {
     }
 }
 
-/// Returns the choice that a text names, and its value: `fixed=20s`, or just `20s`.
+/// Splits a string into an enum variant and its value, as in `fixed=20s`. For a bare value such as
+/// `20s`, the variant is inferred.
 fn with_value<'a>(text: &'a str, choices: &[&str]) -> Option<(&'a str, &'a str)> {
     if !text.as_bytes().first()?.is_ascii_digit() {
         return text.split_once('=');
@@ -376,7 +380,7 @@ fn with_value<'a>(text: &'a str, choices: &[&str]) -> Option<(&'a str, &'a str)>
     choices.contains(&choice).then_some((choice, text))
 }
 
-/// Reads a text as whatever is wanted.
+/// Generates deserializer methods that parse a string as the requested type.
 macro_rules! parse {
     ($($method:ident $visit:ident),*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
@@ -434,7 +438,7 @@ impl<'de, 'a: 'de> Deserializer<'de> for Tree<'a> {
     }
 }
 
-/// The variables that are no settings.
+/// The variables that do not correspond to a field of the settings.
 const PLACE: &[&str] = &[
     "LISTEN",
     "ADVERTISE",
@@ -672,7 +676,7 @@ mod tests {
         let file = folder.path().join("secret");
         std::fs::write(&file, "6f1ed002ab5595859014ebf0951522d9").unwrap();
         let file = ("SHOP_SECRET_FILE", file.to_str().unwrap());
-        // Alone, it would be too short.
+        // This secret is too short, so the check passes only if the file takes precedence.
         let both = builder(&[("SHOP_SECRET", "short"), file]).unwrap();
         assert_eq!(both.secret.unwrap().fault(), None);
     }
