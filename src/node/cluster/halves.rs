@@ -1,7 +1,7 @@
-//! Asks the lease of a node which half of its cluster goes on, if neither is the larger one.
+//! Lease-based tie-break, which decides the surviving half when a cluster splits evenly.
 //!
-//! The membership says when, and decides by the answer. Without one it decides nothing, and the
-//! question is asked again.
+//! The membership state machine schedules the request, and decides according to the result. Without
+//! a result, the machine decides nothing, and the request is retried.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,14 +15,14 @@ use crate::membership::machine::Membership;
 use crate::node::clock::now;
 use crate::node::core::Core;
 
-/// What a node asks its lease for the membership.
+/// Requests the tie-break lease on behalf of the state machine.
 #[derive(Default)]
 pub(crate) struct HalvesAsker {
     lease: Option<Arc<dyn Lease>>,
     asked: JoinSet<(Halves, Result<bool, LeaseError>)>,
-    /// Not asked before, since the last try has failed.
+    /// The end of the backoff after a failed attempt.
     rests_until: Option<Instant>,
-    /// Whether the failure of the last attempt is reported.
+    /// Whether a diagnostic is active for a failed attempt.
     has_failed: bool,
 }
 
@@ -32,7 +32,7 @@ impl HalvesAsker {
         Self { lease, ..Self::default() }
     }
 
-    /// Returns when there is something to ask.
+    /// Returns the time of the next lease request, if a request is needed.
     pub(crate) fn poll_timeout(&self, machine: &Membership) -> Option<Instant> {
         let (at, _) = machine.poll_halves().filter(|_| self.is_free())?;
         Some(self.rests_until.map_or(at, |until| at.max(until)))
@@ -42,7 +42,7 @@ impl HalvesAsker {
         self.lease.is_some() && self.asked.is_empty()
     }
 
-    /// Asks, if it is time; gives back what nobody needs any more.
+    /// Starts a lease request if a request is due, and releases leases that are no longer needed.
     pub(crate) fn look(&mut self, core: &Arc<Core>, machine: &mut Membership) {
         let Some(lease) = self.lease.clone() else { return };
         if let Some(whole) = machine.poll_whole() {
@@ -58,7 +58,8 @@ impl HalvesAsker {
         }
     }
 
-    /// Waits for the next answer: whether this half goes on, or none if nobody knows. Cancel safe.
+    /// Waits for the next result. Returns whether this half survives, or `None` if the request
+    /// failed. This method is cancel safe.
     pub(crate) async fn answered(&mut self, core: &Core) -> Option<(Halves, bool)> {
         match self.asked.join_next().await {
             Some(Ok((halves, Ok(is_won)))) => {
@@ -84,7 +85,8 @@ impl HalvesAsker {
     }
 }
 
-/// Takes all names for one side; the other one takes at least one of them as well.
+/// Acquires all leases of a side. The other side requests at least one of the same leases, so only
+/// a single side can win.
 async fn ask(lease: Arc<dyn Lease>, halves: Halves) -> (Halves, Result<bool, LeaseError>) {
     for name in &halves.names {
         match Holder::shared(&lease, name, &halves.side).take(FOR).await {
@@ -96,7 +98,8 @@ async fn ask(lease: Arc<dyn Lease>, halves: Halves) -> (Halves, Result<bool, Lea
     (halves, Ok(true))
 }
 
-/// The next halves of the same members may be others.
+/// Releases the leases of a side after the partition has healed, because the same members may split
+/// differently next time.
 async fn give_back(lease: Arc<dyn Lease>, halves: Halves) {
     for name in &halves.names {
         for _ in 0..TRIES {
@@ -108,6 +111,7 @@ async fn give_back(lease: Arc<dyn Lease>, halves: Halves) {
     }
 }
 
-/// Who asks an hour later is still refused.
+/// The duration of a tie-break lease. It is long so that the losing side is still refused when it
+/// reaches the backend much later.
 const FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const TRIES: u32 = 60;

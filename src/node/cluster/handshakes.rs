@@ -1,4 +1,4 @@
-//! The failed handshakes that still matter: which have been resolved, and which to show first.
+//! Handshake failure diagnostics: determines which failures are resolved, and which to show first.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ struct LastLink {
     is_up: bool,
 }
 
-/// Returns the failed handshakes that are not resolved, and removes the others from the registry.
+/// Returns the unresolved handshake failures, and removes the resolved failures from the registry.
 pub(super) fn unresolved(core: &Core, state: &ClusterState) -> Vec<HandshakeFailure> {
     let failures = core.diagnostics().handshakes();
     if failures.is_empty() {
@@ -41,8 +41,9 @@ pub(super) fn unresolved(core: &Core, state: &ClusterState) -> Vec<HandshakeFail
     unresolved
 }
 
-/// Sorts failures by relevance, because only the first few are shown: known and dialled nodes,
-/// then their hosts, then strangers. Each origin reports one failure before any reports a second.
+/// Sorts failures by relevance, because only the first few are shown. Known and dialled nodes come
+/// first, then their hosts, then unknown origins. Within each class, the first failure of every
+/// origin precedes any second failure.
 pub(super) fn by_relevance(
     mut failures: Vec<HandshakeFailure>,
     known: &[&Address],
@@ -64,7 +65,8 @@ pub(super) fn by_relevance(
 }
 
 impl LastLink {
-    /// Returns `None` for clients, including nodes that have shown a client certificate.
+    /// Returns the peer's latest link, or `None` for clients, including nodes that have presented a
+    /// client certificate.
     fn of(peer: &Peer) -> Option<Self> {
         let view = peer.view();
         if peer.address.is_nowhere() || view.is_outsider() {
@@ -88,7 +90,7 @@ impl LastLink {
     ) -> bool {
         let is_new = self.began > at;
         match (&failure.caller, &failure.peer) {
-            // A node that gets in says nothing about a client on the same host.
+            // A successful link from a node proves nothing about a client on the same host.
             (Caller::Client(_), _) => false,
             (Caller::Anonymous(host), _) => {
                 is_new
@@ -96,7 +98,8 @@ impl LastLink {
                         || may_be_at(&self.peer, host))
             }
             (_, Some(peer)) if *peer == self.peer => {
-                // A node that cannot be dialled is no member, even if its own link is up.
+                // A node that cannot be dialled cannot become a member, even if the link that the
+                // node opened is up.
                 let has_answered = |uid| core.has_answered(&UniqueAddress::new(peer.clone(), uid));
                 let is_admitted = failure.uid.is_none_or(has_answered);
                 let mut members = state.members().iter();
@@ -111,8 +114,8 @@ impl LastLink {
     }
 }
 
-/// Returns whether a later failure replaces an earlier one of the same node: the node has been
-/// restarted, or the earlier failure has not recurred for a while.
+/// Returns whether a later failure supersedes an earlier failure of the same node, because the node
+/// has restarted or the earlier failure has not recurred for a while.
 fn outdates(later: &HandshakeFailure, earlier: &HandshakeFailure, between: Duration) -> bool {
     let was_restarted = later.uid.zip(earlier.uid).is_some_and(|(new, old)| new != old);
     later.named_peer().is_some_and(|peer| earlier.named_peer() == Some(peer))
@@ -124,7 +127,7 @@ fn may_be_at(node: &Address, host: &str) -> bool {
     node.host().parse::<IpAddr>().is_err() || host.trim_matches(['[', ']']) == node.host()
 }
 
-/// The time within which a failure recurs if its cause persists.
+/// The time within which a failure recurs if the cause persists.
 const RECURRENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! The queue of gossip for this node's membership, with bounds that one peer alone cannot use up.
+//! Gossip inbox: a bounded queue of membership PDUs, with a per-peer limit so that a single peer
+//! cannot fill the queue.
 //!
-//! The readers of the links fill it and never wait. A PDU without room is dropped and counted; the
-//! next round of gossip makes up for it.
+//! The links' readers fill the queue without waiting. A PDU that does not fit is dropped and
+//! counted, and the next gossip round repairs the loss.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +22,7 @@ pub(crate) struct GossipInbox {
     dropped: AtomicU64,
 }
 
-/// One PDU and the verified peer that it came from.
+/// A PDU and the verified peer that sent the PDU.
 pub(crate) type ReceivedPdu = (UniqueAddress, Vec<u8>);
 
 /// The queued PDUs and their counts.
@@ -29,7 +30,7 @@ pub(crate) type ReceivedPdu = (UniqueAddress, Vec<u8>);
 struct WaitingPdus {
     pdus: VecDeque<ReceivedPdu>,
     bytes: usize,
-    /// The number of queued PDUs of each peer.
+    /// The number of queued PDUs per peer.
     shares: HashMap<UniqueAddress, usize>,
 }
 
@@ -39,7 +40,7 @@ impl GossipInbox {
         Self { settings, waiting, arrived, dropped: AtomicU64::new(0) }
     }
 
-    /// Waits until a PDU is queued. Cancel safe.
+    /// Waits until a PDU is queued. This method is cancel safe.
     pub(crate) async fn arrived(&self) {
         loop {
             let arrived = self.arrived.notified();
@@ -50,7 +51,7 @@ impl GossipInbox {
         }
     }
 
-    /// Takes the oldest PDU.
+    /// Removes and returns the oldest PDU.
     pub(crate) fn take(&self) -> Option<ReceivedPdu> {
         let mut waiting = self.waiting.lock();
         let received = waiting.pdus.pop_front()?;
@@ -64,12 +65,12 @@ impl GossipInbox {
         Some(received)
     }
 
-    /// Returns the number of PDUs that were dropped for lack of room.
+    /// Returns the number of PDUs dropped because the inbox was full.
     pub(crate) fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    /// Queues a PDU, or drops it for want of room.
+    /// Queues a PDU, or drops the PDU if a limit is reached.
     pub(crate) fn receive(&self, from: &UniqueAddress, pdu: &[u8]) {
         let mut waiting = self.waiting.lock();
         let share = waiting.shares.get(from).copied().unwrap_or(0);
@@ -90,8 +91,9 @@ impl GossipInbox {
     }
 }
 
-/// PDUs that find room whatever the settings say: a member that lets a node in says so, and then
-/// tells of its cluster, both at once and each time.
+/// The lower bound for both limits on the number of PDUs, regardless of the settings. A member that
+/// admits a node always sends two PDUs together: the admission, and then information about its
+/// cluster.
 const AT_ONCE: usize = 2;
 
 #[cfg(test)]

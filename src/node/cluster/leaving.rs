@@ -1,4 +1,5 @@
-//! How a node leaves its cluster: what it does before it goes, and who knows of it.
+//! Graceful leave: the work that a node finishes before leaving its cluster, and whether the
+//! members know of the departure.
 
 use std::future::Future;
 use std::time::Duration;
@@ -12,25 +13,27 @@ use crate::membership::member::{Member, MemberStatus};
 use crate::membership::state::ClusterState;
 use crate::node::cluster::{Cluster, ClusterView};
 
-/// What a leaving node does before it goes; until then it is Exiting.
+/// The work that a leaving node must finish. The node stays `Exiting` until the work is done.
 #[derive(Debug)]
 pub(crate) enum Duties {
-    /// Nothing that its membership knows of.
+    /// No work is registered with the membership.
     None,
-    /// The services hand over what the others may lack; the node itself goes on.
+    /// The services are handing off data that other members may lack. The node keeps running
+    /// afterwards.
     HandingOver(oneshot::Receiver<()>),
-    /// The work of its actors, which ends when the sender is dropped; then the node stops.
+    /// The node is shutting down, and its actors are finishing their work. The work is done when
+    /// the sender is dropped.
     Open(oneshot::Receiver<()>),
     Done,
 }
 
 impl Duties {
-    /// Returns whether the node is still needed where it is.
+    /// Returns whether the node still has work to finish as a member.
     pub(crate) fn are_open(&self) -> bool {
         matches!(self, Self::Open(_) | Self::HandingOver(_))
     }
 
-    /// Waits until the work is done that was still open.
+    /// Waits until the pending work is done. Never completes if no work is pending.
     pub(crate) async fn done(&mut self) {
         match self {
             Self::Open(working) | Self::HandingOver(working) => drop(working.await),
@@ -41,9 +44,12 @@ impl Duties {
 }
 
 impl Cluster {
-    /// Leaves for good. `work` begins once the members know that this node goes, and it is gone
-    /// after it, if they agree within `patience`, or after long work by `end`. Returns whether no
-    /// cluster counts on this node any more.
+    /// Leaves the cluster permanently, and runs `work` once the members know that this node is
+    /// leaving. Returns whether no cluster counts this node as a member any more.
+    ///
+    /// After the work, the method waits for the members to agree on the removal, until `patience`
+    /// has passed since the call. If the work takes long, the wait is extended, but never beyond
+    /// `end`.
     pub(crate) async fn leave_after(
         &self,
         work: impl Future<Output = ()>,
@@ -58,17 +64,18 @@ impl Cluster {
         let was_inside = !self.shared.view.borrow().is_out();
         let (working, ended) = oneshot::channel();
         let news = async {
-            // Refused if this node is in no cluster: then it stays in none.
+            // The request is refused if the node is in no cluster. The node then stays outside any
+            // cluster.
             drop(self.begin_leave(Duties::Open(ended)).await);
             self.when(|view| view.is_farewell_known().then_some(())).await
         };
-        // The other half is left to the work.
+        // The announcement may take half of the time; the other half is reserved for the work.
         if timeout(patience / 2, news).await.is_err() {
             tracing::debug!("the members do not know yet that this node leaves");
         }
         work.await;
         drop(working);
-        // Who cannot be reached holds that up, but may be declared dead meanwhile.
+        // An unreachable member blocks the removal, but may be downed in the meantime.
         let until = until.max(Instant::now() + patience / 8).min(end);
         drop(timeout_at(until, self.when(|view| view.is_out().then_some(()))).await);
         let until = until.min(Instant::now() + self.detection_time().min(patience));
@@ -78,8 +85,8 @@ impl Cluster {
         self.shared.view.borrow().is_left()
     }
 
-    /// Does what concerns the other members, unless this node is in no cluster, or no more before
-    /// it is done.
+    /// Runs work that concerns the other members. Skips or cancels the work if this node is not, or
+    /// is no longer, in a cluster.
     pub(crate) async fn while_inside(&self, work: impl Future<Output = ()>) {
         tokio::select! { biased;
             _ = self.when(|view| view.is_out().then_some(())) => {}
@@ -89,8 +96,8 @@ impl Cluster {
 }
 
 impl ClusterView {
-    /// Returns whether the members know that this node leaves. While one of them cannot be reached,
-    /// the node stays Leaving, so it is enough that all others have seen that.
+    /// Returns whether the members know that this node is leaving. While a member is unreachable,
+    /// the node stays `Leaving`, so it is enough that all reachable members have seen this status.
     fn is_farewell_known(&self) -> bool {
         let (state, unreachable) = (&self.state, self.state.unreachable());
         let is_leaving = |own: &Member| own.status() == MemberStatus::Leaving;
@@ -108,13 +115,13 @@ impl ClusterView {
         }
     }
 
-    /// Returns whether this node is no member of any cluster.
+    /// Returns whether this node is outside any cluster.
     pub(crate) fn is_out(&self) -> bool {
         matches!(self.phase, Phase::Idle | Phase::Stopped(_))
     }
 
-    /// Returns whether this node, which has given itself up, reaches a member that will say when
-    /// it is removed.
+    /// Returns whether this node has downed itself, but still reaches a member that will report the
+    /// node's removal.
     fn will_hear_of_end(&self) -> bool {
         let mut reaches_one = false;
         for member in self.state.members() {
@@ -124,13 +131,14 @@ impl ClusterView {
         self.is_missed && self.phase == Phase::Stopped(StopCause::Downed) && reaches_one
     }
 
-    /// Returns whether no cluster counts on this node.
+    /// Returns whether this node is outside any cluster, and no cluster still counts the node as a
+    /// member.
     pub(crate) fn is_left(&self) -> bool {
         self.is_out() && !self.is_missed
     }
 }
 
-/// Returns whether those who stay in the cluster know that the membership of this node has ended.
+/// Returns whether the remaining members know that this node's membership has ended.
 pub(crate) fn is_end_known(cause: StopCause, state: &ClusterState) -> bool {
     let stays = |member: &&Member| member.node() != state.own() && !member.status().is_ending();
     let mut staying = state.members().iter().filter(stays).peekable();

@@ -1,4 +1,5 @@
-//! What the links tell the membership, and whom it has them shut out.
+//! Link events and quarantine: passes association events to the membership state machine, and
+//! quarantines removed members.
 
 use super::Gossiper;
 use crate::address::{Address, UniqueAddress};
@@ -28,13 +29,14 @@ impl Gossiper {
             }
             Observed::Item(NodeEvent::AssociationDown { peer, .. }) => self.parted(&peer),
             Observed::Item(_) => {}
-            // A missed end of an incarnation is noticed by its silence; who has quarantined this
-            // node says so again.
+            // Missed events are harmless. The end of an incarnation is also detected by its
+            // silence, and a peer that has quarantined this node repeats the notice.
             Observed::Missed(missed) => tracing::debug!(missed, "events of associations"),
         }
     }
 
-    /// Notes that a peer is gone, if it said goodbye before its link ended.
+    /// Handles the end of a link. Reports the peer as gone if the peer said goodbye before the link
+    /// ended.
     fn parted(&mut self, address: &Address) {
         let gone = self.core.peers.view(address, |peer| {
             let view = peer.view();
@@ -43,15 +45,16 @@ impl Gossiper {
         if let Some(node) = gone.flatten() {
             self.machine.handle_goodbye(now(), &node);
         } else if self.stays_out && self.ends.view.borrow().is_missed {
-            // A member ends the link when it has removed this node, and says so at the next one.
+            // A member closes the link after removing this node, and reports the removal on the
+            // next link, so the member is dialled again.
             if let Some(peer) = self.core.peers.get(address).filter(|_| !address.is_nowhere()) {
                 peer.call();
             }
         }
     }
 
-    /// Gives this node up if a member, or one that was removed here, or that should let it in,
-    /// never talks to it again.
+    /// Handles the notice that a peer has quarantined this node. This node's membership ends if the
+    /// peer is a member, a removed member, or the node that should admit this node.
     fn quarantined_by(&mut self, address: &Address) {
         let was_over = self.is_over();
         let is_member = self.machine.gossip().members_at(address).next().is_some();
@@ -63,17 +66,18 @@ impl Gossiper {
         for by in members.chain(removed).cloned().collect::<Vec<_>>() {
             self.machine.handle_quarantined_by(now(), &by);
         }
-        // All of them say so, again and again; the first one ends the membership.
+        // All members send the notice repeatedly, but only the first notice ends the membership.
         if !was_over && self.is_over() {
             self.is_given_up = is_member;
             tracing::warn!(by = %address, "a member, or one that was removed, has quarantined this node");
         } else if was_over {
-            // They know of the end that this node has only concluded from their silence.
+            // This node had only inferred its end from the members' silence. The notice confirms
+            // that the members know of the end too.
             self.is_given_up |= is_member;
         }
     }
 
-    /// Never talks again to an incarnation that the cluster has removed.
+    /// Quarantines an incarnation that the cluster has removed.
     pub(super) fn quarantine(&self, removed: &UniqueAddress) {
         if removed.address() == self.core.address() {
             return;
@@ -84,8 +88,10 @@ impl Gossiper {
         }
     }
 
-    /// Tells the machine of every peer that was heard since the last time, but for those that are
-    /// kept out, and strangers with which no message has passed; and notes those that were removed.
+    /// Reports to the state machine every peer that has sent traffic since the last call.
+    ///
+    /// Peers that are barred from the cluster are skipped, and so are non-members with which no
+    /// message was exchanged. Connected peers that have been removed are scheduled for quarantine.
     pub(super) fn note_traffic(&mut self) {
         let before = std::mem::take(&mut self.heard);
         for peer in self.core.peers.linked() {
@@ -97,7 +103,7 @@ impl Gossiper {
             if self.machine.phase() == Phase::Member && self.machine.gossip().has_tombstone(&node) {
                 self.quarantines.handle_met(now(), &node);
             }
-            // A link outlasts what it was made for, such as a mistaken order to join.
+            // A link can outlast its purpose, such as a mistaken join command.
             let matters = self.machine.gossip().members_at(&peer.address).next().is_some()
                 || peer.received() > 0
                 || peer.outbox.counts().tells > 0;

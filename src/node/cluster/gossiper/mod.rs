@@ -1,8 +1,10 @@
-//! Keeps this node's membership: feeds the machine, sends what it says, publishes what it knows.
+//! The membership task, which feeds the membership state machine, sends its messages and publishes
+//! its state.
 //!
-//! One task per node. It never waits for a peer: what has no room in an outbox is dropped, and the
-//! next round of gossip or heartbeats makes up for it. Whom the cluster has removed it has
-//! quarantined, and a member that says that it has quarantined this node is believed.
+//! Each node has a single such task, which never waits for a peer. A message that does not fit into
+//! an outbox is dropped, and the next round of gossip or heartbeats repairs the loss. The task
+//! quarantines the nodes that the cluster has removed, and trusts a member that reports having
+//! quarantined this node.
 
 mod links;
 mod obstacles;
@@ -35,19 +37,19 @@ use crate::node::observers::{EventStream, log_error};
 use crate::node::peer::Peer;
 use crate::settings::WhenDowned;
 
-/// Keeps the membership of one node until the node ends.
+/// Drives the membership of a node until the node stops.
 pub(crate) struct Gossiper {
     core: Arc<Core>,
     machine: Membership,
     ends: HandleEnds,
-    /// Tells of incarnations that are gone.
+    /// The node's events, which report incarnations that have ended.
     associations: EventStream,
     founding: Founding,
-    /// Who has told this node of a cluster when it had not heard of any.
+    /// The node that told this node about a cluster while this node knew of no cluster.
     told_by: Option<Address>,
-    /// Who was removed and is to be quarantined.
+    /// The removed members that are waiting to be quarantined.
     quarantines: PendingQuarantines,
-    /// When each peer was last heard, as far as the machine was told.
+    /// The time of the last traffic from each peer, as of the latest report to the state machine.
     heard: HashMap<Address, Instant>,
     lost: Lost,
     redial: Redial,
@@ -57,29 +59,31 @@ pub(crate) struct Gossiper {
     duties: Duties,
     halves: HalvesAsker,
     one_cluster: OneCluster,
-    /// Whether this node was asked to leave, or shuts down: it begins no other membership.
+    /// Whether this node was asked to leave or is shutting down, and so must not rejoin.
     stays_out: bool,
-    /// Whether nothing but its own set-up keeps it from forming a cluster.
+    /// Whether only this node's own configuration prevents the node from forming a cluster; see
+    /// `has_no_voice`.
     waits_for_voice: bool,
-    /// Whether its cluster has removed this node before it heard of that.
+    /// Whether the cluster is known to have dropped this node, because the node learned of its end
+    /// from a member.
     is_given_up: bool,
-    /// The PDU that is being sent.
+    /// The encoding buffer for outgoing PDUs.
     buffer: Vec<u8>,
 }
 
-/// What a gossiper is made from.
+/// The inputs for creating a `Gossiper`.
 pub(crate) struct GossiperParts {
     pub(crate) machine: Membership,
     pub(crate) ends: HandleEnds,
     pub(crate) founding: Founding,
 }
 
-/// When a node forms a cluster that it was not told to form.
+/// The condition under which a node forms a cluster without being told to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Founding {
-    /// When somebody asks to be let in: nobody has told this node of any seeds.
+    /// The node has no seeds, and forms a cluster when another node asks to join.
     WhenAsked,
-    /// Never.
+    /// The node never forms a cluster merely because another node asks to join.
     Never,
 }
 
@@ -113,7 +117,7 @@ impl Gossiper {
         }
     }
 
-    /// Takes inputs, sends, publishes and keeps the timer.
+    /// Runs the event loop, which handles inputs and timers, sends messages, and publishes changes.
     pub(crate) async fn run(mut self) {
         let (core, inbox) = (Arc::clone(&self.core), Arc::clone(&self.ends.inbox));
         let (phase, detection_time) = (self.machine.phase(), self.machine.detection_time());
@@ -124,9 +128,10 @@ impl Gossiper {
             self.one_cluster.look(&core, &mut self.machine);
             self.one_way.look(&core, &self.machine);
             let timer = self.timer();
-            // Biased: the node's end goes first; that an incarnation is gone comes before the
-            // gossip of the next one; commands are few. Time comes last, since what waits may
-            // answer what it would ask about, but after each turn it has its own.
+            // The select is biased. Shutdown comes first. The end of an incarnation must be handled
+            // before gossip from the next incarnation. Commands are rare. The timer comes last,
+            // because queued input may resolve a timeout, but `keep_time` runs after every
+            // iteration, so timers cannot starve.
             tokio::select! { biased;
                 () = core.tasks.cancel.cancelled() => break,
                 Some(event) = self.associations.next() => self.association(event),
@@ -153,7 +158,7 @@ impl Gossiper {
         }
     }
 
-    /// Returns the time, once the machine knows whether this process has stood still until then.
+    /// Returns the current time, after letting the state machine check for a process pause.
     fn wake(&mut self) -> Instant {
         let now = now();
         self.machine.handle_wake(now);
@@ -172,13 +177,14 @@ impl Gossiper {
         timers.into_iter().flatten().min()
     }
 
-    /// Returns when this node begins anew, if its membership has ended and it is to have another.
+    /// Returns the time at which this node rejoins, if its membership has ended and the node is to
+    /// rejoin.
     fn renewal(&self) -> Option<Instant> {
         let Phase::Stopped(cause) = self.machine.phase() else { return None };
         self.machine.poll_renewal().filter(|_| self.returns_after(cause))
     }
 
-    /// Returns whether this node is to have another membership when one ends so.
+    /// Returns whether this node rejoins after its membership ends for the given cause.
     fn returns_after(&self, cause: StopCause) -> bool {
         let core = &self.core;
         let rejoins =
@@ -187,7 +193,7 @@ impl Gossiper {
         (cause == StopCause::Merged || rejoins) && !self.stays_out && is_open
     }
 
-    /// Begins anew as another incarnation: first all links, then the membership.
+    /// Rejoins as a new incarnation, by resetting first all links and then the membership.
     async fn renew(&mut self) {
         self.quarantines =
             PendingQuarantines::new(self.core.settings.cluster.quarantine_left_after);
@@ -198,19 +204,20 @@ impl Gossiper {
         self.machine.handle_renewal(now(), own);
     }
 
-    /// Returns whether the membership of this node has ended, or is about to without its doing.
+    /// Returns whether this node's membership has ended, or is about to end because the node is
+    /// `Down`.
     fn is_over(&self) -> bool {
         let own = self.machine.gossip().member(self.machine.own());
         matches!(self.machine.phase(), Phase::Stopped(_))
             || own.is_some_and(|own| own.status() == MemberStatus::Down)
     }
 
-    /// Returns whether this node shuts down without having been in a cluster.
+    /// Returns whether this node is shutting down without having joined a cluster.
     fn is_ending(&self) -> bool {
         self.stays_out && self.machine.phase() == Phase::Idle
     }
 
-    /// Reads some of the gossip that waits.
+    /// Processes up to `READ_AT_ONCE` PDUs from the inbox.
     fn read(&mut self) {
         for _ in 0..READ_AT_ONCE {
             let Some((from, bytes)) = self.ends.inbox.take() else { return };
@@ -235,8 +242,8 @@ impl Gossiper {
         }
     }
 
-    /// Takes what a node says. One that stays, and from which this node hears of its own end, knows
-    /// of it.
+    /// Passes a PDU to the state machine. If the PDU ends this node's membership and comes from a
+    /// member that stays in the cluster, the cluster evidently knows of the end.
     fn hear(&mut self, from: &UniqueAddress, pdu: MembershipPdu) {
         let was_over = self.is_over();
         let now = self.wake();
@@ -251,8 +258,11 @@ impl Gossiper {
         }
     }
 
-    /// Forms a cluster for the first node that asks for one, if nobody has told this node of
-    /// another; joins that of a member that looks for others, unless nobody answers there.
+    /// Handles a join request to a node without seeds.
+    ///
+    /// If the requester is in no cluster and this node knows of no cluster, this node forms a
+    /// cluster. If the requester is a member that is probing for other clusters, this node joins
+    /// the requester's cluster, and forms its own only if that cluster does not answer.
     fn found(&mut self, peer: &UniqueAddress, pdu: &MembershipPdu) {
         let MembershipPdu::InitJoin { from, cluster, .. } = pdu else { return };
         if from != peer || self.founding == Founding::Never || self.is_ending() {
@@ -278,10 +288,12 @@ impl Gossiper {
         }
     }
 
-    /// Calls the machine when its time has come, with what was heard of the peers meanwhile.
+    /// Handles the state machine's timeout if it is due, after reporting recent traffic from peers.
+    /// Also applies the quarantines that are due.
     fn keep_time(&mut self) {
         let now = self.wake();
-        // First: an attempt that is about to be given up says more than the next one.
+        // The warning comes first, because a join attempt that is about to time out is more
+        // informative than the next attempt.
         if self.search.is_due(now, self.machine.phase() == Phase::Joining) {
             let explanation = self.explain().to_string().replace('\n', "; ");
             let code = Code::NodeNotJoined;
@@ -309,5 +321,5 @@ fn warn(words: &dyn std::fmt::Display) {
     tracing::warn!("{words}");
 }
 
-/// PDUs that are read before time has its turn.
+/// The maximum number of PDUs processed before the timers are checked.
 const READ_AT_ONCE: usize = 64;

@@ -1,4 +1,5 @@
-//! What keeps this node from its cluster, of which the machine knows only a part.
+//! Join diagnostics: the reasons why this node is separated from its cluster, including link errors
+//! that the state machine does not see.
 
 use std::time::Instant;
 
@@ -48,7 +49,7 @@ impl Gossiper {
         explanation
     }
 
-    /// Adds the reason why there is no link to each node that the explanation mentions.
+    /// Adds the link error, if any, for each node that the explanation mentions.
     fn add_link_errors(&self, explanation: &mut Explanation) {
         let accused = explanation.accusations.iter().map(|accusation| accusation.subject.address());
         let missing = explanation.missing.iter().map(|missing| &missing.node);
@@ -69,7 +70,8 @@ impl Gossiper {
         }
     }
 
-    /// Adds the failed handshakes, except those that repeat the reason why a seed does not answer.
+    /// Adds the failed handshakes, except failures that repeat the reason why a seed does not
+    /// answer.
     fn add_refusals(&self, explanation: &mut Explanation, refusals: Vec<HandshakeFailure>) {
         let state = self.machine.state();
         let members = state.members().iter().map(|member| member.node().address());
@@ -91,7 +93,7 @@ impl Gossiper {
         }
     }
 
-    /// Tells whoever waits if no seed will ever let this node in.
+    /// Notifies waiting callers if no seed can ever admit this node.
     pub(super) fn refused(&self) {
         if self.machine.phase() != Phase::Joining {
             return;
@@ -105,7 +107,8 @@ impl Gossiper {
         });
     }
 
-    /// Tells the membership whether its seeds would let this node talk.
+    /// Tells the state machine whether authentication failures or this node's configuration prevent
+    /// contact with the seeds.
     pub(super) fn note_proof(&mut self, now: Instant) {
         let found = is_unproven(&self.core, &self.machine);
         let is_voiceless = found.is_none() && has_no_voice(&self.core, &self.machine);
@@ -116,12 +119,14 @@ impl Gossiper {
         }
     }
 
-    /// Forgets the refusals that are over, while that shows: it does not once their nodes are gone.
+    /// Clears the handshake failures that are resolved. This must happen promptly, because the
+    /// evidence disappears when the peers are gone.
     pub(super) fn forget_mended(&self) {
         unresolved(&self.core, &self.machine.state());
     }
 }
 
-/// Why a first seed that the other seeds do not authenticate forms no cluster.
+/// The message for a first seed that forms no cluster because authentication with the other seeds
+/// fails.
 const UNPROVEN: &str = "its seeds may be in one already; fix the certificates, secrets or schemes, or \
     tell it to `join` with its own address";

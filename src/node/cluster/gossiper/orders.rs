@@ -1,4 +1,4 @@
-//! What programs and operators tell the gossiper: to join, to leave, to declare a member dead.
+//! Cluster commands from applications and operators: join, leave and down.
 
 use std::sync::Arc;
 
@@ -14,9 +14,9 @@ use crate::node::cluster::leaving::Duties;
 
 impl Gossiper {
     pub(super) fn command(&mut self, command: ClusterCommand) {
-        // Whoever asked may have given up waiting: an answer that nobody takes is dropped.
+        // The caller may have stopped waiting, so a failure to send the result is ignored.
         match command {
-            // To whoever asks, the node has stopped.
+            // Dropping `done` tells the caller that the node has stopped.
             ClusterCommand::Join { done, .. } if self.is_ending() => drop(done),
             ClusterCommand::Join { seeds, is_for_once, done } => {
                 if is_for_once {
@@ -29,7 +29,7 @@ impl Gossiper {
             ClusterCommand::Seeds(found) => {
                 let now = self.wake();
                 self.machine.handle_seeds(now, found.nodes, found.names);
-                // They may have turned out to be nodes that this one cannot dial.
+                // The resolved seeds may be nodes that this node cannot dial.
                 self.refused();
             }
             ClusterCommand::Leave { duties, done } => {
@@ -62,7 +62,7 @@ impl Gossiper {
         }
         let is_member = |seed| self.machine.gossip().members_at(seed).next().is_some();
         if self.machine.phase() == Phase::Member && !seeds.iter().all(is_member) {
-            // They may lead to another cluster, with which this one becomes one.
+            // The seeds may lead to another cluster, which then merges with this cluster.
             self.machine.handle_join_as_member(now(), seeds)?;
         } else {
             self.machine.handle_join_by_order(now(), seeds)?;
@@ -73,11 +73,12 @@ impl Gossiper {
         Ok(())
     }
 
-    /// Has this node leave, and stay out however its membership ends; also if it has ended already,
-    /// and the node is about to begin another one.
+    /// Starts leaving the cluster, and prevents a rejoin regardless of how the membership ends.
+    /// Also cancels the pending rejoin of a node whose membership has already ended.
     fn leave(&mut self, duties: Duties) -> Result<(), RequestError> {
         let would_return = self.renewal().is_some();
-        // A node that shuts down still has its work to do, whoever else asks it to leave.
+        // A node that is shutting down keeps its pending work, even if another caller also asks the
+        // node to leave.
         if !matches!(self.duties, Duties::Open(_)) {
             self.duties = duties;
         }
@@ -90,7 +91,8 @@ impl Gossiper {
         if would_return { Ok(()) } else { outcome }
     }
 
-    /// Has the services do what they do before the node leaves; tells when they have.
+    /// Runs the services' handoff and leave hooks in a task. The returned receiver completes when
+    /// the hooks have finished.
     fn hand_over(&self) -> oneshot::Receiver<()> {
         let (working, ended) = oneshot::channel();
         let core = Arc::clone(&self.core);

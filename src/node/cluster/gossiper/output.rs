@@ -1,4 +1,5 @@
-//! What the machine says: sent to peers, shown to the program, and logged.
+//! Output of the membership state machine: messages to peers, events for the application, and log
+//! lines.
 
 use std::sync::atomic::Ordering;
 
@@ -18,7 +19,7 @@ use crate::node::shutdown;
 use crate::settings::WhenDowned;
 
 impl Gossiper {
-    /// Sends and publishes until the machine has nothing more to say.
+    /// Sends and publishes all pending output of the state machine.
     pub(super) fn carry_out(&mut self) {
         if self.machine.phase() == Phase::Exiting && !self.duties.are_open() {
             self.machine.handle_exit_done(now());
@@ -72,7 +73,8 @@ impl Gossiper {
                 if peer.outbox.offer_gossip(&self.buffer).is_err() {
                     tracing::debug!(peer = %to, "no room for gossip; the next round will do");
                 }
-                // After a standstill, the dead links that have piled up put the next dial far off.
+                // After a process pause, the accumulated link failures would cause a long backoff
+                // before the next dial.
                 if matches!(pdu, MembershipPdu::InitJoin { .. }) || self.machine.may_be_removed() {
                     self.redial.ask(now(), &peer);
                 }
@@ -81,8 +83,8 @@ impl Gossiper {
         }
     }
 
-    /// Shows the state, then the events that led to it, numbered: whoever subscribes in between
-    /// skips them.
+    /// Publishes the new state, followed by the events that led to the state. The events are
+    /// numbered, so that a subscriber that starts in between can skip them.
     fn publish(&mut self, events: &[ClusterEvent]) {
         for event in events {
             if let Some(member) = loss(event) {
@@ -110,7 +112,8 @@ impl Gossiper {
         let (generation, first) = (&self.ends.generation, self.ends.view.borrow().last + 1);
         self.ends.view.send_if_modified(|view| {
             if own.phase != view.phase || own.state.members() != view.state.members() {
-                // Who sees the number waits for the view, which is locked.
+                // The view is locked here, so a reader that sees the new generation waits for the
+                // updated view.
                 generation.fetch_add(1, Ordering::Release);
             }
             view.update(own, summary)
@@ -122,7 +125,7 @@ impl Gossiper {
                 }
                 _ => log(event, self.machine.gossip()),
             }
-            // A send fails only when nobody listens.
+            // A send fails only if there are no subscribers.
             drop(self.ends.events.send((number, event.clone())));
         }
     }
@@ -130,17 +133,18 @@ impl Gossiper {
     fn act_on(&mut self, event: &ClusterEvent) {
         if let ClusterEvent::Removed { member, previous } = event {
             self.quarantines.handle_removed(now(), member.node(), *previous);
-            // Nobody counts on its actors any more.
+            // The actors of a removed member are no longer expected to answer.
             if let Some(peer) = self.core.peers.get(member.node().address()) {
                 peer.asks.forget_silence();
             }
         }
         let ClusterEvent::Stopped(cause) = event else { return };
-        // Programs match on the name of the variant. The cluster event is logged already.
+        // Applications match on the variant's name. The cluster event has already been logged.
         let why = format!("{cause:?}");
         self.core.observers.publish_event(NodeEvent::MembershipEnded { why });
         if self.renewal().is_some() {
-            // What the peers have received would count as lost once the links are closed.
+            // Unacknowledged messages would count as lost once the links are closed, even if they
+            // were received.
             self.core.peers.remote().iter().for_each(|peer| peer.settle_soon());
         }
         let is_given_up = matches!(cause, StopCause::Downed | StopCause::Removed);
@@ -151,18 +155,19 @@ impl Gossiper {
     }
 }
 
-/// Writes a line for each event, whatever else is logged: there are no more of them than changes of
-/// the cluster.
+/// Logs a cluster event. The lines are not throttled, because their number is bounded by the number
+/// of cluster changes.
 fn log(event: &ClusterEvent, gossip: &Gossip) {
     let warn_with = |code: Code| tracing::warn!(%code, "{event}");
     match event {
-        // Who leaves in order ends before all others have heard of it.
+        // A member that leaves gracefully may stop before all other members know, so no warning is
+        // needed.
         ClusterEvent::Unreachable(member)
             if matches!(member.status(), MemberStatus::Leaving | MemberStatus::Exiting) =>
         {
             tracing::info!("{event}");
         }
-        // That one was declared dead says more.
+        // The downing of the member has its own, more informative line.
         ClusterEvent::Unreachable(member) if member.status() == MemberStatus::Down => {
             tracing::debug!("{event}");
         }
