@@ -1,6 +1,7 @@
-//! What a node says of itself when it joins: roles, application version, data centre.
+//! Member profile: the roles, application version and data centre that a node declares when
+//! joining.
 //!
-//! A profile never changes while its incarnation lives, so members share it.
+//! A profile never changes during an incarnation, so members can share a single copy.
 
 use std::borrow::Borrow;
 use std::collections::BTreeSet;
@@ -13,13 +14,13 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 /// The name of a role, an application version or a data centre: 1 to 64 bytes of `[A-Za-z0-9._+-]`.
 ///
-/// Cloning is cheap. Labels are ordered as texts, `"10"` before `"9"`.
+/// Cloning is cheap. Labels are ordered lexicographically, so `"10"` sorts before `"9"`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Label(Arc<str>);
 
 impl Label {
-    /// Returns the text.
+    /// Returns the label as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -53,7 +54,7 @@ impl From<Label> for String {
     }
 }
 
-// Lets a set of labels be asked with a plain text.
+// Allows lookups by `&str` in a set of labels.
 impl Borrow<str> for Label {
     fn borrow(&self) -> &str {
         &self.0
@@ -72,7 +73,8 @@ impl fmt::Debug for Label {
     }
 }
 
-/// What a node says of itself when it joins; fixed for its incarnation.
+/// The roles, application version and data centre that a node declares when joining. The profile is
+/// fixed for the node's incarnation.
 ///
 /// ```
 /// use tellwire::membership::profile::Profile;
@@ -84,44 +86,45 @@ impl fmt::Debug for Label {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Profile {
-    /// What the node is there for; at most 32.
+    /// The node's roles; at most 32.
     #[serde(deserialize_with = "few_roles")]
     roles: BTreeSet<Label>,
-    /// Version of the application that runs on the node.
+    /// The version of the application running on the node.
     app_version: Label,
-    /// Where the node runs: convergence and leaders are matters of one data centre.
+    /// The node's data centre. Each data centre has its own convergence and leader.
     data_centre: Label,
 }
 
 impl Profile {
-    /// Returns the profile with these roles instead of its own.
+    /// Replaces the roles of the profile.
     ///
     /// # Errors
-    /// [`ProfileError::TooManyRoles`] beyond 32.
+    /// Returns [`ProfileError::TooManyRoles`] if there are more than 32 distinct roles.
     pub fn with_roles(self, roles: impl IntoIterator<Item = Label>) -> Result<Self, ProfileError> {
         let mut distinct = BTreeSet::new();
         distinct.extend(roles);
         Ok(Self { roles: check_roles(distinct)?, ..self })
     }
 
-    /// Returns the profile with another application version.
+    /// Replaces the application version of the profile.
     #[must_use]
     pub fn with_app_version(self, app_version: Label) -> Self {
         Self { app_version, ..self }
     }
 
-    /// Returns the profile in another data centre.
+    /// Replaces the data centre of the profile.
     #[must_use]
     pub fn with_data_centre(self, data_centre: Label) -> Self {
         Self { data_centre, ..self }
     }
 
-    /// Returns the roles in the order of their texts.
+    /// Returns the roles in lexicographic order, excluding the roles reserved by tellwire.
     pub fn roles(&self) -> impl Iterator<Item = &Label> {
         self.roles.iter().filter(|role| !is_mark(role))
     }
 
-    /// Says which later rules the node knows, as far as there is room for more roles.
+    /// Adds the reserved roles that announce support for newer protocol rules, as far as the role
+    /// limit allows.
     pub(super) fn marked(mut self) -> Self {
         for mark in [MARK, VOTES_MARK] {
             if let (Ok(mark), true) = (mark.parse(), self.roles.len() < MAX_ROLES) {
@@ -131,29 +134,31 @@ impl Profile {
         self
     }
 
-    /// Says that the node keeps its cluster apart from others, if there is room for one more role.
+    /// Adds the reserved role that keeps the node's cluster from merging with other clusters, if
+    /// the role limit allows.
     pub(super) fn mark_apart(&mut self) {
         if self.roles.len() < MAX_ROLES {
             self.roles.insert(Label(APART_MARK.into()));
         }
     }
 
-    /// Returns whether the node keeps its cluster apart from others.
+    /// Returns whether the node keeps its cluster from merging with other clusters.
     pub(super) fn keeps_apart(&self) -> bool {
         self.has_role(APART_MARK)
     }
 
-    /// Returns whether the node knows the rules that came after the first version.
+    /// Returns whether the node supports the protocol rules added after the first version.
     pub(super) fn is_marked(&self) -> bool {
         self.has_role(MARK)
     }
 
-    /// Returns whether the node also looks who counted before the last changes.
+    /// Returns whether the node's downing decisions also consider which members counted before the
+    /// latest membership changes.
     pub(super) fn knows_agreed(&self) -> bool {
         self.is_marked() && self.has_role(VOTES_MARK)
     }
 
-    /// Returns whether the node has the role.
+    /// Returns whether the node has the given role.
     #[must_use]
     pub fn has_role(&self, role: &str) -> bool {
         self.roles.contains(role)
@@ -173,7 +178,7 @@ impl Profile {
 }
 
 impl Default for Profile {
-    /// Returns no roles, version `0.0.0` and the data centre `default`.
+    /// Returns a profile with no roles, version `0.0.0` and the data centre `default`.
     fn default() -> Self {
         Self {
             roles: BTreeSet::new(),
@@ -183,21 +188,20 @@ impl Default for Profile {
     }
 }
 
-/// What is wrong with a profile. Nothing was built; the same texts are refused again.
+/// An error in building a profile or label. Retrying with the same input fails again.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProfileError {
-    /// A text that is no label: the fault of whoever wrote it; use 1 to 64 bytes of
-    /// `[A-Za-z0-9._+-]`.
+    /// The string is not a valid label. Use 1 to 64 bytes of `[A-Za-z0-9._+-]`.
     #[error("a label of {length} bytes is not 1 to {MAX_LABEL} bytes of `[A-Za-z0-9._+-]`")]
     LabelInvalid {
-        /// Bytes in the refused text.
+        /// The length of the rejected string, in bytes.
         length: usize,
     },
-    /// Too many roles: the fault of whoever configured them; name fewer.
+    /// More than 32 roles were given. Configure fewer roles.
     #[error("{count} roles are too many, at most {MAX_ROLES} are allowed")]
     TooManyRoles {
-        /// Distinct roles in the list.
+        /// The number of distinct roles given.
         count: usize,
     },
 }
@@ -211,7 +215,7 @@ fn check_roles(roles: BTreeSet<Label>) -> Result<BTreeSet<Label>, ProfileError> 
     }
 }
 
-/// Returns whether a role is one by which a node of this or a later version says what it knows.
+/// Returns whether `role` is a reserved capability marker of this version or a later version.
 fn is_mark(role: &Label) -> bool {
     let number = role.as_str().strip_prefix(MARKS);
     number.is_some_and(|number| number.parse::<u8>().is_ok())
@@ -221,18 +225,19 @@ fn few_roles<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeSet<Labe
     check_roles(BTreeSet::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
-/// Bytes in a label.
+/// The maximum length of a label, in bytes.
 const MAX_LABEL: usize = 64;
-/// Roles of one node.
+/// The maximum number of roles per node.
 const MAX_ROLES: usize = 32;
-/// The beginning of the reserved roles by which a node says which rules it knows: older nodes pass
-/// on nothing of a member but its profile.
+/// The prefix of the reserved roles that announce a node's capabilities. Capabilities are encoded
+/// as roles because the profile is the only information about a member that older nodes forward.
 const MARKS: &str = "tellwire.";
-/// It knows the rules that came after the first version.
+/// Marks a node that supports the protocol rules added after the first version.
 const MARK: &str = "tellwire.2";
-/// It decides about partitions by who counted before the last changes, too.
+/// Marks a node whose downing decisions also consider which members counted before the latest
+/// membership changes.
 const VOTES_MARK: &str = "tellwire.3";
-/// It is set to keep clusters apart, which then holds for all members.
+/// Marks a node configured not to merge clusters. The setting then applies to all members.
 const APART_MARK: &str = "tellwire.0";
 const DEFAULT_VERSION: &str = "0.0.0";
 const DEFAULT_DATA_CENTRE: &str = "default";

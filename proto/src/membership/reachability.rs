@@ -1,8 +1,8 @@
-//! The reachability table: which member says of which that it can, or cannot, be reached.
+//! Reachability table: each member's reports on whether other members are reachable.
 //!
-//! The observer alone writes its rows and counts each change of them, so the rows with the higher
-//! count are the later ones, and all rows of an observer travel together. One observer that cannot
-//! reach a node is enough for the node to count as unreachable.
+//! Only the observer writes its own rows, and increments its version with each change. The rows
+//! with the higher version are therefore the newer rows, and all rows of an observer are replicated
+//! together. A report from a single observer is enough for a node to count as unreachable.
 //!
 //! ```text
 //!                 missed heartbeats
@@ -13,7 +13,7 @@
 //!                      ▼ quarantined, or another incarnation came
 //!                  Terminated      final for this incarnation
 //! ```
-//! An observer without complaints keeps no rows, only its count.
+//! An observer that can reach every subject keeps no rows, only its version.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -27,19 +27,20 @@ use crate::address::UniqueAddress;
 
 /// Whether an observer can reach a subject.
 ///
-/// Ordered by severity. Travels on the wire by position, so the order is frozen.
+/// The variants are ordered by severity. They are serialized by position, so the order must not
+/// change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ReachabilityStatus {
-    /// The subject answers, or was never missed.
+    /// The subject responds, or has never been suspected.
     Reachable,
-    /// The subject does not answer at present.
+    /// The subject is currently not responding.
     Unreachable,
-    /// The subject will never answer again: this incarnation is gone.
+    /// The subject's incarnation has ended and will never respond again.
     Terminated,
 }
 
 impl ReachabilityStatus {
-    /// Returns whether somebody has to be concerned: Unreachable or Terminated.
+    /// Returns whether the status reports a failure: `Unreachable` or `Terminated`.
     const fn is_complaint(self) -> bool {
         !matches!(self, Self::Reachable)
     }
@@ -55,36 +56,37 @@ impl fmt::Display for ReachabilityStatus {
     }
 }
 
-/// One statement of an observer about a subject.
+/// A row of the reachability table: an observer's report about a subject.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record<'a> {
-    /// Who says it.
+    /// The member that made the report.
     pub observer: &'a UniqueAddress,
-    /// About whom.
+    /// The member that the report describes.
     pub subject: &'a UniqueAddress,
-    /// What it says.
+    /// The reported status.
     pub status: ReachabilityStatus,
-    /// The observer's count of changes when it said so.
+    /// The observer's version at the time of the report.
     pub version: u64,
 }
 
-/// The statements of all observers; clones share those of each observer until it says something
-/// new.
+/// The reachability reports of all observers.
+///
+/// Clones share each observer's rows until the rows change.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Reachability {
     observers: LiteMap<UniqueAddress, Arc<Observations>>,
 }
 
-/// The statements of one observer.
+/// The reports of a single observer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Observations {
-    /// The number of changes the observer made to its rows.
+    /// The number of changes that the observer has made to its rows.
     version: u64,
-    /// What it says, by subject; empty if it can reach everybody.
+    /// The reports, by subject. Empty if the observer can reach every subject.
     rows: LiteMap<UniqueAddress, Statement>,
 }
 
-/// What an observer says of one subject; the later statement is the greater one.
+/// An observer's report about a single subject. A newer report compares as greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Statement {
     version: u64,
@@ -92,9 +94,11 @@ struct Statement {
 }
 
 impl Reachability {
-    /// Records what `observer` finds about `subject`, and tells whether that was news.
+    /// Records the status that `observer` reports for `subject`, and returns whether the table
+    /// changed.
     ///
-    /// Once an observer has found a subject Terminated, nothing it says changes that.
+    /// `Terminated` is final: later reports by the same observer about the same subject are
+    /// ignored.
     pub fn change(
         &mut self,
         observer: &UniqueAddress,
@@ -109,7 +113,7 @@ impl Reachability {
         is_news
     }
 
-    /// Returns whether [`change`](Self::change) would change anything.
+    /// Returns whether [`change`](Self::change) would modify the table.
     pub(super) fn is_news(
         &self,
         observer: &UniqueAddress,
@@ -123,16 +127,17 @@ impl Reachability {
         }
     }
 
-    /// Forgets all that `node` has said, and all that was said about it.
+    /// Removes all reports by `node` and about `node`.
     pub fn remove(&mut self, node: &UniqueAddress) {
         self.observers.remove(node);
         self.retain_subjects(|subject| subject != node);
     }
 
-    /// Combines two tables, as far as both observer and subject are `allowed`.
+    /// Merges two tables, keeping only the rows whose observer and subject are both `allowed`.
     ///
-    /// The rows with the higher count of their observer win as a whole. Equal counts mean equal
-    /// rows; should they differ all the same, the later and more severe row of each subject wins.
+    /// For each observer, the rows with the higher version win as a whole. Equal versions should
+    /// imply equal rows. If the rows differ nevertheless, the newer row wins for each subject, and
+    /// the more severe row breaks a tie.
     #[must_use]
     pub fn merge(&self, other: &Self, allowed: impl Fn(&UniqueAddress) -> bool) -> Self {
         let mut merged = Self { observers: united(&self.observers, &other.observers, merge) };
@@ -141,7 +146,8 @@ impl Reachability {
         merged
     }
 
-    /// Returns what `observer` finds about `subject`; without a row it is Reachable.
+    /// Returns the status that `observer` reports for `subject`, or `Reachable` if there is no
+    /// report.
     #[must_use]
     pub fn status(&self, observer: &UniqueAddress, subject: &UniqueAddress) -> ReachabilityStatus {
         let rows = self.observers.get(observer).map(|observations| &observations.rows);
@@ -149,7 +155,7 @@ impl Reachability {
         row.map_or(ReachabilityStatus::Reachable, |row| row.status)
     }
 
-    /// Returns what all observers together find about `subject`: the most severe statement.
+    /// Returns the most severe status that any observer reports for `subject`.
     #[must_use]
     pub fn aggregate(&self, subject: &UniqueAddress) -> ReachabilityStatus {
         let rows =
@@ -157,25 +163,26 @@ impl Reachability {
         rows.map(|row| row.status).max().unwrap_or(ReachabilityStatus::Reachable)
     }
 
-    /// Returns whether nobody has a complaint about `subject`.
+    /// Returns whether no observer reports `subject` as `Unreachable` or `Terminated`.
     #[must_use]
     pub fn is_reachable(&self, subject: &UniqueAddress) -> bool {
         self.aggregate(subject) == ReachabilityStatus::Reachable
     }
 
-    /// Returns whether `observer` has no complaint about `subject`.
+    /// Returns whether `observer` considers `subject` reachable.
     #[must_use]
     pub fn is_reachable_from(&self, observer: &UniqueAddress, subject: &UniqueAddress) -> bool {
         self.status(observer, subject) == ReachabilityStatus::Reachable
     }
 
-    /// Returns the nodes that somebody finds Unreachable or Terminated.
+    /// Returns the nodes that any observer reports as `Unreachable` or `Terminated`.
     #[must_use]
     pub fn all_unreachable(&self) -> BTreeSet<&UniqueAddress> {
         self.unreachable_according_to(|_| true)
     }
 
-    /// Returns the nodes that an observer whose word `counts` finds Unreachable or Terminated.
+    /// Returns the nodes reported as `Unreachable` or `Terminated` by the observers for which
+    /// `counts` returns `true`.
     #[must_use]
     pub fn unreachable_according_to(
         &self,
@@ -184,7 +191,7 @@ impl Reachability {
         let mut found = BTreeSet::new();
         for (_, observations) in self.observers.iter().filter(|(observer, _)| counts(observer)) {
             let complaints = observations.rows.iter().filter(|(_, row)| row.status.is_complaint());
-            // Most of many complaints are about the same few.
+            // When there are many reports, most concern the same few subjects.
             for (subject, _) in complaints {
                 if !found.contains(subject) {
                     found.insert(subject);
@@ -194,20 +201,20 @@ impl Reachability {
         found
     }
 
-    /// Returns the nodes that `observer` finds Unreachable or Terminated.
+    /// Returns the nodes that `observer` reports as `Unreachable` or `Terminated`.
     #[must_use]
     pub fn unreachable_from(&self, observer: &UniqueAddress) -> BTreeSet<&UniqueAddress> {
         self.unreachable_according_to(|node| node == observer)
     }
 
-    /// Returns the observers that find `subject` Unreachable or Terminated.
+    /// Returns the observers that report `subject` as `Unreachable` or `Terminated`.
     #[must_use]
     pub fn observers_of(&self, subject: &UniqueAddress) -> BTreeSet<&UniqueAddress> {
         let complaints = self.complaints().filter(|record| record.subject == subject);
         complaints.map(|record| record.observer).collect()
     }
 
-    /// Returns every statement, by observer and then by subject.
+    /// Returns all reports, ordered by observer and then by subject.
     pub fn records(&self) -> impl Iterator<Item = Record<'_>> {
         self.observers.iter().flat_map(|(observer, observations)| {
             observations.rows.iter().map(move |(subject, row)| Record {
@@ -219,7 +226,7 @@ impl Reachability {
         })
     }
 
-    /// Returns the statements of one observer.
+    /// Returns the subjects and statuses reported by `observer`.
     pub(super) fn rows_of<'a>(
         &'a self,
         observer: &UniqueAddress,
@@ -228,18 +235,19 @@ impl Reachability {
         rows.map(|(subject, row)| (subject, row.status))
     }
 
-    /// Returns everyone who ever made a statement, with the count of its changes.
+    /// Returns every observer that has ever made a report, together with the observer's version.
     pub fn versions(&self) -> impl Iterator<Item = (&UniqueAddress, u64)> {
         self.observers.iter().map(|(observer, observations)| (observer, observations.version))
     }
 
-    /// Returns how often `observer` has changed its rows.
+    /// Returns the number of changes that `observer` has made to its rows.
     #[must_use]
     pub fn version_of(&self, observer: &UniqueAddress) -> u64 {
         self.observers.get(observer).map_or(0, |observations| observations.version)
     }
 
-    /// Puts in place what an observer said elsewhere, in place of what it said here; `rows` ascend.
+    /// Replaces the version and rows of `observer` with values from another copy of the table.
+    /// `rows` must be in ascending order of subject.
     pub(super) fn restore(
         &mut self,
         observer: UniqueAddress,
@@ -251,10 +259,10 @@ impl Reachability {
         self.observers.insert(observer, Arc::new(Observations { version, rows }));
     }
 
-    /// Returns every statement that somebody is Unreachable or Terminated.
+    /// Returns all reports with the status `Unreachable` or `Terminated`.
     pub(super) fn complaints(&self) -> impl Iterator<Item = Record<'_>> {
-        // Gathered here, since there are few, and the way through the rows takes much code wherever
-        // it is gone.
+        // Collect eagerly: there are few such reports, and a lazy iterator over the rows would
+        // generate a lot of code at every call site.
         let mut complaints = Vec::new();
         for (observer, observations) in &self.observers {
             for (subject, Statement { version, status }) in &observations.rows {
@@ -290,7 +298,7 @@ impl Observations {
     }
 }
 
-/// Returns what an observer says, of all that is known of it.
+/// Merges two copies of the same observer's reports.
 fn merge(ours: &Arc<Observations>, theirs: &Arc<Observations>) -> Arc<Observations> {
     if theirs.version > ours.version {
         return Arc::clone(theirs);

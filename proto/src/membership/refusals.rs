@@ -1,4 +1,4 @@
-//! The counts of PDUs that this node has refused: [`Refusals`].
+//! Counters of the membership PDUs that this node has refused: [`Refusals`].
 
 use std::fmt;
 
@@ -6,41 +6,42 @@ use litemap::LiteMap;
 
 use super::exchange::Refusal;
 
-/// Why a PDU was refused.
+/// The reason why a membership PDU was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum RefusedPdu {
-    /// It names a sender other than the peer it came from.
+    /// The sender named in the PDU is not the peer that sent the PDU.
     Impostor,
-    /// It is from a node of another system.
+    /// The sender belongs to another system.
     OtherSystem,
-    /// It is from a member of another cluster.
+    /// The sender is a member of another cluster.
     OtherCluster,
-    /// It is from a node that is no member.
+    /// The sender is not a member.
     UnknownSender,
-    /// It is from a member that this node finds unreachable.
+    /// The sender is a member that this node considers unreachable.
     UnreachableSender,
-    /// It is for another incarnation of this node.
+    /// The PDU is addressed to another incarnation of this node.
     NotForMe,
-    /// Nobody has asked for it, or it came too late.
+    /// The PDU was unsolicited or arrived too late.
     Unasked,
-    /// It is about membership, and this node is no member.
+    /// The PDU is meant for a member, and this node is not a member.
     NoMember,
-    /// It is a state without this node.
+    /// The PDU carries a state that does not include this node.
     WithoutMe,
-    /// It is a state in which this node was removed.
+    /// The PDU carries a state in which this node has been removed.
     BuriesMe,
-    /// It is no well-formed state.
+    /// The PDU carries a malformed state.
     Malformed,
-    /// It says that this node has done what it has not.
+    /// The PDU attributes changes or reports to this node that this node did not make.
     Forged,
-    /// It has more members than may be known.
+    /// The PDU carries a state that exceeds the limit on known members.
     TooManyMembers,
-    /// It is from a client, which is never a member.
+    /// The sender is a client, and clients are never members.
     Client,
 }
 
-/// Completes "3 messages …", whatever their number.
+/// Formats the reason as the end of a sentence such as "3 messages …". The wording is the same for
+/// any count.
 impl fmt::Display for RefusedPdu {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -82,19 +83,19 @@ impl From<&Refusal> for RefusedPdu {
 pub struct Refusals(LiteMap<RefusedPdu, u64>);
 
 impl Refusals {
-    /// Counts one more.
+    /// Increments the counter for the given reason.
     pub(super) fn note(&mut self, why: RefusedPdu) {
         let count = self.0.entry(why).or_default();
         *count = count.saturating_add(1);
     }
 
-    /// Returns how many were refused for this reason.
+    /// Returns the number of PDUs refused for the given reason.
     #[must_use]
     pub fn count(&self, why: RefusedPdu) -> u64 {
         self.0.get(&why).copied().unwrap_or(0)
     }
 
-    /// Returns the reasons that there were, with their counts.
+    /// Returns each reason that has occurred, with its count.
     pub fn iter(&self) -> impl Iterator<Item = (RefusedPdu, u64)> {
         self.0.iter().map(|(why, count)| (*why, *count))
     }

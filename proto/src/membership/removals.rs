@@ -1,8 +1,9 @@
-//! When a node may forget who was removed: [`Removals`].
+//! Tombstone expiry: [`Removals`] decides when a node may forget a removed member.
 //!
-//! A tombstone is dated by the leader that made it, and clocks may be wrong by any time. So its age
-//! counts from when this node has heard of it. Only those that a node finds when it comes in may be
-//! as old as they say; an hour is left to them in any case.
+//! A tombstone carries a timestamp from the leader that created the tombstone, and clock skew is
+//! unbounded. A tombstone's age therefore counts from when this node first received the tombstone.
+//! The exception is the tombstones in the state that a node receives on joining: their timestamps
+//! are trusted, but they are still retained for at least an hour.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use litemap::LiteMap;
 use super::gossip::{RemovalTime, Tombstones};
 use crate::address::UniqueAddress;
 
-/// The tombstones that a node knows, and until when it keeps each.
+/// The tombstones known to this node, and their expiry times.
 #[derive(Debug, Default)]
 pub(super) struct Removals {
     known: Arc<Tombstones>,
@@ -20,12 +21,13 @@ pub(super) struct Removals {
 }
 
 impl Removals {
-    /// Takes the tombstones of the state, and keeps each new one for `age`.
+    /// Synchronizes with the tombstones in `state`. Each new tombstone expires after `age`.
     pub(super) fn handle_state(&mut self, now: Instant, state: &Arc<Tombstones>, age: Duration) {
         self.take(state, |_| now + age);
     }
 
-    /// Takes the tombstones that a node finds as it comes in, at this time by its own clock.
+    /// Records the tombstones that the node receives on joining, and derives their expiry from
+    /// their timestamps. `time` is the node's current wall-clock time.
     pub(super) fn handle_first_state(
         &mut self,
         (now, time): (Instant, RemovalTime),
@@ -38,7 +40,7 @@ impl Removals {
         });
     }
 
-    /// Returns who may be forgotten.
+    /// Returns the removed members whose tombstones have expired.
     pub(super) fn overdue(&self, now: Instant) -> impl Iterator<Item = &UniqueAddress> {
         let overdue = self.kept_until.iter().filter(move |(_, until)| **until <= now);
         overdue.map(|(node, _)| node)
@@ -56,7 +58,7 @@ impl Removals {
     }
 }
 
-/// The time for which a tombstone is kept at least.
+/// The minimum retention of a tombstone received on joining, unless the configured age is shorter.
 const LEAST: Duration = Duration::from_secs(60 * 60);
 
 #[cfg(test)]
@@ -67,7 +69,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(60 * 60);
     const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-    /// Returns tombstones that are dated by hours.
+    /// Builds tombstones from pairs of a node number and a removal time in hours since 1970.
     fn tombstones(of: &[(u16, u32)]) -> Arc<Tombstones> {
         let removed = |hours| RemovalTime::since_1970(HOUR * hours);
         Arc::new(of.iter().map(|(n, hours)| (unique(*n), removed(*hours))).collect())

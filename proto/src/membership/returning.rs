@@ -1,20 +1,28 @@
-//! The way back for a node whose membership has ended, and which knows who was with it:
-//! [`Returning`].
+//! Rejoining: [`Returning`] is the state of a node whose membership has ended and that remembers
+//! the former members.
 //!
-//! It asks its seeds and the former members, and joins a cluster only if it reaches those whom it
-//! would meet there; otherwise it would be downed again. It takes no silence for a proof that there
-//! is no cluster: it may form one only in the company of former members that say that they are in
-//! none, and only if they would have won the decision who stays. Who has not answered may be in
-//! one, and has some time for it from the moment when the others are enough: that may be when the
-//! network has come back. Nor does one that is in none always prove that there is none: if it
-//! reaches a member, it passes on what that cluster says of itself. And one that was downed after
-//! this node had gone is no company: it has a later decision to go by. Nor is one that was started
-//! again and remembers the cluster without this node, unless this one was started again as well:
-//! nodes that were stopped one after the other need those that were stopped later. Nor is one with
-//! other settings, which the cluster would not let in.
+//! The node queries its seeds and the former members. The node joins a cluster only if the contacts
+//! named by the cluster are reachable, because the node would otherwise be downed again.
 //!
-//! Of those that return together the first by address forms the cluster, or the next one if that
-//! cannot: it may know the cluster as one that does not go on with those that are there.
+//! Silence does not prove that no cluster exists. The node may form a new cluster only together
+//! with former members that report being in no cluster, and only if this group would have won the
+//! downing decision. A silent node may be in a cluster, so silent nodes get a grace period from the
+//! moment when the group becomes sufficient: the network may have healed just then. Even a node
+//! outside any cluster can show that a cluster exists, because a node that reaches a member
+//! forwards the summary (`Card`) of the member's cluster.
+//!
+//! The following nodes do not count toward the group:
+//!
+//! - A node that was downed after this node had gone, because the other node must follow a more
+//!   recent downing decision.
+//! - A restarted node that remembers the cluster without this node, unless this node has restarted
+//!   too. When nodes were stopped one after another, the nodes stopped earlier need the nodes
+//!   stopped later.
+//! - A node with different settings, which the cluster would not admit.
+//!
+//! Among the nodes that rejoin together, the node with the lowest address forms the cluster. That
+//! node may remember a membership for which the group is not sufficient; the next node then takes
+//! over.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -23,35 +31,36 @@ use super::answers::{Answer, Answers};
 use super::cluster_id::ClusterId;
 use crate::address::Address;
 
-/// What a node on its way back knows.
+/// The state of a node that is trying to rejoin.
 #[derive(Debug, Clone)]
 pub(super) struct Returning {
     own: Address,
-    /// The cluster that it was in.
+    /// The node's former cluster.
     cluster: ClusterId,
-    /// Who was in it as well.
+    /// The addresses of the former cluster's members.
     former: BTreeSet<Address>,
-    /// Time that a node has to answer, and for which its answer holds.
+    /// How long a peer has to answer, and how long an answer stays valid.
     patience: Duration,
-    /// Whether it knows all that only from before it was started.
+    /// Whether the node knows the former cluster only from before a restart.
     pub(super) is_remembered: bool,
     pub(super) answers: Answers,
 }
 
-/// Those with whom a node may form a cluster, if they are enough.
+/// The group of nodes with which this node may form a cluster, provided that the group is
+/// sufficient.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Company {
-    /// Who is in no cluster, that node among them.
+    /// The nodes that are in no cluster, including this node.
     pub(super) nodes: BTreeSet<Address>,
-    /// How many of them form one before it does, if they can.
+    /// The number of nodes in the group that take precedence over this node in forming the cluster.
     pub(super) before: u32,
-    /// The time for others to answer; none if all have.
+    /// The grace period for further answers; zero if no answer is outstanding.
     pub(super) patience: Duration,
 }
 
 impl Returning {
-    /// Makes the knowledge of a node that was in `cluster` together with `former`; an answer holds
-    /// for `patience`.
+    /// Creates the state of a node that was in `cluster` together with the members `former`.
+    /// Answers stay valid for `patience`.
     pub(super) fn new(
         own: Address,
         cluster: ClusterId,
@@ -62,41 +71,44 @@ impl Returning {
         Self { own, cluster, former, patience, is_remembered: false, answers }
     }
 
-    /// Returns the cluster that the node was in.
+    /// Returns the id of the former cluster.
     pub(super) fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Returns who was in that cluster as well.
+    /// Returns the addresses of the former cluster's members, excluding this node.
     pub(super) fn former(&self) -> impl Iterator<Item = &Address> {
         self.former.iter().filter(|address| **address != self.own)
     }
 
-    /// Returns whether a node was in that cluster.
+    /// Returns whether `node` was a member of the former cluster.
     pub(super) fn is_former(&self, node: &Address) -> bool {
         self.former.contains(node)
     }
 
-    /// Returns who is in no cluster, if there is none.
+    /// Returns the group of nodes that are in no cluster, or `None` if there is evidence of a
+    /// running cluster.
     pub(super) fn company(&self, now: Instant, seeds: &[Address]) -> Option<Company> {
         if self.answers.cluster_holds_for(now).is_some() {
-            // Its members may be about to answer.
+            // A cluster was reported recently, and its members may be about to answer.
             return None;
         }
         let is_own =
             |it: &ClusterId| [self.cluster, ClusterId::REMEMBERED_WITHOUT_YOU].contains(it);
-        // Who was removed earlier does not count this node, and would let its turn pass.
+        // A node that was removed earlier does not count this node, and would let its turn pass
+        // unused.
         let goes_first =
             |it: &Address| *it < self.own && (self.is_remembered || self.former.contains(it));
         let (mut nodes, mut before) = (BTreeSet::from([self.own.clone()]), 0);
         let mut patience = Duration::ZERO;
         for (_, address, answer) in self.answers.fresh(now) {
             if matches!(answer, Answer::Returning(cluster) if *cluster != self.cluster) {
-                // It asks members of which this node does not know.
+                // The peer comes from another cluster, and is querying members unknown to this
+                // node.
                 patience = self.patience / 2;
             }
             match answer {
-                // There is a cluster.
+                // A cluster exists.
                 Answer::Member(..) | Answer::Refusing => return None,
                 _ if self.is_left_out_by(answer) => continue,
                 Answer::Returning(cluster) if is_own(cluster) && goes_first(address) => {
@@ -106,15 +118,16 @@ impl Returning {
             }
             nodes.insert(address.clone());
         }
-        // A seed may be in a cluster too; or remember an earlier one, as when all were stopped one
-        // after the other, and form one with this node at this moment.
+        // Silent seeds count as well. A seed may be in a cluster. A seed may also remember an
+        // earlier cluster, as after a staggered shutdown, and be forming a cluster that counts on
+        // this node right now.
         let is_silent = |it: &Address| *it != self.own && !self.answers.has_answered(now, it);
         let misses_any = self.former.iter().any(is_silent) || seeds.iter().any(is_silent);
         let patience = if misses_any { self.patience } else { patience };
         Some(Company { nodes, before, patience })
     }
 
-    /// Returns whether a node that answers so is no company.
+    /// Returns whether a peer that gave `answer` must be excluded from the group.
     pub(super) fn is_left_out_by(&self, answer: &Answer) -> bool {
         *answer == Answer::Returning(ClusterId::WITHOUT_YOU)
             || *answer == Answer::Returning(ClusterId::REMEMBERED_WITHOUT_YOU)
@@ -136,7 +149,7 @@ mod tests {
         unique(n).address().clone()
     }
 
-    /// Returns what node 2 knows, which was in a cluster with 1 to 5.
+    /// Returns the state of node 2, whose former cluster consisted of nodes 1 to 5.
     fn returning() -> (Returning, Instant) {
         let (former, now) = ((1..=5).map(address).collect(), Instant::now());
         (Returning::new(address(2), OLD, former, 3 * SECOND), now)
@@ -201,7 +214,8 @@ mod tests {
         let (mut node, now) = returning();
         let (before, after) = (card(OLD, 4, &[1, 3, 4, 5]), card(OLD, 2, &[3, 4]));
         let after = Card { speaker: unique(3), ..after };
-        // The fifth was a member, was started again, and has that from this node by now.
+        // Node 5 is a restarted former member, and has since received the outdated summary from
+        // this node.
         node.answers.handle_card_from(now, &address(5), before.clone());
         for second in 1..=10 {
             let now = now + SECOND * second;

@@ -1,8 +1,9 @@
-//! The ring of members, which says who monitors whom: [`monitored_by`].
+//! Heartbeat ring: the hash ring that determines which members each member monitors. See
+//! [`monitored_by`].
 //!
-//! The order is by a hash of the unique address, so that machines which are neighbours by address,
-//! and likely to fail together, do not monitor each other only. Every node computes the same ring
-//! from the same members; no messages.
+//! Members are ordered by a hash of their unique address. Machines with adjacent addresses are
+//! likely to fail together, and hashing keeps them from monitoring only each other. Every node
+//! computes the same ring from the same members, so no coordination is needed.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -10,12 +11,12 @@ use std::num::NonZeroUsize;
 use crate::address::UniqueAddress;
 use crate::hash::fnv1a;
 
-/// Returns the members that `own` monitors: the next ones clockwise until `count` reachable ones
-/// are found.
+/// Returns the members that `own` monitors: its successors on the ring, until `count` reachable
+/// members are found.
 ///
-/// Unreachable members met on the way are monitored as well, as long as fewer than `count` were
-/// found in all: somebody has to notice when one of them is back. With at most `count` others
-/// everybody monitors everybody.
+/// Unreachable members along the way are included too, while fewer than `count` members have been
+/// selected in total, so that their recovery is detected. If there are at most `count` other
+/// members, every member monitors all others.
 ///
 /// ```
 /// use std::collections::BTreeSet;
@@ -43,16 +44,17 @@ pub fn monitored_by(
     ring.monitored_by(own, unreachable, count)
 }
 
-/// The members by their places, so that only those which come and go have to be placed.
+/// The members with their cached ring positions, so that an update only has to handle added and
+/// removed members.
 #[derive(Debug, Default)]
 pub(super) struct Ring {
     members: BTreeSet<UniqueAddress>,
-    /// In order.
+    /// The members and their positions, sorted by position.
     places: Vec<(u64, UniqueAddress)>,
 }
 
 impl Ring {
-    /// Takes the present members.
+    /// Updates the ring to contain exactly `members`.
     pub(super) fn update(&mut self, members: &BTreeSet<UniqueAddress>) {
         if self.members.difference(members).next().is_some() {
             self.places.retain(|(_, member)| members.contains(member));
@@ -82,7 +84,8 @@ impl Ring {
     }
 }
 
-/// Walks over the `others` in their order from one node on.
+/// Selects the members to monitor. `clockwise` yields the other members in ring order, starting
+/// after the monitoring node, and `others` is their number.
 fn choose<'a>(
     clockwise: impl Iterator<Item = &'a UniqueAddress>,
     others: usize,
@@ -107,8 +110,8 @@ fn choose<'a>(
     chosen
 }
 
-/// Returns a member's place on the ring, the same on every node and in every version: FNV-1a over
-/// its text, then well mixed.
+/// Returns a member's position on the ring: the FNV-1a hash of the formatted unique address,
+/// followed by a mixing step. The result must be the same on every node and in every version.
 fn place(member: &UniqueAddress) -> u64 {
     let uid = member.uid().get();
     let digits = (0..16).rev().filter_map(|place| {
@@ -117,12 +120,13 @@ fn place(member: &UniqueAddress) -> u64 {
     });
     let text = member.address().as_str().bytes().chain([b'#']).chain(digits);
     let hash = fnv1a(text);
-    // Its last bytes reach only the lower bits, and an order looks at the upper ones.
+    // In FNV-1a, the last input bytes affect only the low bits, whereas the order depends on the
+    // high bits.
     let folded = (hash ^ (hash >> 32)).wrapping_mul(FOLD);
     folded ^ (folded >> 29)
 }
 
-/// The fraction of the golden ratio: odd, and its bits have no pattern.
+/// The fractional part of the golden ratio: an odd multiplier whose bits have no pattern.
 const FOLD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 #[cfg(test)]
@@ -155,7 +159,8 @@ mod tests {
 
     #[test]
     fn the_order_of_the_ring_is_frozen() {
-        // Versions that disagree about it would leave members without monitors while both run.
+        // If two versions disagreed on the order, some members of a mixed cluster would be
+        // unmonitored.
         assert_eq!(place(&node('a')), GOLDEN_PLACE_OF_A);
         let mut ring: Vec<_> = ('a'..='f').collect();
         ring.sort_by_key(|name| place(&node(*name)));

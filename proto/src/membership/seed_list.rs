@@ -1,22 +1,25 @@
-//! The seeds of a node, whoever has named them: [`SeedList`].
+//! Seed list: [`SeedList`] combines a node's original seeds with the seeds of a manual join.
 
 use crate::address::Address;
 use crate::membership::machine::MAX_SEEDS;
 
-/// The seeds that a node began with, and those that it was told of since.
+/// The seeds that a node started with, and the seeds added by a manual join.
 ///
-/// The former are asked as long as the node runs, so that a mistyped order costs nothing.
+/// The original seeds are contacted for as long as the node runs, so a mistyped join command is
+/// harmless.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SeedList {
-    /// Those that it began with, in the order in which all nodes list them.
+    /// The original seeds, in the order in which all nodes list them.
     pub begun: Vec<Address>,
-    /// Those of the latest order, which takes the place of the one before.
+    /// The seeds of the latest join command, which replace the seeds of any earlier command.
     pub told: Vec<Address>,
 }
 
 impl SeedList {
-    /// Returns all of them, each once, and no more than a node may have. The first one may form a
-    /// cluster. No order changes who that is: one to form a cluster holds for once, and seeds stay.
+    /// Returns all seeds without duplicates, limited to the maximum number of seeds per node.
+    ///
+    /// The first seed may form a cluster. A join command never changes which node has this right,
+    /// because a command to form a cluster applies only once, whereas seeds persist.
     #[must_use]
     pub fn all(&self, own: &Address) -> Vec<Address> {
         let begun = self.begun.iter().take(MAX_SEEDS.saturating_sub(self.told.len()));
@@ -24,12 +27,13 @@ impl SeedList {
         each_once(begun.chain(self.told.get(usize::from(would_be_first)..).unwrap_or_default()))
     }
 
-    /// Returns the seeds that were named last.
+    /// Returns the seeds of the latest join command, or the original seeds if there was no command.
     pub(super) fn latest(&self) -> &[Address] {
         if self.told.is_empty() { &self.begun } else { &self.told }
     }
 
-    /// Returns whether the latest order is to form a cluster if nobody lets this node in.
+    /// Returns whether the latest join command tells this node to form a cluster if no member
+    /// admits the node.
     pub(super) fn is_told_to_form(&self, own: &Address) -> bool {
         self.told.first() == Some(own)
     }

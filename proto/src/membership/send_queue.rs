@@ -1,7 +1,7 @@
-//! The bounded queue of what waits to be sent: [`SendQueue`].
+//! Bounded queue of outgoing membership PDUs: [`SendQueue`].
 //!
-//! States are not queued but built when they are taken: they are large, and a later one serves
-//! better.
+//! A PDU that carries the cluster state is built only when dequeued, because states are large and
+//! the latest state is the most useful.
 
 use std::collections::VecDeque;
 
@@ -10,20 +10,20 @@ use litemap::LiteMap;
 use super::pdu::MembershipPdu;
 use crate::address::{Address, UniqueAddress};
 
-/// One thing to send.
+/// An entry of the send queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum PendingSend {
-    /// This very PDU.
+    /// A PDU that is already built.
     Pdu(Address, MembershipPdu),
-    /// The state as a Welcome.
+    /// A `Welcome` with the current state.
     Welcome(UniqueAddress),
-    /// The version of the state.
+    /// The version of the current state.
     Status(UniqueAddress),
-    /// The state.
+    /// The full current state.
     State(UniqueAddress),
 }
 
-/// The kinds of PDU that are built when they are taken.
+/// The kinds of PDU that are built when dequeued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum BuiltLate {
     Welcome,
@@ -32,7 +32,7 @@ enum BuiltLate {
 }
 
 impl PendingSend {
-    /// Returns the key of an entry that need not wait twice.
+    /// Returns the deduplication key of the entry, or `None` if the entry is never deduplicated.
     fn key(&self) -> Option<(BuiltLate, UniqueAddress)> {
         match self {
             Self::Pdu(..) => None,
@@ -43,27 +43,31 @@ impl PendingSend {
     }
 }
 
-/// The queue: first what somebody waits for, then gossip, which the next round makes up for; each
-/// in its order.
+/// A queue with two priorities, each in FIFO order.
+///
+/// PDUs that a peer is waiting for are sent first. Gossip follows, because the next gossip round
+/// compensates for any delay or loss.
 #[derive(Debug)]
 pub(super) struct SendQueue {
     pressing: VecDeque<PendingSend>,
     gossip: VecDeque<PendingSend>,
-    /// The keys of the entries that need not wait twice.
+    /// The deduplication keys of the queued entries.
     waiting: LiteMap<(BuiltLate, UniqueAddress), ()>,
     limit: usize,
     dropped: u64,
 }
 
 impl SendQueue {
-    /// Makes a queue for so many entries.
+    /// Creates a queue that holds at most `limit` entries.
     pub(super) fn new(limit: usize) -> Self {
         let (pressing, gossip) = (VecDeque::new(), VecDeque::new());
         Self { pressing, gossip, waiting: LiteMap::new(), limit, dropped: 0 }
     }
 
-    /// Adds an entry, unless the same state waits; if there is no room the oldest gossip gives way,
-    /// or else the oldest.
+    /// Enqueues an entry, unless an entry with the same deduplication key is already queued.
+    ///
+    /// If the queue is full, the oldest gossip entry is dropped, or the oldest entry if no gossip
+    /// is queued.
     pub(super) fn push(&mut self, entry: PendingSend) {
         if entry.key().is_some_and(|key| self.waiting.insert(key, ()).is_some()) {
             return;
@@ -79,14 +83,14 @@ impl SendQueue {
         }
     }
 
-    /// Takes the next entry.
+    /// Dequeues the next entry.
     pub(super) fn pop(&mut self) -> Option<PendingSend> {
         let entry = self.pressing.pop_front().or_else(|| self.gossip.pop_front())?;
         self.forget(&entry);
         Some(entry)
     }
 
-    /// Returns how many entries have given way.
+    /// Returns the number of entries dropped because the queue was full.
     pub(super) fn dropped(&self) -> u64 {
         self.dropped
     }

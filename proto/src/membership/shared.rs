@@ -1,9 +1,10 @@
-//! The settings that all members must have alike, as they travel and are compared:
-//! [`SharedSettings`].
+//! Configuration compatibility check: [`SharedSettings`] is the wire form of the settings that must
+//! match on all members.
 //!
-//! Nodes of the first version compare texts, and get them exactly as they write them. Later ones
-//! compare single values, and only those that both sides know: a version with one setting more
-//! still fits. The name of a value is that of the setting, a `+`, and its own.
+//! Nodes of the first version compare a string per setting, so these strings are sent exactly as
+//! the first version formats them. Later versions compare individual values, and only the values
+//! known to both sides, so a version with an additional setting is still compatible. A value's key
+//! consists of the setting's name, a `+`, and the value's name.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +12,23 @@ use serde::{Deserialize, Serialize};
 
 use super::profile::Label;
 
-/// The settings that all members of a cluster must share, by name and with their values as text; at
-/// most 32.
+/// The settings that must match on all members of a cluster, as a map from names to string values.
+/// The map has at most 32 entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "BTreeMap<Label, Label>", into = "BTreeMap<Label, Label>")]
 pub struct SharedSettings(BTreeMap<Label, Label>);
 
 impl SharedSettings {
-    /// Returns the names of the settings of which the texts are missing here or differ from
-    /// `other`'s.
+    /// Returns the names of the settings in `other` whose strings are missing from `self` or
+    /// differ.
     pub fn mismatches<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Label> {
         let texts = other.0.iter().filter(|(name, _)| !name.as_str().contains(VALUE));
         let differs = |(name, text): &(&Label, &Label)| self.0.get(*name) != Some(*text);
         texts.filter(differs).map(|(name, _)| name)
     }
 
-    /// Returns the values that are here and in `other`, and not the same: name, this one, that one.
+    /// Returns the individual values that are present on both sides but differ, as tuples of the
+    /// key, the value in `self` and the value in `other`.
     fn different_values<'a>(&'a self, other: &'a Self) -> Vec<(&'a str, &'a Label, &'a Label)> {
         let mut all = Vec::new();
         for (name, that) in &other.0 {
@@ -40,23 +42,25 @@ impl SharedSettings {
         all
     }
 
-    /// Returns the names of the settings that have such values.
+    /// Returns the names of the settings that have differing individual values.
     fn different_settings(&self, other: &Self) -> Vec<Label> {
         let setting = |(name, ..): (&str, _, _)| name.split(VALUE).next()?.parse().ok();
         let mut names: Vec<_> =
             self.different_values(other).into_iter().filter_map(setting).collect();
-        // Several values of one setting follow each other.
+        // The values of a setting are adjacent, because the keys are sorted.
         names.dedup();
         names
     }
 
-    /// Says which values these have in place of the `required` ones. A node of the first version
-    /// names no values.
+    /// Describes how these values differ from the `required` values.
+    ///
+    /// Returns `None` if no individual values differ. This is always the case for a node of the
+    /// first version, which sends no individual values.
     pub(super) fn contrast(&self, required: &Self) -> Option<String> {
         let mut said = Vec::new();
         for (name, this, that) in self.different_values(required) {
             said.push(match name.split_once(VALUE)? {
-                // The only setting with several values.
+                // `detector` is the only setting with several values.
                 (setting @ "detector", value) => format!("{setting} {value} {this}, not {that}"),
                 (setting, _) => format!("{setting} {}, not {}", as_typed(this), as_typed(that)),
             });
@@ -64,7 +68,8 @@ impl SharedSettings {
         (!said.is_empty()).then(|| said.join("; "))
     }
 
-    /// Adds the word that the node knows every PDU of this version, if there is room for it.
+    /// Adds the marker announcing that the node supports every PDU of this version, if the entry
+    /// limit allows.
     #[must_use]
     pub(super) fn marked(mut self) -> Self {
         if let (Ok(name), Ok(value), true) =
@@ -75,13 +80,14 @@ impl SharedSettings {
         self
     }
 
-    /// Returns whether the node knows every PDU of this version.
+    /// Returns whether the node supports every PDU of this version.
     #[must_use]
     pub(super) fn is_marked(&self) -> bool {
         self.0.keys().any(|name| name.as_str() == MARK)
     }
 
-    /// Checks these settings of a joining node against the `required` ones of the cluster.
+    /// Checks the settings of a joining node (`self`) against the settings `required` by the
+    /// cluster.
     #[must_use]
     pub fn check(&self, required: &Self) -> Admission {
         let names = match self.is_marked() {
@@ -92,7 +98,8 @@ impl SharedSettings {
     }
 }
 
-/// Returns a value as people set it; what travels has to stay as the first version wrote it.
+/// Converts a value from its wire form to the configuration syntax. The wire form cannot change,
+/// because the first version depends on the exact spelling.
 fn as_typed(value: &Label) -> String {
     let mut text = value.as_str().to_owned();
     for (sent, typed) in SPELLINGS {
@@ -118,32 +125,33 @@ impl From<SharedSettings> for BTreeMap<Label, Label> {
     }
 }
 
-/// A list of too many settings: the fault of whoever wrote it; name fewer.
+/// The error returned for a list of more than 32 shared settings. The sender must list fewer
+/// settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{count} shared settings are too many, at most {MAX_SETTINGS} are allowed")]
 pub struct TooManySettings {
-    /// Settings in the list.
+    /// The number of settings in the list.
     pub count: usize,
 }
 
-/// Whether a node may join.
+/// The decision on whether a node may join.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Admission {
-    /// It may.
+    /// The node may join.
     Granted,
-    /// It may not: its settings do not fit.
+    /// The node is refused because its settings do not match the cluster's settings.
     Incompatible {
         /// The settings that are missing or differ.
         names: Vec<Label>,
     },
-    /// It may not: this incarnation was removed from the cluster.
+    /// The node is refused because its incarnation was removed from the cluster.
     WasRemoved,
-    /// It may not at present: the cluster has all the members it may have.
+    /// The node is refused for now, because the cluster has reached its maximum size.
     Full,
 }
 
-/// Parts of values as they travel, and as they are typed.
+/// Substrings of values in their wire form, each paired with the equivalent configuration syntax.
 const SPELLINGS: &[(&str, &str)] = &[
     ("KeepMajority", "keep-majority"),
     ("KeepOldest-alone-Down", "keep-oldest"),
@@ -157,12 +165,12 @@ const SPELLINGS: &[(&str, &str)] = &[
     ("Scaled", "the default `scaled`"),
     ("Wait", "wait"),
 ];
-/// Settings in an InitJoin.
+/// The maximum number of settings in an `InitJoin`.
 pub(super) const MAX_SETTINGS: usize = 32;
-/// The name in an InitJoin by which a node says which PDUs it knows; the first version looks only
-/// at the names that it requires.
+/// The key in an `InitJoin` that announces which PDUs the node supports. The first version ignores
+/// this key, because the first version checks only the keys that it requires.
 const MARK: &str = "version";
-/// What stands between the name of a setting and that of one of its values.
+/// The separator between a setting's name and a value's name.
 pub(super) const VALUE: char = '+';
 
 #[cfg(test)]

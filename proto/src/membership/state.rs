@@ -1,6 +1,6 @@
-//! A snapshot of what a node knows of its cluster: [`ClusterState`].
+//! Cluster state snapshot: [`ClusterState`] is a node's view of its cluster.
 //!
-//! Cloning it is cheap, so that every subscriber can have one.
+//! Cloning is cheap, so every subscriber can hold a copy.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,7 +11,7 @@ use super::member::Member;
 use super::profile::Label;
 use crate::address::UniqueAddress;
 
-/// A snapshot of what a node knows of its cluster.
+/// A snapshot of a node's view of its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterState(Arc<StateParts>);
 
@@ -22,7 +22,7 @@ pub(super) struct StateParts {
     pub(super) cluster: Option<ClusterId>,
     pub(super) members: Vec<Member>,
     pub(super) unreachable: BTreeSet<UniqueAddress>,
-    /// Those that this node itself cannot reach.
+    /// The members that this node itself cannot reach.
     pub(super) lost: BTreeSet<UniqueAddress>,
     pub(super) unreachable_centres: BTreeSet<Label>,
     pub(super) leader: Option<UniqueAddress>,
@@ -30,12 +30,12 @@ pub(super) struct StateParts {
     pub(super) convergence: Convergence,
 }
 
-/// Whether every member that matters has seen the present state.
+/// Whether every member required for convergence has seen the current state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Convergence {
-    /// All have.
+    /// All required members have seen the state.
     Reached,
-    /// Somebody has not, or cannot be reached.
+    /// A required member has not seen the state, or is unreachable.
     Pending,
 }
 
@@ -53,69 +53,71 @@ impl ClusterState {
         Self(Arc::new(parts))
     }
 
-    /// Returns which node this is.
+    /// Returns the unique address of this node.
     #[must_use]
     pub fn own(&self) -> &UniqueAddress {
         &self.0.own
     }
 
-    /// Returns which cluster it belongs to; none before it is a member.
+    /// Returns the id of this node's cluster, or `None` before the node becomes a member.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         self.0.cluster
     }
 
-    /// Returns the members in the order of their addresses.
+    /// Returns the members, sorted by address.
     #[must_use]
     pub fn members(&self) -> &[Member] {
         &self.0.members
     }
 
-    /// Returns this node as a member; none before it is one, and after it was removed.
+    /// Returns this node's own member entry, or `None` before the node has joined and after its
+    /// removal.
     #[must_use]
     pub fn self_member(&self) -> Option<&Member> {
         self.member(&self.0.own)
     }
 
-    /// Returns the member that is this incarnation of a node.
+    /// Returns the member entry of the given incarnation, or `None` if the incarnation is not a
+    /// member.
     #[must_use]
     pub fn member(&self, node: &UniqueAddress) -> Option<&Member> {
         let place = self.0.members.binary_search_by(|member| member.node().cmp(node)).ok()?;
         self.0.members.get(place)
     }
 
-    /// Returns the members that somebody in their data centre or in the own one cannot reach;
-    /// observers that are Down do not count.
+    /// Returns the members reported as unreachable by an observer in their own data centre or in
+    /// this node's data centre. Reports from `Down` observers are ignored.
     #[must_use]
     pub fn unreachable(&self) -> &BTreeSet<UniqueAddress> {
         &self.0.unreachable
     }
 
-    /// Returns whether this node has found out itself that a member cannot be reached.
+    /// Returns whether this node itself has detected `node` as unreachable.
     #[doc(hidden)]
     pub fn has_lost(&self, node: &UniqueAddress) -> bool {
         self.0.lost.contains(node)
     }
 
-    /// Returns the other data centres of which no watched member answers.
+    /// Returns the other data centres in which no monitored member responds.
     #[must_use]
     pub fn unreachable_data_centres(&self) -> &BTreeSet<Label> {
         &self.0.unreachable_centres
     }
 
-    /// Returns who leads the own data centre.
+    /// Returns the leader of this node's data centre.
     #[must_use]
     pub fn leader(&self) -> Option<&UniqueAddress> {
         self.0.leader.as_ref()
     }
 
-    /// Returns who has seen this state.
+    /// Returns the members that have seen this state.
     #[must_use]
     pub fn seen(&self) -> &BTreeSet<UniqueAddress> {
         &self.0.seen
     }
 
-    /// Returns whether every member that matters has seen it.
+    /// Returns whether every member required for convergence has seen this state.
     #[must_use]
     pub fn convergence(&self) -> Convergence {
         self.0.convergence

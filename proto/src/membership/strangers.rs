@@ -1,7 +1,9 @@
-//! What this node knows of nodes that are no members as far as it knows: [`Strangers`].
+//! Verification of non-members: [`Strangers`] tracks the nodes that are not in this node's member
+//! list.
 //!
-//! One that speaks as a member, of another cluster or of this one, has to prove that it is in that
-//! cluster. Only who runs at its address gets the question, and only a member can answer it:
+//! A stranger that claims to be a member, of this cluster or another, must prove the claim by
+//! answering a challenge. Only the node running at the stranger's address receives the challenge,
+//! and only a member of the claimed cluster can answer:
 //!
 //! ```text
 //!   stranger                                    this node
@@ -10,8 +12,8 @@
 //!      |--- HeartbeatReply n ------------------->|  is taken, and so is what follows
 //! ```
 //!
-//! Members of every version answer a heartbeat of their cluster, whoever sends it; the first ones
-//! only if they have not removed who does.
+//! Members of every version answer a heartbeat for their cluster from any sender. The exception is
+//! that members of the first version do not answer a sender that they have removed.
 
 use std::mem::discriminant;
 use std::time::{Duration, Instant};
@@ -24,31 +26,35 @@ use super::gossip::MAX_MEMBERS;
 use super::pdu::{Beat, MembershipPdu};
 use crate::address::UniqueAddress;
 
-/// The claims and proofs of nodes that are no members.
+/// The membership claims and proofs of nodes that are not members.
 #[derive(Debug, Default)]
 pub(super) struct Strangers {
     claims: LiteMap<UniqueAddress, Claim>,
-    /// Who has proved to be in which cluster, and when.
+    /// The nodes that have proved their membership, with the cluster and the time of the proof.
     proven: LiteMap<UniqueAddress, (ClusterId, Instant)>,
-    /// Who was told that it may join, and when.
+    /// The nodes that were offered admission, with the time of the offer.
     admitted: LiteMap<UniqueAddress, Instant>,
-    /// What members say of other clusters, which those have to say themselves.
+    /// Members' second-hand reports of other clusters, which the reported clusters have yet to
+    /// confirm.
     hearsay: LiteMap<ClusterId, (Card, Instant)>,
 }
 
-/// What a node has said as a member of a cluster, and what it has to answer to be believed.
+/// A node's unverified claim to be a member of a cluster, with the challenge number that the node
+/// must echo.
 #[derive(Debug)]
 struct Claim {
     cluster: ClusterId,
     number: u64,
     since: Instant,
-    /// One PDU of each kind, in the order in which the kinds came.
+    /// The buffered PDUs: the latest of each kind, in the order in which the kinds first arrived.
     waiting: Vec<MembershipPdu>,
 }
 
 impl Strangers {
-    /// Keeps what a node says as a member of `cluster` until it has proved that. Returns whether it
-    /// is to be asked for `number`: not again while there is time for an answer.
+    /// Buffers `pdu` until its sender has proved to be a member of `cluster`.
+    ///
+    /// Returns whether to send the challenge `number`. Returns `false` while an earlier challenge
+    /// has not timed out, or if too many claims are pending.
     pub(super) fn handle_claim(
         &mut self,
         now: Instant,
@@ -69,7 +75,8 @@ impl Strangers {
         has_room
     }
 
-    /// Takes an answer, and returns what has waited for it; nothing if it is none.
+    /// Handles the reply to a challenge and returns the buffered PDUs. Returns no PDUs if `beat`
+    /// does not match a pending challenge.
     pub(super) fn handle_answer(&mut self, now: Instant, beat: &Beat) -> Vec<MembershipPdu> {
         let is_it = |claim: &Claim| claim.cluster == beat.cluster && claim.number == beat.sequence;
         if !self.claims.get(&beat.from).is_some_and(is_it) {
@@ -82,30 +89,31 @@ impl Strangers {
         self.claims.remove(&beat.from).map(|claim| claim.waiting).unwrap_or_default()
     }
 
-    /// Returns whether a node has proved lately that it is in a cluster.
+    /// Returns whether `node` has recently proved to be a member of `cluster`.
     pub(super) fn is_in(&self, now: Instant, node: &UniqueAddress, cluster: ClusterId) -> bool {
         let proven = self.proven.get(node);
         proven.is_some_and(|(its, at)| *its == cluster && now < *at + PROOF_HOLDS)
     }
 
-    /// Notes that a node was told that it may join.
+    /// Records that `node` was offered admission.
     pub(super) fn admit(&mut self, now: Instant, node: &UniqueAddress) {
         if self.admitted.len() >= MAX_MEMBERS {
             self.admitted.retain(|_, at| now < *at + ADMISSION_HOLDS);
         }
         if self.admitted.len() >= MAX_MEMBERS {
-            // Who is forgotten asks again.
+            // A node that is forgotten here will ask for admission again.
             self.admitted.clear();
         }
         self.admitted.insert(node.clone(), now);
     }
 
-    /// Returns whether a node was told that it may join.
+    /// Returns whether `node` holds an unexpired offer of admission.
     pub(super) fn is_admitted(&self, now: Instant, node: &UniqueAddress) -> bool {
         self.admitted.get(node).is_some_and(|at| now < *at + ADMISSION_HOLDS)
     }
 
-    /// Takes what a member says of another cluster. Returns whether it is time to ask there.
+    /// Records a member's report of another cluster. Returns whether a query to the reported
+    /// cluster is due.
     pub(super) fn handle_hearsay(&mut self, now: Instant, card: Card) -> bool {
         self.hearsay.retain(|_, (_, at)| now < *at + HEARSAY_HOLDS);
         let known = self.hearsay.get(&card.cluster);
@@ -119,7 +127,7 @@ impl Strangers {
         is_due
     }
 
-    /// Returns what members have said of other clusters.
+    /// Returns the summaries of other clusters that members have reported.
     pub(super) fn hearsay(&self) -> impl Iterator<Item = &Card> {
         self.hearsay.values().map(|(card, _)| card)
     }
@@ -135,22 +143,22 @@ impl Claim {
     }
 }
 
-/// Time for the answer to a question, and so the time for which a claim waits: as long as an offer
-/// stands.
+/// The timeout for answering a challenge, and thus the time for which a claim is buffered. Equal to
+/// the validity of an offer.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Nodes whose claims wait at the same time.
+/// The maximum number of nodes with a pending claim.
 const MOST_CLAIMS: usize = 32;
-/// Time for which a proof holds: two clusters become one in less.
+/// How long a proof stays valid. A cluster merge takes less time.
 const PROOF_HOLDS: Duration = Duration::from_secs(10);
-/// Nodes whose proofs are kept; others prove it each time.
+/// The maximum number of cached proofs. Further nodes must repeat the proof each time.
 const MOST_PROVEN: usize = 256;
-/// Time in which a node that may join has to say that it does, or to ask again.
+/// How long a node that was offered admission has to join or to ask again.
 const ADMISSION_HOLDS: Duration = Duration::from_secs(60);
-/// Time between two questions to a cluster that members speak of.
+/// The minimum interval between queries to a cluster that members have reported.
 const HEARSAY_PAUSE: Duration = Duration::from_secs(1);
-/// Time for which it is remembered: as long as a dial may take.
+/// How long a report of another cluster is retained: the maximum duration of a dial.
 const HEARSAY_HOLDS: Duration = Duration::from_secs(30);
-/// Clusters that members may speak of in that time.
+/// The maximum number of reported clusters retained at a time.
 const MOST_HEARSAY: usize = 16;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Nodes and states for the tests of this module, and whole clusters that gossip.
+//! Test fixtures for the membership module, and a property test of a whole gossiping cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -17,7 +17,7 @@ use super::reachability::ReachabilityStatus;
 use super::vector_clock::{NodeKey, VectorClock};
 use crate::address::{Address, Uid, UniqueAddress};
 
-/// Returns the node with this port; nodes are ordered by their numbers.
+/// Returns the test node with port `n`. Nodes sort by this number.
 pub(crate) fn unique(n: u16) -> UniqueAddress {
     let address = Address::new("mem", "Test", "node", n).unwrap();
     UniqueAddress::new(address, Uid::new(u64::from(n) << 32))
@@ -31,7 +31,7 @@ pub(crate) fn label(text: &str) -> Label {
     text.parse().unwrap()
 }
 
-/// Builds a version in which these nodes have made so many changes.
+/// Builds a vector clock from pairs of a node number and a change count.
 pub(crate) fn clock(counts: &[(u16, u64)]) -> VectorClock {
     let mut clock = VectorClock::default();
     for (node, count) in counts {
@@ -40,7 +40,8 @@ pub(crate) fn clock(counts: &[(u16, u64)]) -> VectorClock {
     clock
 }
 
-/// Builds a state of these members, all Up in this order of age; not stamped, seen by nobody.
+/// Builds a state in which the given nodes are `Up`, from oldest to youngest. The state is not
+/// stamped, and no member has seen the state.
 pub(crate) fn gossip(nodes: &[u16]) -> Gossip {
     let mut state = Gossip::default();
     for (node, age) in nodes.iter().zip(1..) {
@@ -51,7 +52,7 @@ pub(crate) fn gossip(nodes: &[u16]) -> Gossip {
     state
 }
 
-/// Brings a member to a status along the table.
+/// Advances member `n` to `status` through valid transitions.
 pub(crate) fn bring(state: &mut Gossip, n: u16, status: MemberStatus) {
     let node = unique(n);
     let now = state.member(&node).unwrap().status();
@@ -61,7 +62,8 @@ pub(crate) fn bring(state: &mut Gossip, n: u16, status: MemberStatus) {
     state.advance(&node, status).unwrap();
 }
 
-/// Builds a state of members with these statuses; those that ever were Up are numbered from 1.
+/// Builds a state of members with the given statuses. Members past `WeaklyUp` get up numbers
+/// starting at 1.
 pub(crate) fn gossip_of(members: &[(u16, MemberStatus)]) -> Gossip {
     let mut state = Gossip::default();
     for (n, status) in members {
@@ -70,7 +72,8 @@ pub(crate) fn gossip_of(members: &[(u16, MemberStatus)]) -> Gossip {
     state
 }
 
-/// Adds a member and brings it to a status; one that is past WeaklyUp gets the next number.
+/// Adds a member and advances the member to `status`. A member past `WeaklyUp` gets the next up
+/// number.
 pub(crate) fn join(state: &mut Gossip, n: u16, profile: Profile, status: MemberStatus) {
     let node = unique(n);
     state.add(Member::joining(node.clone(), profile)).unwrap();
@@ -87,7 +90,8 @@ pub(crate) fn join(state: &mut Gossip, n: u16, profile: Profile, status: MemberS
     }
 }
 
-/// Builds a state of any members and tombstones among five nodes, with any of the rest.
+/// Generates a state over five nodes, with arbitrary members, tombstones, reachability reports and
+/// stamps.
 pub(crate) fn any_gossip() -> impl Strategy<Value = Gossip> {
     let fates = vec(any_fate(), 5);
     let words = vec((1..6u16, 1..6u16, any_reachability()), 0..8);
@@ -98,7 +102,7 @@ pub(crate) fn any_gossip() -> impl Strategy<Value = Gossip> {
             suffer(&mut state, n, fate);
         }
         for (observer, subject, status) in words {
-            // Words of and about strangers are refused, which is as good as none.
+            // Reports by or about non-members are rejected, which is the same as making no report.
             state.observe(&unique(observer), &unique(subject), status).unwrap_or_default();
         }
         stamps.into_iter().for_each(|(n, mark)| state.stamp(&unique(n), mark));
@@ -106,7 +110,7 @@ pub(crate) fn any_gossip() -> impl Strategy<Value = Gossip> {
     })
 }
 
-/// What became of a node in one state.
+/// The condition of a node in a generated state.
 #[derive(Debug, Clone)]
 enum Fate {
     Unknown,
@@ -161,20 +165,20 @@ fn suffer(state: &mut Gossip, n: u16, fate: Fate) {
     }
 }
 
-/// One thing that happens in a cluster of five nodes.
+/// An event in a simulated cluster of five nodes.
 #[derive(Debug, Clone)]
 enum Event {
-    /// The first sends its state to the second, and they answer each other.
+    /// The first node sends its state to the second, and the two complete the gossip exchange.
     Gossip(u16, u16),
-    /// The first moves the second to this status, if the table allows it.
+    /// The first node advances the second to the status, if the transition is valid.
     Advance(u16, u16, MemberStatus),
-    /// The first finds this about the second.
+    /// The first node reports the reachability of the second.
     Observe(u16, u16, ReachabilityStatus),
-    /// The first removes the second, if that is at its end.
+    /// The first node removes the second, if the second node's membership is ending.
     Remove(u16, u16),
-    /// The first lets node 5 in.
+    /// The node admits node 5.
     LetIn(u16),
-    /// The first moves the second to Up.
+    /// The first node promotes the second to `Up`.
     Promote(u16, u16),
 }
 
@@ -198,7 +202,7 @@ fn any_event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// The state that each node of a cluster knows; checks at each step what must always be true.
+/// A simulated cluster that holds each node's state and checks the invariants after every step.
 #[derive(Debug)]
 struct Cluster {
     states: BTreeMap<u16, Gossip>,
@@ -206,7 +210,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Starts with the nodes 1 to 4, all Up and agreed.
+    /// Creates a cluster of nodes 1 to 4, all `Up` and with identical states.
     fn new() -> Self {
         let mut state = gossip(&[1, 2, 3, 4]);
         state.stamp(&unique(1), OwnMark::Give);
@@ -256,7 +260,7 @@ impl Cluster {
         }
     }
 
-    /// Lets a state go back and forth until neither answers.
+    /// Exchanges gossip between two nodes until neither replies.
     fn converse(&mut self, mut from: u16, mut to: u16) {
         if from == to || !self.states.contains_key(&from) {
             return;
@@ -298,7 +302,8 @@ impl Cluster {
         }
     }
 
-    /// Lets those that nobody has removed find each other again, and gossip.
+    /// Restores reachability among the nodes that have not been removed, and lets them gossip.
+    /// Returns the numbers of these nodes.
     fn heal(&mut self) -> BTreeSet<u16> {
         let alive = self.alive();
         for by in &alive {
@@ -314,7 +319,8 @@ impl Cluster {
         alive
     }
 
-    /// Returns the nodes that nobody has removed, less node 5 if only removed nodes know of it.
+    /// Returns the nodes that have no tombstone in any state. Node 5 is excluded if only removed
+    /// nodes know about node 5.
     fn alive(&self) -> BTreeSet<u16> {
         let is_gone = |n: &u16| self.states.values().any(|state| state.has_tombstone(&unique(*n)));
         let mut alive: BTreeSet<u16> =
@@ -327,7 +333,7 @@ impl Cluster {
     }
 }
 
-/// Returns whether a refusal is one that honest nodes meet.
+/// Returns whether the refusal can occur between correctly behaving nodes.
 fn is_harmless(refusal: &Refusal) -> bool {
     matches!(
         refusal,

@@ -1,15 +1,15 @@
-//! One map out of two: [`united`].
+//! Union of two sorted maps: [`united`].
 //!
-//! What a node knows of its cluster is kept in sorted lists. Each is copied as a whole before it is
-//! changed, as others share it, and has been read in order.
+//! A node stores its cluster state in sorted vectors. The vectors are shared, so each is copied as
+//! a whole before a change, and they are read in order.
 
 use std::cmp::Ordering;
 
 use litemap::LiteMap;
 
-/// Returns what either map has; where both have something, what `merge` makes of it.
+/// Returns the union of two maps, using `merge` to combine the values of keys present in both.
 ///
-/// Each is walked through once, since there may be thousands of entries in both.
+/// Each map is traversed only once, because both may have thousands of entries.
 pub(super) fn united<K: Ord + Clone, V: Clone>(
     ours: &LiteMap<K, V>,
     theirs: &LiteMap<K, V>,

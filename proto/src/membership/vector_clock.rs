@@ -1,12 +1,12 @@
-//! Vector clocks: the order of the versions of the cluster's state by what happened before what.
+//! Vector clocks, which order the versions of the cluster state by the happened-before relation.
 //!
-//! Each node counts the changes it made itself; a version is the set of these counts. One version
-//! is before another if no count of it is greater; two that each miss a change of the other are
-//! concurrent and must be merged. A missing count is 0.
+//! Each node counts its own changes, and a version is the set of all counters. A missing counter
+//! is 0. A version precedes another if none of its counters is greater. Two versions that each lack
+//! a change of the other are concurrent and must be merged.
 //!
-//! Nodes are named by [`NodeKey`], 64 bits of a fixed hash, because the clock travels in every
-//! round of gossip. The hash takes in the random uid, so two incarnations have different keys, and
-//! 10 000 nodes share one by chance with a probability of about 3 in 10^12.
+//! The clock is sent in every gossip round, so nodes are identified by a compact [`NodeKey`], a
+//! fixed 64-bit hash. The hash includes the random uid, so two incarnations have different keys.
+//! The probability of a collision among 10,000 nodes is about 3 in 10^12.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -18,7 +18,7 @@ use super::united::united;
 use crate::address::UniqueAddress;
 use crate::hash::fnv1a;
 
-/// The name of one incarnation of a node in a clock: a hash that is the same on every machine.
+/// The key of a node's incarnation in a vector clock: a hash that is identical on every machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeKey(u64);
@@ -26,7 +26,8 @@ pub struct NodeKey(u64);
 impl NodeKey {
     /// Computes the key of a node.
     ///
-    /// FNV-1a over the address as text and the uid, low byte first, then spread over all bits.
+    /// The key is the FNV-1a hash of the address string and the little-endian uid, followed by a
+    /// bit-mixing step.
     #[must_use]
     pub fn of(node: &UniqueAddress) -> Self {
         let text = node.address().as_str().bytes();
@@ -34,7 +35,7 @@ impl NodeKey {
         Self(spread(fnv1a(bytes)))
     }
 
-    /// Returns the number.
+    /// Returns the key as an integer.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
@@ -47,46 +48,46 @@ impl fmt::Display for NodeKey {
     }
 }
 
-/// How one version stands to another.
+/// The causal order of two versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ClockOrder {
-    /// Both know the same changes.
+    /// Both versions contain the same changes.
     Same,
-    /// The other knows all changes of this one, and more.
+    /// The other version contains all changes of this version, and more.
     Before,
-    /// This one knows all changes of the other, and more.
+    /// This version contains all changes of the other version, and more.
     After,
-    /// Each knows a change that the other does not.
+    /// Each version contains a change that the other lacks.
     Concurrent,
 }
 
-/// The number of changes of each node: a version of the cluster's state.
+/// A version of the cluster state, consisting of a change counter per node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "Vec<(NodeKey, u64)>", into = "Vec<(NodeKey, u64)>")]
 pub struct VectorClock {
-    /// The counts, never 0, so that equal versions are equal values.
+    /// The counters. A zero counter is never stored, so that equal versions compare as equal.
     counts: LiteMap<NodeKey, u64>,
 }
 
 impl VectorClock {
-    /// Counts one more change of `node`.
+    /// Increments the counter of `node`.
     pub fn increment(&mut self, node: NodeKey) {
         let count = self.counts.entry(node).or_default();
         *count = count.saturating_add(1);
     }
 
-    /// Drops the count of a node that is no member any more.
+    /// Removes the counter of a node that is no longer a member.
     pub fn prune(&mut self, node: NodeKey) {
         self.counts.remove(&node);
     }
 
-    /// Returns the version that knows the changes of both.
+    /// Returns the smallest version that contains the changes of both versions.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
         Self { counts: united(&self.counts, &other.counts, |ours, theirs| *ours.max(theirs)) }
     }
 
-    /// Returns how this version stands to `other`.
+    /// Returns the causal order of this version relative to `other`.
     #[must_use]
     pub fn compare(&self, other: &Self) -> ClockOrder {
         match (self.is_covered_by(other), other.is_covered_by(self)) {
@@ -97,13 +98,13 @@ impl VectorClock {
         }
     }
 
-    /// Returns how many changes of `node` are known.
+    /// Returns the counter of `node`, or 0 if the clock has no entry for the node.
     #[must_use]
     pub fn count(&self, node: NodeKey) -> u64 {
         self.counts.get(&node).copied().unwrap_or(0)
     }
 
-    /// Returns the nodes whose changes are known.
+    /// Returns the keys of the nodes that have a counter.
     pub fn nodes(&self) -> impl Iterator<Item = NodeKey> {
         self.counts.keys().copied()
     }
@@ -149,39 +150,42 @@ impl TryFrom<Vec<(NodeKey, u64)>> for VectorClock {
     }
 }
 
-/// Why counts from a peer are no version: the peer's fault, and refused again each time.
+/// An error for an invalid vector clock received from a peer. The peer is at fault, and the same
+/// clock is rejected every time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClockError {
-    /// More nodes than a cluster may have.
+    /// The clock has more entries than a cluster may have members.
     #[error("{count} nodes in a version are too many, at most {MAX_NODES} are allowed")]
     TooManyNodes {
-        /// Nodes that were counted.
+        /// The number of entries in the clock.
         count: usize,
     },
-    /// A count that no node reaches by counting.
+    /// A counter is zero, or too large to have been reached by incrementing.
     #[error("a count of {count} for node {node} is not from 1 to {MAX_COUNT}")]
     CountOutOfRange {
-        /// Whose changes.
+        /// The node whose counter is invalid.
         node: NodeKey,
-        /// How many.
+        /// The invalid value.
         count: u64,
     },
-    /// Nodes that are named twice or out of order.
+    /// The entries contain duplicate nodes or are not sorted.
     #[error("the nodes of a version are not in ascending order")]
     NotAscending,
 }
 
-/// Lets every bit of the input reach every bit of the output (the finaliser of SplitMix64).
+/// Mixes the hash so that every input bit affects every output bit (the SplitMix64 finalizer).
 const fn spread(hash: u64) -> u64 {
     let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     hash ^ (hash >> 31)
 }
 
-/// Nodes in a version from a peer: as many as there may be members in gossip.
+/// The maximum number of entries in a clock from a peer, equal to the maximum number of members in
+/// gossip.
 const MAX_NODES: usize = super::gossip::MAX_KNOWN_MEMBERS;
-/// Changes of one node: far beyond any real count, far enough from the end to go on counting.
+/// The maximum value of a counter: far above any real count, with enough headroom to keep
+/// incrementing.
 const MAX_COUNT: u64 = u64::MAX / 2;
 
 #[cfg(test)]
@@ -265,7 +269,7 @@ mod tests {
             prop_assert_eq!(a.merge(&a), a.clone());
             prop_assert_eq!(merged.merge(&c), a.merge(&b.merge(&c)));
             prop_assert_eq!(merged == b, a <= b);
-            // Nothing smaller would do.
+            // The merged version is the least upper bound.
             prop_assert_eq!(a <= c && b <= c, merged <= c);
         }
 
