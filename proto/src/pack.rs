@@ -1,8 +1,9 @@
-//! Frames that travel compressed, several at a time: for networks that are slower than the
-//! processor.
+//! Frame compression: batches of frames are compressed with LZ4, for networks that are slower than
+//! the CPU.
 //!
-//! Floor 2. A node that takes such packs says so behind its Activate with a PACKS frame; a node
-//! that was told that, and does so itself, puts what it writes at a time into PACKED frames.
+//! This module belongs to layer 2. A node that accepts compressed batches (*packs*) announces
+//! support with a `PACKS` frame after its `Activate`. If both nodes have compression enabled, each
+//! wraps the frames of a write in `PACKED` frames.
 //!
 //! ```text
 //! PACKED body = length of the frames inside, u32 big-endian; then these as one LZ4 block
@@ -12,7 +13,8 @@ use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
 
 use crate::wire::{self, FrameError, FrameKind};
 
-/// Appends whole frames, packed where that makes them shorter.
+/// Appends `frames` to `out`, compressed wherever compression saves space. `frames` must consist of
+/// whole frames.
 pub fn pack(frames: &[u8], out: &mut Vec<u8>) {
     let mut rest = frames;
     while !rest.is_empty() {
@@ -26,7 +28,8 @@ pub fn pack(frames: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Returns the length of as many of the frames as fit into one pack, and of one at least.
+/// Returns the length in bytes of the leading frames that fit into a single pack. The first frame
+/// is always included.
 fn piece(frames: &[u8]) -> usize {
     let mut rest = frames;
     while let Some((_, later)) = wire::split_frame(rest) {
@@ -38,7 +41,8 @@ fn piece(frames: &[u8]) -> usize {
     frames.len() - rest.len()
 }
 
-/// Appends one pack; returns false if it would be no shorter, or is longer than a pack may be.
+/// Appends a single pack. Returns `false` if compression saves no space, or if `frames` exceeds the
+/// size limit of a pack.
 fn pack_one(frames: &[u8], out: &mut Vec<u8>) -> bool {
     let Some(length) = u32::try_from(frames.len()).ok().filter(|_| frames.len() <= MOST_UNPACKED)
     else {
@@ -55,10 +59,11 @@ fn pack_one(frames: &[u8], out: &mut Vec<u8>) -> bool {
         && wire::finish(out, mark, wire::DEFAULT_LIMIT).is_ok()
 }
 
-/// Returns the frames of a pack.
+/// Decompresses the body of a `PACKED` frame and returns the contained frames.
 ///
 /// # Errors
-/// [`FrameError`] for bytes that are none, or claim more than a pack may hold.
+/// Returns a [`FrameError`] if the body is malformed, or declares a length above the size limit of
+/// a pack.
 pub fn unpack(body: &[u8]) -> Result<Vec<u8>, FrameError> {
     let malformed = FrameError::Truncated { what: "pack" };
     let (length, packed) = body.split_first_chunk().ok_or(malformed)?;
@@ -73,9 +78,10 @@ pub fn unpack(body: &[u8]) -> Result<Vec<u8>, FrameError> {
     }
 }
 
-/// Bytes of the frames in a pack: what a peer can make this node hold for some bytes of its own.
+/// The maximum uncompressed size of a pack, in bytes. Bounds the memory that a peer can make this
+/// node allocate by sending a few bytes.
 const MOST_UNPACKED: usize = 256 * 1024;
-/// Bytes from which on packing frames is worth the time.
+/// The minimum size, in bytes, at which compression is worth the CPU time.
 const WORTH_PACKING: usize = 256;
 
 #[cfg(test)]
@@ -90,7 +96,7 @@ mod tests {
         out
     }
 
-    /// Packs and unpacks frames, and returns the bytes that travel.
+    /// Checks that `frames` survives a compression round trip, and returns the size on the wire.
     fn travel(frames: &[u8]) -> usize {
         let (mut packed, mut seen) = (Vec::new(), Vec::new());
         pack(frames, &mut packed);

@@ -1,8 +1,9 @@
-//! The names of actors: [`ActorPath`], an [`Address`] followed by segments.
+//! Actor paths: an [`ActorPath`] is an optional [`Address`] followed by segments.
 //!
-//! A path says where an actor is registered, `tcp://Chat@10.0.0.1:2551/user/echo`. Without an
-//! address it is local to the node it is used on, `/user/echo`. It sits on the lowest floor with
-//! the addresses; it does not know whether anything answers at a path.
+//! A path identifies where an actor is registered, such as `tcp://Chat@10.0.0.1:2551/user/echo`. A
+//! path without an address, such as `/user/echo`, is local to the node that uses the path. This
+//! module is in the lowest layer, together with addresses, and does not know whether an actor
+//! exists at a path.
 //!
 //! ```text
 //! path      = [address] local                      ; at most 512 bytes
@@ -12,8 +13,9 @@
 //!                                                  ; neither "." nor ".."
 //! ```
 //!
-//! There is no percent decoding, no empty segment, no trailing slash and no way upwards, so that
-//! one actor has one path and no text from a peer can mean another path than it shows.
+//! Percent decoding, empty segments, trailing slashes and parent references are not supported. Each
+//! actor therefore has a single path, and a string from a peer cannot denote a different path than
+//! it appears to.
 
 use std::fmt;
 use std::str::FromStr;
@@ -23,10 +25,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::address::{Address, AddressError, Excerpt, deserialize_text};
 
-/// The path of an actor on a node, `tcp://Chat@10.0.0.1:2551/user/echo`, or on this one,
-/// `/user/echo`.
+/// The path of an actor, either with a node address (`tcp://Chat@10.0.0.1:2551/user/echo`) or local
+/// to this node (`/user/echo`).
 ///
-/// Cloning is cheap. Local paths are ordered before those with an address.
+/// Cloning is cheap. Local paths sort before paths with an address.
 ///
 /// ```
 /// use tellwire::path::ActorPath;
@@ -39,17 +41,17 @@ use crate::address::{Address, AddressError, Excerpt, deserialize_text};
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ActorPath {
-    /// The node, or none for the node the path is used on.
+    /// The node's address, or `None` for a local path.
     address: Option<Address>,
-    /// The segments with their slashes, checked.
+    /// The validated segments, including their slashes.
     local: Arc<str>,
 }
 
 impl ActorPath {
-    /// Checks a local text such as `/user/echo`, allocating nothing even when it is refused.
+    /// Validates a local path such as `/user/echo`. Never allocates, even if the path is invalid.
     ///
     /// # Errors
-    /// [`PathError`] names what breaks the grammar.
+    /// Returns a [`PathError`] if `text` violates the path grammar.
     pub fn check_local(text: &str) -> Result<(), PathError> {
         check_length(text.len())?;
         if text.is_empty() {
@@ -64,28 +66,28 @@ impl ActorPath {
         segments.split('/').try_for_each(|segment| check_segment(segment, text))
     }
 
-    /// Returns the node, or `None` for a local path.
+    /// Returns the node's address, or `None` for a local path.
     pub fn address(&self) -> Option<&Address> {
         self.address.as_ref()
     }
 
-    /// Returns the part behind the address, `/user/echo`.
+    /// Returns the part after the address, such as `/user/echo`.
     pub fn local(&self) -> &str {
         &self.local
     }
 
-    /// Returns the same part, to keep it.
+    /// Returns the part after the address as a shared string.
     #[doc(hidden)]
     pub fn shared_local(&self) -> Arc<str> {
         Arc::clone(&self.local)
     }
 
-    /// Tells whether the path has no address.
+    /// Returns whether the path has no address.
     pub fn is_local(&self) -> bool {
         self.address.is_none()
     }
 
-    /// Iterates over the segments, `user` then `echo`.
+    /// Returns an iterator over the segments, such as `user` and then `echo`.
     pub fn segments(&self) -> impl DoubleEndedIterator<Item = &str> {
         self.local.trim_start_matches('/').split('/')
     }
@@ -95,17 +97,18 @@ impl ActorPath {
         self.split_name().1
     }
 
-    /// Returns the path without its last segment, or `None` when only one is there.
+    /// Returns the path without its last segment, or `None` if the path has only one segment.
     pub fn parent(&self) -> Option<Self> {
         let (parent, _name) = self.split_name();
         let local = if parent.is_empty() { None } else { Some(parent.into()) };
         local.map(|local| Self { address: self.address.clone(), local })
     }
 
-    /// Returns the path with one more segment.
+    /// Returns the path with the segment `name` appended.
     ///
     /// # Errors
-    /// [`PathError`] when the name is no segment, or the path would become too long or too deep.
+    /// Returns a [`PathError`] if `name` is not a valid segment, or if the path would become too
+    /// long or too deep.
     pub fn child(&self, name: &str) -> Result<Self, PathError> {
         check_segment(name, name)?;
         Self::join(self.address.clone(), &format!("{}/{name}", self.local))
@@ -114,13 +117,13 @@ impl ActorPath {
     /// Returns the same path on the node at `address`.
     ///
     /// # Errors
-    /// [`PathError::TooLong`] when both together exceed the limit.
+    /// Returns [`PathError::TooLong`] if the address and the segments together exceed 512 bytes.
     pub fn at(&self, address: &Address) -> Result<Self, PathError> {
         check_length(address.as_str().len() + self.local.len())?;
         Ok(Self { address: Some(address.clone()), local: self.local.clone() })
     }
 
-    /// Returns the same path as the node itself writes it, without an address.
+    /// Returns the local form of the path, without the address.
     #[must_use]
     pub fn without_address(&self) -> Self {
         Self { address: None, local: self.local.clone() }
@@ -148,14 +151,14 @@ impl FromStr for ActorPath {
     }
 }
 
-/// What can be turned into a path, so that callers may pass texts and paths alike.
+/// Conversion into an actor path, so that functions can accept both strings and paths.
 ///
-/// The `Result` of an earlier parse is taken too: its error is passed on.
+/// The trait is also implemented for the `Result` of an earlier parse, whose error is propagated.
 pub trait IntoActorPath {
-    /// Returns the path.
+    /// Converts the value into a path.
     ///
     /// # Errors
-    /// [`PathError`] when a text breaks the grammar.
+    /// Returns a [`PathError`] if a string violates the path grammar.
     fn into_actor_path(self) -> Result<ActorPath, PathError>;
 }
 
@@ -201,53 +204,52 @@ impl IntoActorPath for Result<ActorPath, PathError> {
     }
 }
 
-/// Why a text is no path.
+/// The reason why a string is not a valid actor path.
 ///
-/// Nothing was built or sent. The fault is always in the text: with the caller when a program
-/// wrote it, with the peer when it came over a link. The same text is refused again, so a retry
-/// is useless until the named part is corrected.
+/// Nothing was created or sent. The error is always in the string, which came either from the
+/// calling program or from a peer. Retrying is pointless until the reported part is corrected.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PathError {
-    /// A path of more than 512 bytes; its writer must shorten it.
+    /// The path is longer than 512 bytes. Shorten the path.
     #[error("path of {length} bytes is too long, at most {MAX_PATH} are allowed")]
     TooLong {
-        /// Bytes in the refused path, address included.
+        /// The length of the rejected path in bytes, including the address.
         length: usize,
     },
-    /// A path of more than 32 segments; the writer must nest less deeply.
+    /// The path has more than 32 segments. Use fewer levels of nesting.
     #[error("path has {count} segments, at most {MAX_SEGMENTS} are allowed")]
     TooManySegments {
-        /// Segments in the refused path.
+        /// The number of segments in the rejected path.
         count: usize,
     },
-    /// A segment of more than 128 bytes; the writer must shorten it.
+    /// A segment is longer than 128 bytes. Shorten the segment.
     #[error("path segment of {length} bytes is too long, at most {MAX_SEGMENT} are allowed")]
     SegmentTooLong {
-        /// Bytes in the refused segment.
+        /// The length of the rejected segment, in bytes.
         length: usize,
     },
-    /// A path without segments: the writer gave an address, or nothing, where a path is needed.
+    /// The path has no segments: the string is empty or contains only an address.
     #[error("{0} has no path segments")]
     NoSegments(Excerpt),
-    /// A path that begins neither with `/` nor with an address; the writer must add one.
+    /// The path starts with neither `/` nor an address. Add either prefix.
     #[error("path {0} begins neither with `/` nor with an address")]
     NotRooted(Excerpt),
-    /// An empty segment: `//`, or a slash at the end; the writer must remove it.
+    /// The path has an empty segment, caused by `//` or a trailing slash. Remove the extra slash.
     #[error("path {0} has an empty segment")]
     SegmentEmpty(Excerpt),
-    /// A segment `.` or `..`; the writer must give the path it was to lead to.
+    /// The path has a `.` or `..` segment. Specify the target path directly.
     #[error("path {0} has a `.` or `..` segment")]
     SegmentDots(Excerpt),
-    /// A character that is not allowed; the writer must choose another name, there is no escaping.
+    /// A segment contains a forbidden character. There is no escaping, so choose another name.
     #[error("path segment {segment} has the character '{}', which is not allowed", found.escape_debug())]
     SegmentCharacter {
-        /// The first character refused.
+        /// The first forbidden character.
         found: char,
-        /// The segment it is in.
+        /// The segment containing the character.
         segment: Excerpt,
     },
-    /// An invalid address in front; the writer must correct it.
+    /// The address at the start of the path is invalid.
     #[error(transparent)]
     Address(#[from] AddressError),
 }
@@ -282,7 +284,7 @@ impl<'de> Deserialize<'de> for ActorPath {
     }
 }
 
-/// Returns how many bytes in front belong to an address, 0 for a local path.
+/// Returns the length in bytes of the address prefix, or 0 for a local path.
 fn address_length(text: &str) -> Result<usize, PathError> {
     if text.is_empty() || text.starts_with('/') {
         return Ok(0);
@@ -297,7 +299,8 @@ fn check_length(length: usize) -> Result<(), PathError> {
     if length <= MAX_PATH { Ok(()) } else { Err(PathError::TooLong { length }) }
 }
 
-/// Checks one segment of `path`, which an error shows where the segment alone says too little.
+/// Validates a segment of `path`. The error quotes `path` if the segment alone would be
+/// uninformative.
 fn check_segment(segment: &str, path: &str) -> Result<(), PathError> {
     let length = segment.len();
     if length > MAX_SEGMENT {
@@ -321,13 +324,13 @@ fn is_segment_character(c: char) -> bool {
     c.is_ascii_alphanumeric() || SEGMENT_MARKS.contains(c)
 }
 
-/// Bytes in a whole path, address included.
+/// The maximum length of a path in bytes, including the address.
 const MAX_PATH: usize = 512;
-/// Segments in a path.
+/// The maximum number of segments in a path.
 const MAX_SEGMENTS: usize = 32;
-/// Bytes in a segment.
+/// The maximum length of a segment, in bytes.
 const MAX_SEGMENT: usize = 128;
-/// Characters allowed in a segment besides letters and digits.
+/// The characters allowed in a segment in addition to ASCII letters and digits.
 const SEGMENT_MARKS: &str = "-_.*$+:@&=,!~'";
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
-//! A secret that all nodes of a cluster know, and the proofs that two nodes give each other of it.
+//! Shared secret authentication: a challenge-response exchange in which two nodes prove to each
+//! other that they know the cluster's secret.
 //!
-//! Floor 2: the PDUs and what their bytes prove; `node/link/proof.rs` sends them. They come between
-//! Hello and Welcome, and only if both sides know a secret: a Hello says so by its highest version.
+//! This module belongs to layer 1 and defines the PDUs and the proofs; `node/link/proof.rs` sends
+//! them. The exchange takes place between `Hello` and `Welcome`, and only if both sides have a
+//! secret. A node announces a secret through the highest version in its `Hello`.
 //!
 //! ```text
 //! dialler                           acceptor
@@ -10,8 +12,8 @@
 //!    |--- Answer ----------------------->|   another number, and a code for each secret
 //!    |<-- Proof -------------------------|   a code for the secret that both know; then the Welcome
 //! ```
-//! Each code is an HMAC-SHA256 over both numbers, both nodes and the versions, so it is of use
-//! neither later nor to anybody else.
+//! Each code is an HMAC-SHA256 over both nonces, both node identities and the versions, so a code
+//! cannot be replayed later or used by another node.
 
 use std::fmt;
 
@@ -21,7 +23,7 @@ use sha2::Sha256;
 
 use crate::address::UniqueAddress;
 
-/// A secret that all nodes of a cluster know; those that do not are not let in.
+/// A secret shared by all nodes of a cluster. Nodes that do not know the secret are refused.
 ///
 /// ```
 /// use tellwire::SharedSecret;
@@ -37,66 +39,69 @@ pub struct SharedSecret {
     pub is_optional: bool,
 }
 
-/// What two nodes say to prove that they know a secret.
+/// A message of the shared secret exchange.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are named after what they hold")]
 pub enum ProofPdu {
-    /// The acceptor asks for a proof.
+    /// The acceptor requests a proof.
     Challenge { from: UniqueAddress, number: Number },
-    /// The dialler gives one for each secret that it knows.
+    /// The dialler sends a proof for each of its secrets.
     Answer { number: Number, codes: Vec<Code> },
-    /// The acceptor knows one of them too.
+    /// The acceptor proves knowledge of one of the dialler's secrets.
     Proof { code: Code },
 }
 
-/// What the proofs of one link are about.
+/// The handshake transcript that the proofs of a link authenticate.
 #[derive(Debug, Clone, Serialize)]
 pub struct Greeting {
-    /// Who has dialled.
+    /// The node that opened the connection.
     pub dialler: UniqueAddress,
-    /// Who was dialled.
+    /// The node that accepted the connection.
     pub acceptor: UniqueAddress,
-    /// The lowest and the highest version in the Hello.
+    /// The lowest and highest protocol versions in the `Hello`.
     pub versions: (u8, u8),
-    /// The number in the Challenge, and the one in the Answer.
+    /// The nonces of the `Challenge` and the `Answer`, in this order.
     pub numbers: (Number, Number),
 }
 
-/// Which side a proof is of; otherwise each could give the other's back.
+/// The side that produces a proof. The side is part of the HMAC input, so that a node cannot
+/// reflect the peer's proof back.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub enum Side {
-    /// Who has dialled.
+    /// The node that opened the connection.
     Dialler,
-    /// Who was dialled.
+    /// The node that accepted the connection.
     Acceptor,
 }
 
-/// A random number that is used once.
+/// A random nonce.
 pub type Number = [u8; 32];
-/// The HMAC of a greeting.
+/// The HMAC of a `Greeting`.
 pub type Code = [u8; 32];
 
 impl SharedSecret {
-    /// Takes a secret, such as the output of `openssl rand -hex 32`. White space around it does not
-    /// count, so a file may end with a new line.
+    /// Creates a shared secret, for example from the output of `openssl rand -hex 32`.
+    ///
+    /// Surrounding white space is ignored, so a secret file may end with a newline.
     pub fn new(secret: impl AsRef<[u8]>) -> Self {
         Self { secrets: vec![trimmed(secret.as_ref())], is_optional: false }
     }
 
-    /// Takes another secret for good too, while the nodes change from one to the other.
+    /// Accepts `former` as an additional valid secret, for use during secret rotation.
     #[must_use]
     pub fn or(mut self, former: impl AsRef<[u8]>) -> Self {
         self.secrets.push(trimmed(former.as_ref()));
         self
     }
 
-    /// Lets in nodes that do not know it, while a cluster that had none gets one.
+    /// Also admits nodes that have no secret, for use while introducing a secret to a running
+    /// cluster.
     #[must_use]
     pub fn optional(self) -> Self {
         Self { is_optional: true, ..self }
     }
 
-    /// Returns why the secrets are of no use, if so.
+    /// Returns the reason why the secrets are invalid, or `None` if they are valid.
     #[doc(hidden)]
     pub fn fault(&self) -> Option<String> {
         let shortest = self.secrets.iter().map(Vec::len).min().unwrap_or_default();
@@ -106,18 +111,18 @@ impl SharedSecret {
         (self.secrets.len() > MOST).then(|| format!("there are more than {MOST} of them"))
     }
 
-    /// Returns the codes of one side, one for each secret.
+    /// Computes the proofs of `side`, one for each secret.
     #[doc(hidden)]
     pub fn codes(&self, side: Side, greeting: &Greeting) -> Vec<Code> {
         self.macs(side, greeting).map(|mac| mac.finalize().into_bytes().into()).collect()
     }
 
-    /// Returns the secret that one of the other side's codes proves.
+    /// Verifies the peer's `codes`, and returns the first local secret that matches any code.
     #[doc(hidden)]
     pub fn proved(&self, side: Side, greeting: &Greeting, codes: &[Code]) -> Option<Self> {
         let codes = codes.get(..MOST).unwrap_or(codes);
         let is_known = |mac: &Hmac<Sha256>| {
-            // In constant time.
+            // `verify_slice` compares in constant time.
             codes.iter().any(|code| mac.clone().verify_slice(code).is_ok())
         };
         let at = self.macs(side, greeting).position(|mac| is_known(&mac))?;
@@ -126,7 +131,7 @@ impl SharedSecret {
 
     fn macs(&self, side: Side, greeting: &Greeting) -> impl Iterator<Item = Hmac<Sha256>> {
         let config = bincode::config::standard();
-        // Addresses and numbers can always be encoded.
+        // Encoding addresses and nonces cannot fail.
         let bytes = bincode::serde::encode_to_vec((PURPOSE, side, greeting), config);
         let bytes = bytes.unwrap_or_default();
         let keyed = self.secrets.iter().filter_map(|key| Hmac::<Sha256>::new_from_slice(key).ok());
@@ -151,11 +156,12 @@ fn trimmed(secret: &[u8]) -> Vec<u8> {
     secret.trim_ascii().to_vec()
 }
 
-/// The highest version in the Hello of a node that knows a secret: version 1, and these PDUs.
+/// The highest version in the `Hello` of a node that has a secret. Denotes version 1 plus the PDUs
+/// of this module.
 pub const VERSION_WITH_PROOFS: u8 = 2;
-/// Bytes of the shortest secret: nobody guesses 16 random ones.
+/// The minimum length of a secret, in bytes. Guessing 16 random bytes is infeasible.
 const SHORTEST: usize = 16;
-/// Secrets that are good at a time.
+/// The maximum number of secrets that are valid at the same time.
 const MOST: usize = 4;
-/// What the codes are for, in case the secret is used elsewhere too.
+/// The domain separation tag of the HMAC, in case the secret is also used elsewhere.
 const PURPOSE: &str = "tellwire link";

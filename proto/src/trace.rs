@@ -1,38 +1,39 @@
-//! The trace that a message belongs to, which travels with it in the terms of W3C Trace Context.
+//! Trace context propagation: a message carries its trace in the W3C Trace Context format.
 //!
-//! Floor 1. Without the feature `otel` nobody looks for a trace, and a [`Trace`] takes no room.
+//! This module belongs to layer 1. Without the `otel` feature, no trace is looked up and [`Trace`]
+//! is zero-sized.
 
 #[cfg(feature = "otel")]
 pub use self::parent::TraceParent;
 
-/// The trace of a message, if it has one.
+/// The optional trace context of a message.
 #[derive(Debug, Default)]
 pub struct Trace(#[cfg(feature = "otel")] Option<Box<TraceParent>>);
 
-/// The trace on the wire: its id, the id of the span that the message was sent in, and the flags.
+/// The wire form of a trace context: the trace id, the id of the sending span, and the trace flags.
 pub type TraceBytes = [u8; 25];
 
 #[cfg(not(feature = "otel"))]
 impl Trace {
-    /// Returns none.
+    /// Returns an empty trace, because the `otel` feature is disabled.
     #[inline(always)]
     pub fn current() -> Self {
         Self()
     }
 
-    /// Returns none.
+    /// Ignores the input and returns an empty trace, because the `otel` feature is disabled.
     #[inline(always)]
     pub fn read(_: &TraceBytes, _: &[u8]) -> Self {
         Self()
     }
 
-    /// Returns none.
+    /// Returns `None`, because the `otel` feature is disabled.
     #[inline(always)]
     pub fn bytes(&self) -> Option<&TraceBytes> {
         None
     }
 
-    /// Returns none.
+    /// Returns an empty string, because the `otel` feature is disabled.
     #[inline(always)]
     pub fn state(&self) -> &str {
         ""
@@ -51,56 +52,59 @@ mod parent {
     use super::{Trace, TraceBytes};
     use crate::path::ActorPath;
 
-    /// The span that a message was sent in, which is to be the parent of the one that handles it.
+    /// The span in which a message was sent, to be used as the parent of the span that handles the
+    /// message.
     ///
-    /// It shows as the value of a `traceparent` header of W3C Trace Context, which any library for
-    /// traces can read.
+    /// `Display` produces the value of a W3C Trace Context `traceparent` header, which any tracing
+    /// library can parse.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct TraceParent(TraceBytes, State);
 
-    /// What other systems have added to the trace, in the words of a `tracestate` header.
+    /// The data that other systems have added to the trace, in the format of a `tracestate` header.
     #[derive(Clone, Copy, PartialEq, Eq)]
     struct State {
-        /// Zeros behind the text.
+        /// The header value, padded with zeros.
         text: [u8; LONGEST_STATE],
         length: usize,
     }
 
     impl Trace {
-        /// Returns the trace of the current span, if an OpenTelemetry layer has it in one.
+        /// Returns the trace context of the current span. The result is empty unless an
+        /// OpenTelemetry layer has assigned the span to a trace.
         #[inline]
         pub fn current() -> Self {
-            // Spares a program that traces nothing the search for a span.
+            // Skip the span lookup in programs that have tracing turned off.
             let is_off = LevelFilter::current() == LevelFilter::OFF;
             Self(if is_off { None } else { TraceParent::current().map(Box::new) })
         }
 
-        /// Reads what a peer has sent; ids of zeros are no trace.
+        /// Parses a trace context received from a peer. All-zero ids yield an empty trace.
         pub fn read(bytes: &TraceBytes, state: &[u8]) -> Self {
             let state = std::str::from_utf8(state).unwrap_or_default();
             let parent = TraceParent(*bytes, State::new(state));
             Self(parent.context().is_valid().then(|| Box::new(parent)))
         }
 
-        /// Returns the ids as they travel.
+        /// Returns the ids and flags in their wire form, or `None` if the trace is empty.
         #[inline]
         pub fn bytes(&self) -> Option<&TraceBytes> {
             self.parent().map(|parent| &parent.0)
         }
 
-        /// Returns what else the tracer has noted.
+        /// Returns the `tracestate` value, or an empty string if there is none.
         #[inline]
         pub fn state(&self) -> &str {
             self.parent().map_or("", TraceParent::state)
         }
 
-        /// Returns the span that the message is part of.
+        /// Returns the span in which the message was sent.
         #[inline]
         pub fn parent(&self) -> Option<&TraceParent> {
             self.0.as_deref()
         }
 
-        /// Returns the span in which the actor at `path` handles a `message`; none without a trace.
+        /// Creates the span in which the actor at `path` handles a message of the type `message`.
+        /// Returns a disabled span if the trace is empty.
         #[inline]
         pub fn span(&self, path: &ActorPath, message: &str) -> Span {
             let Some(parent) = self.parent() else { return Span::none() };
@@ -114,8 +118,10 @@ mod parent {
     }
 
     impl TraceParent {
-        /// Makes this the parent of `span`, which must be new: nobody has entered it, and it has no
-        /// children. Does nothing where there is no OpenTelemetry layer.
+        /// Sets this span as the parent of `span`.
+        ///
+        /// `span` must be new: never entered, and without children. Does nothing if no
+        /// OpenTelemetry layer is installed.
         pub fn make_parent_of(&self, span: &Span) {
             let parent = opentelemetry::Context::new().with_remote_span_context(self.context());
             if let Err(error) = span.set_parent(parent) {
@@ -123,8 +129,8 @@ mod parent {
             }
         }
 
-        /// Returns the value of the `tracestate` header that goes with it, which other systems have
-        /// written; mostly empty.
+        /// Returns the value of the accompanying `tracestate` header. The value is written by other
+        /// systems and is usually empty.
         #[must_use]
         pub fn state(&self) -> &str {
             self.1.text()
@@ -151,7 +157,8 @@ mod parent {
     }
 
     impl State {
-        /// Keeps the beginning of a text that is too long, where the latest entries are.
+        /// Stores `text`, truncated at an entry boundary if too long. The leading entries are kept
+        /// because they are the most recent.
         fn new(text: &str) -> Self {
             let fits = |end: &usize| *end <= LONGEST_STATE;
             let ends = text.match_indices(',').map(|(end, _)| end).chain([text.len()]);
@@ -181,7 +188,8 @@ mod parent {
         }
     }
 
-    /// Bytes of a state: as many as each system should pass on, by W3C Trace Context.
+    /// The maximum length of a `tracestate` value in bytes, which is the length that W3C Trace
+    /// Context asks every system to propagate.
     const LONGEST_STATE: usize = 512;
 
     #[cfg(test)]
