@@ -1,52 +1,54 @@
-//! A stream of bytes, cut into frames without copying them.
+//! Frame decoder: splits a byte stream into frames without copying.
 //!
-//! The caller reads straight into [`FrameDecoder::space`], reports how much came, and takes frames
-//! until there is none. Memory follows the bytes that arrived, never a length a peer merely named.
+//! The caller reads directly into [`FrameDecoder::space`], reports the number of bytes read, and
+//! then takes frames until no complete frame is left. Memory use depends on the bytes actually
+//! received, never on a length that a peer has merely declared.
 
 use std::fmt;
 
 use super::{DEFAULT_LIMIT, FrameError, FrameKind, PREFIX, PlainTells};
 
-/// The read buffer of one link, which cuts what arrives into frames.
+/// The read buffer of a link, which splits the received bytes into frames.
 ///
 /// ```text
 ///  buffer: | gap, taken  | unread: part of a frame | space to read into |
 ///          0             start                     end           buffer.len()
 /// ```
 pub struct FrameDecoder {
-    /// Initialised to its full length, so that handing out space costs nothing.
+    /// Initialized to its full length, so that `space` can return a slice at no cost.
     buffer: Vec<u8>,
     start: usize,
     end: usize,
     limit: usize,
-    /// Whether the last read filled the space, so that the next one may bring more.
+    /// Whether the last read filled all available space, which suggests that more data is waiting.
     was_filled: bool,
 }
 
-/// One frame, where it lies in the buffer of its decoder.
+/// A frame borrowed from the buffer of its decoder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RawFrame<'a> {
-    /// What the frame carries.
+    /// The kind of the frame.
     pub kind: FrameKind,
-    /// Everything behind the kind.
+    /// The bytes after the kind.
     pub body: &'a [u8],
 }
 
 impl FrameDecoder {
-    /// Creates a decoder for frames of at most `limit` bytes, kind and body; allocates nothing.
+    /// Creates a decoder for frames of at most `limit` bytes, counting the kind and the body. Does
+    /// not allocate.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         Self { buffer: Vec::new(), start: 0, end: 0, limit, was_filled: false }
     }
 
-    /// Creates a decoder that has read these bytes and nothing else.
+    /// Creates a decoder without a size limit, whose unread input is exactly `buffer`.
     #[doc(hidden)]
     pub fn of(buffer: Vec<u8>) -> Self {
         let end = buffer.len();
         Self { buffer, start: 0, end, limit: usize::MAX, was_filled: false }
     }
 
-    /// Appends a frame that another decoder has taken.
+    /// Appends a frame taken from another decoder.
     #[doc(hidden)]
     pub fn push(&mut self, frame: RawFrame<'_>) {
         self.buffer.truncate(self.end);
@@ -61,17 +63,18 @@ impl FrameDecoder {
         self.end = self.buffer.len();
     }
 
-    /// Changes the limit, beginning with the frame that comes next.
+    /// Sets the frame size limit, effective from the next frame.
     pub fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
     }
 
-    /// Returns room to read into, never empty.
+    /// Returns a non-empty slice to read into.
     ///
-    /// The first buffer has 4 KiB. It doubles whenever a read filled it, up to 64 KiB or what the
-    /// limit asks for if that is less, and beyond that only while a longer frame fills all of it.
-    /// So it is never above twice what arrived. A caller that reads on without taking its frames
-    /// makes it grow by 4 KiB a time.
+    /// The buffer starts at 4 KiB and doubles whenever a read fills the space, up to 64 KiB or the
+    /// size required by the frame limit, whichever is less. Beyond that size, the buffer grows only
+    /// while a single frame fills the entire buffer. A grown buffer therefore never exceeds twice
+    /// the bytes received. If the caller keeps reading without taking frames, the buffer grows by 4
+    /// KiB at a time.
     #[inline]
     pub fn space(&mut self) -> &mut [u8] {
         self.rewind();
@@ -81,8 +84,8 @@ impl FrameDecoder {
         self.buffer.get_mut(self.end..).unwrap_or_default()
     }
 
-    /// Takes note that `n` bytes were read into the front of [`space`](Self::space); more than it
-    /// has room for counts as all of it.
+    /// Records that `n` bytes were read into the start of [`space`](Self::space). `n` is clamped to
+    /// the length of the space.
     #[inline]
     pub fn filled(&mut self, n: usize) {
         let room = self.buffer.len() - self.end;
@@ -90,11 +93,11 @@ impl FrameDecoder {
         self.end += n.min(room);
     }
 
-    /// Takes the next whole frame, or `None` until more bytes are read.
+    /// Takes the next complete frame, or returns `None` if more bytes are needed.
     ///
     /// # Errors
-    /// [`FrameError::ZeroLength`] and [`FrameError::TooLarge`], and the same again at every later
-    /// call: the stream cannot be followed any further.
+    /// Returns [`FrameError::ZeroLength`] or [`FrameError::TooLarge`] if the frame's length is
+    /// invalid. The stream cannot be decoded any further, and later calls return the same error.
     #[inline]
     pub fn next_frame(&mut self) -> Result<Option<RawFrame<'_>>, FrameError> {
         let unread = self.buffer.get(self.start..self.end).unwrap_or_default();
@@ -110,9 +113,11 @@ impl FrameDecoder {
         Ok(Some(RawFrame { kind: FrameKind(*kind), body }))
     }
 
-    /// Takes the plain tells that come next and are alike: at most `most`, none with more than
-    /// `largest` bytes of payload. `None` if the next frame is none of these, which is
-    /// [`next_frame`](Self::next_frame)'s to take.
+    /// Takes the next run of plain tells with identical headers: at most `most` tells, each with at
+    /// most `largest` bytes of payload.
+    ///
+    /// Returns `None` if the next frame is not such a tell. Use [`next_frame`](Self::next_frame) to
+    /// take the frame in this case.
     #[inline]
     pub fn next_plain_tells(&mut self, most: usize, largest: usize) -> Option<PlainTells<'_>> {
         let unread = self.buffer.get(self.start..self.end)?;
@@ -122,7 +127,7 @@ impl FrameDecoder {
         Some(tells)
     }
 
-    /// Gives memory above the first 4 KiB back if nothing is buffered; meant for idle links.
+    /// Shrinks the buffer to 4 KiB if no bytes are buffered. Intended for idle links.
     pub fn shrink(&mut self) {
         if self.start != self.end {
             return;
@@ -132,20 +137,20 @@ impl FrameDecoder {
         self.buffer.shrink_to(FIRST_BUFFER);
     }
 
-    /// Tells whether the stream stopped inside a frame; ask after [`next_frame`](Self::next_frame)
-    /// returned `None`.
+    /// Returns whether the buffered input ends in the middle of a frame. Call this method only
+    /// after [`next_frame`](Self::next_frame) has returned `None`.
     #[must_use]
     pub fn is_mid_frame(&self) -> bool {
         self.start != self.end
     }
 
-    /// Counts the bytes read but not yet taken as frames.
+    /// Returns the number of bytes read but not yet taken as frames.
     #[must_use]
     pub fn buffered(&self) -> usize {
         self.end - self.start
     }
 
-    /// Counts the bytes of memory the buffer holds.
+    /// Returns the allocated size of the buffer, in bytes.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.buffer.capacity()
@@ -158,7 +163,7 @@ impl FrameDecoder {
         if self.was_filled && len < read_ahead {
             self.resize((len * 2).clamp(FIRST_BUFFER, read_ahead));
         } else if self.end == len {
-            // The frame at the front fills the whole buffer: what arrived may double, no more.
+            // The first frame fills the entire buffer. Grow to at most twice the bytes received.
             let wanted = (len * 2).min(self.front().saturating_add(self.front_frame()));
             self.resize(wanted.max(len + FIRST_BUFFER));
         }
@@ -166,15 +171,17 @@ impl FrameDecoder {
         self.rewind();
     }
 
-    /// Begins at the front if nothing is unread.
+    /// Resets the positions to the front of the buffer if there are no unread bytes.
     fn rewind(&mut self) {
         if self.start == self.end {
             (self.start, self.end) = (self.front(), self.front());
         }
     }
 
-    /// Moves the unread bytes to the front. They are part of one frame, which is taken before they
-    /// can be moved a second time, so the moving costs each byte at most one copy.
+    /// Moves the unread bytes to the front of the buffer.
+    ///
+    /// The bytes belong to a single frame, which is taken before the bytes could be moved again.
+    /// Each byte is therefore copied at most once.
     fn compact(&mut self) {
         let front = self.front();
         if self.start > front {
@@ -184,10 +191,12 @@ impl FrameDecoder {
         }
     }
 
-    /// Returns where the first frame begins: not at the front of a large buffer. Allocators put
-    /// buffers whose size is a power of two at nearly the same place within a page. Some processors
-    /// copy twenty times as slowly to a place that lies, by its last 12 bits, up to 31 bytes behind
-    /// the source (`rep movsb` on Zen 3).
+    /// Returns the offset of the first frame, which is nonzero in a large buffer.
+    ///
+    /// Allocators place buffers whose size is a power of two at nearly the same offset within a
+    /// page. Some processors copy twenty times more slowly if the low 12 bits of the destination
+    /// address are up to 31 bytes past the source (`rep movsb` on Zen 3). The gap avoids this
+    /// aliasing.
     fn front(&self) -> usize {
         if self.buffer.len() >= READ_AHEAD { FRONT_GAP } else { 0 }
     }
@@ -197,12 +206,14 @@ impl FrameDecoder {
         self.buffer.resize(len, 0);
     }
 
-    /// Returns how much is worth reading at once; a small limit keeps unknown peers cheap.
+    /// Returns the preferred maximum size of a read. A small frame limit keeps the memory cost of
+    /// unknown peers low.
     fn read_ahead(&self) -> usize {
         self.limit.saturating_add(PREFIX).clamp(FIRST_BUFFER, READ_AHEAD)
     }
 
-    /// Returns the size of the frame at the front with its length field; 0 if unknown or refused.
+    /// Returns the size of the first frame including its length prefix, or 0 if the length is
+    /// incomplete or above the limit.
     fn front_frame(&self) -> usize {
         let unread = self.buffer.get(self.start..self.end).unwrap_or_default();
         let length = unread.first_chunk().and_then(|p| checked_length(*p, self.limit).ok());
@@ -210,8 +221,8 @@ impl FrameDecoder {
     }
 }
 
-/// Cuts the first frame off `bytes` that this node wrote itself; `None` when no whole frame is
-/// left.
+/// Splits the first frame off `bytes`, which this node must have encoded itself. Returns the frame
+/// and the remaining bytes, or `None` if no complete frame is left.
 #[must_use]
 pub fn split_frame(bytes: &[u8]) -> Option<(RawFrame<'_>, &[u8])> {
     let (prefix, rest) = bytes.split_first_chunk::<PREFIX>()?;
@@ -229,7 +240,7 @@ impl Default for FrameDecoder {
 }
 
 impl fmt::Debug for FrameDecoder {
-    /// Shows sizes only: the buffer holds payloads.
+    /// Prints only sizes, because the buffer contains payloads.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FrameDecoder")
             .field("buffered", &self.buffered())
@@ -248,12 +259,13 @@ fn checked_length(prefix: [u8; PREFIX], limit: usize) -> Result<usize, FrameErro
     Ok(length)
 }
 
-/// What a new link costs: a page, which holds a handshake or some hundred small tells.
+/// The initial buffer size of a link: one page, enough for a handshake or a few hundred small
+/// tells.
 const FIRST_BUFFER: usize = 4 * 1024;
-/// Bytes that stay free at the front of a large buffer.
+/// The number of bytes left unused at the front of a large buffer; see `FrameDecoder::front`.
 const FRONT_GAP: usize = 512;
-/// The most one read brings, unless a longer frame needs more: what is read is still in a core's
-/// cache when its actors take it, and larger reads no longer save system calls worth counting.
+/// The maximum size of a read, unless a longer frame needs more. At this size, the data is still in
+/// the CPU cache when actors process the messages, and larger reads would save few system calls.
 const READ_AHEAD: usize = 64 * 1024;
 
 #[cfg(test)]
@@ -263,7 +275,8 @@ mod tests {
         split_frame,
     };
 
-    /// Reads all of `bytes`, as much at a time as there is space for, taking no frames.
+    /// Feeds all of `bytes` to the decoder, in pieces as large as the space allows, without taking
+    /// frames.
     fn feed(decoder: &mut FrameDecoder, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let space = decoder.space();
@@ -287,7 +300,7 @@ mod tests {
         lengths
     }
 
-    /// Reads and takes one frame that fills the space, and returns the size of that space.
+    /// Feeds and takes a frame that exactly fills the space, and returns the size of the space.
     fn read_one_filling_frame(decoder: &mut FrameDecoder) -> usize {
         let size = decoder.space().len();
         feed(decoder, &frame(&vec![0; size - 5]));

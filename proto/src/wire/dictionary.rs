@@ -1,8 +1,10 @@
-//! The dictionary of a link: small numbers for long texts, per direction.
+//! String dictionary of a link: replaces long strings with small ids, separately for each
+//! direction.
 //!
-//! Paths and manifests repeat in every tell. The sender interns each once in its [`Definitions`],
-//! defines it in-band with a [`Define`] frame and from then on writes the id; the receiver keeps
-//! the same table as a [`Dictionary`]. Both are bounded, since a peer chooses what is put in.
+//! Paths and manifests repeat in every tell. The sender interns each string once in its
+//! [`Definitions`], announces the string in-band with a [`Define`] frame, and from then on writes
+//! only the id. The receiver mirrors the table in a [`Dictionary`]. Both tables are bounded,
+//! because a peer controls their contents.
 
 use std::collections::HashMap;
 use std::str;
@@ -10,26 +12,26 @@ use std::sync::Arc;
 
 use super::{BodyReader, DICTIONARY_BYTES, DICTIONARY_ENTRIES, FrameError, TEXT_LIMIT};
 
-/// The number of a text in the dictionary, 1 to [`DICTIONARY_ENTRIES`].
+/// The id of a string in the dictionary, from 1 to [`DICTIONARY_ENTRIES`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TextId(u16);
 
 impl TextId {
-    /// Returns the id with this number, or `None` if it is out of range.
+    /// Creates an id, or returns `None` if `id` is out of range.
     #[inline]
     #[must_use]
     pub const fn new(id: u16) -> Option<Self> {
         if id >= 1 && id <= DICTIONARY_ENTRIES { Some(Self(id)) } else { None }
     }
 
-    /// Returns the number.
+    /// Returns the id as an integer.
     #[inline]
     #[must_use]
     pub const fn get(self) -> u16 {
         self.0
     }
 
-    /// Returns the number less 1, for tables indexed by id.
+    /// Returns the id minus 1, for indexing tables.
     #[inline]
     #[must_use]
     pub fn index(self) -> usize {
@@ -42,20 +44,21 @@ impl TextId {
     }
 }
 
-/// A path or a manifest: its id, or the text itself.
+/// A reference to a path or manifest: either a dictionary id or a literal string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TextRef<'a> {
-    /// The text itself, 1 to [`TEXT_LIMIT`] bytes.
+    /// A literal string of 1 to [`TEXT_LIMIT`] bytes.
     Literal(&'a str),
-    /// Its id in the dictionary of the link.
+    /// An id in the link's dictionary.
     Id(TextId),
 }
 
 impl<'a> TextRef<'a> {
-    /// Appends the reference to `out`.
+    /// Appends the encoded reference to `out`.
     ///
     /// # Errors
-    /// [`FrameError::TextLength`] for a literal that is empty or too long; `out` is untouched.
+    /// Returns [`FrameError::TextLength`] if a literal is empty or too long. `out` is then
+    /// unchanged.
     #[inline]
     pub fn encode(self, out: &mut Vec<u8>) -> Result<(), FrameError> {
         match self {
@@ -77,20 +80,20 @@ impl<'a> TextRef<'a> {
     }
 }
 
-/// The body of a DEFINE frame: from here on, `id` means `text`.
+/// The body of a `DEFINE` frame, which binds `id` to `text` for all later frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Define<'a> {
-    /// The number the sender chose.
+    /// The id chosen by the sender.
     pub id: TextId,
-    /// The text it stands for.
+    /// The string that the id represents.
     pub text: &'a str,
 }
 
 impl<'a> Define<'a> {
-    /// Reads a whole DEFINE body.
+    /// Parses the complete body of a `DEFINE` frame.
     ///
     /// # Errors
-    /// Any broken rule of the field layout, as a [`FrameError`].
+    /// Returns a [`FrameError`] if the body violates the field layout.
     pub fn parse(body: &'a [u8]) -> Result<Self, FrameError> {
         let mut input = BodyReader(body);
         let id = TextId::parse(input.u16("text id")?)?;
@@ -98,10 +101,11 @@ impl<'a> Define<'a> {
         Ok(Self { id, text })
     }
 
-    /// Appends the body to `out`.
+    /// Appends the encoded body to `out`.
     ///
     /// # Errors
-    /// [`FrameError::TextLength`] for a text that is empty or too long; `out` is untouched.
+    /// Returns [`FrameError::TextLength`] if the string is empty or too long. `out` is then
+    /// unchanged.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), FrameError> {
         let text = checked_text(self.text.as_bytes())?;
         out.extend_from_slice(&self.id.0.to_be_bytes());
@@ -110,11 +114,12 @@ impl<'a> Define<'a> {
     }
 }
 
-/// The dictionary on the sending side: assigns ids to texts.
+/// The sender's dictionary, which assigns ids to strings.
 ///
-/// Ids are given in order and stay valid until [`clear`](Self::clear), across links too: a writer
-/// remembers how many definitions its link has seen and writes [`since`](Self::since) that many
-/// before any frame that may use them. On a new link that number is 0.
+/// Ids are assigned sequentially and stay valid until [`clear`](Self::clear), even across links. A
+/// writer tracks how many definitions its link has sent, starting at 0 on a new link. Before any
+/// frame that may use newer definitions, the writer passes this count to [`since`](Self::since) and
+/// sends the result.
 #[derive(Debug, Default)]
 pub struct Definitions {
     ids: HashMap<Arc<str>, TextId>,
@@ -123,45 +128,47 @@ pub struct Definitions {
 }
 
 impl Definitions {
-    /// Creates an empty table; allocates nothing.
+    /// Creates an empty table without allocating.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Returns the id of `text`, a new one if need be; `None` if it has to travel as a literal,
-    /// because the table is full or the text is longer than [`TEXT_LIMIT`].
+    /// Returns the id of `text`, assigning a new id if necessary.
+    ///
+    /// Returns `None` if the string must be sent as a literal, because the table is full or the
+    /// string is longer than [`TEXT_LIMIT`].
     #[inline]
     pub fn intern(&mut self, text: &str) -> Option<TextId> {
         self.find(text).or_else(|| self.define(text))
     }
 
-    /// Forgets every text, and with that every id handed out.
+    /// Removes all strings, which invalidates all assigned ids.
     pub fn clear(&mut self) {
         self.ids.clear();
         self.texts.clear();
         self.bytes = 0;
     }
 
-    /// Returns the id of `text` if it has one.
+    /// Returns the id of `text`, or `None` if the string has not been interned.
     #[inline]
     #[must_use]
     pub fn find(&self, text: &str) -> Option<TextId> {
         self.ids.get(text).copied()
     }
 
-    /// Iterates over the definitions in the order of their ids, leaving out the first `n`.
+    /// Returns the definitions in id order, skipping the first `n`.
     pub fn since(&self, n: usize) -> impl Iterator<Item = (TextId, &str)> {
         (1..).map(TextId).zip(self.texts.iter().map(|text| &**text)).skip(n)
     }
 
-    /// Counts the definitions.
+    /// Returns the number of definitions.
     #[must_use]
     pub fn len(&self) -> usize {
         self.texts.len()
     }
 
-    /// Tells whether nothing was defined.
+    /// Returns whether the table has no definitions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.texts.is_empty()
@@ -182,7 +189,7 @@ impl Definitions {
     }
 }
 
-/// The dictionary on the receiving side: what the peer defined on this link.
+/// The receiver's dictionary, which holds the strings that the peer has defined on this link.
 #[derive(Debug, Default)]
 pub struct Dictionary {
     texts: Vec<Option<Box<str>>>,
@@ -190,17 +197,19 @@ pub struct Dictionary {
 }
 
 impl Dictionary {
-    /// Creates an empty table; allocates nothing.
+    /// Creates an empty table without allocating.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes the peer's definition of `id`; repeating it is fine.
+    /// Records the peer's definition of `id`. Repeating an identical definition is allowed.
     ///
     /// # Errors
-    /// [`FrameError::Redefined`] if `id` has another text, [`FrameError::TextLength`] and
-    /// [`FrameError::DictionaryFull`] at the bounds. The table is unchanged by an error.
+    /// Returns [`FrameError::Redefined`] if `id` is bound to another string,
+    /// [`FrameError::TextLength`] if `text` is empty or too long, and
+    /// [`FrameError::DictionaryFull`] if the table would exceed its size limit. The table is
+    /// unchanged after an error.
     pub fn define(&mut self, id: TextId, text: &str) -> Result<(), FrameError> {
         match self.slot(id) {
             Some(known) if known == text => Ok(()),
@@ -209,25 +218,25 @@ impl Dictionary {
         }
     }
 
-    /// Forgets every text, for a new link or a new incarnation.
+    /// Removes all strings, in preparation for a new link or a new incarnation.
     pub fn clear(&mut self) {
         self.texts.clear();
         self.bytes = 0;
     }
 
-    /// Returns the text of `id`.
+    /// Returns the string bound to `id`.
     ///
     /// # Errors
-    /// [`FrameError::UnknownId`] if it was never defined.
+    /// Returns [`FrameError::UnknownId`] if `id` was never defined.
     #[inline]
     pub fn get(&self, id: TextId) -> Result<&str, FrameError> {
         self.slot(id).ok_or(FrameError::UnknownId { id: id.0 })
     }
 
-    /// Returns the text a reference stands for.
+    /// Resolves a reference to its string.
     ///
     /// # Errors
-    /// [`FrameError::UnknownId`] if its id was never defined.
+    /// Returns [`FrameError::UnknownId`] if the reference is an id that was never defined.
     #[inline]
     pub fn resolve<'a>(&'a self, text: TextRef<'a>) -> Result<&'a str, FrameError> {
         match text {
@@ -272,7 +281,8 @@ fn parse_literal<'a>(
     what: &'static str,
 ) -> Result<&'a str, FrameError> {
     let len = usize::from(input.u16(what)?);
-    // Before the bytes are taken: a length above the limit is wrong however long the body is.
+    // Check the length before taking the bytes: a length above the limit is invalid regardless of
+    // the body's size.
     checked_len(len)?;
     utf8(input.bytes(len, what)?, what)
 }

@@ -1,17 +1,18 @@
-//! Frames written in place, in a shared buffer.
+//! Frame encoder: writes frames in place into a shared buffer.
 //!
-//! [`begin`] leaves the length of a frame open, header and payload are appended by whoever knows
-//! them, and [`finish`] fills the length in. Frames simply follow each other in the buffer, so a
-//! whole batch leaves in one write.
+//! [`begin`] writes a placeholder for the length, the caller appends the header and payload, and
+//! [`finish`] fills in the length. Frames are contiguous in the buffer, so a whole batch can be
+//! sent in a single write.
 
 use super::{FrameError, FrameKind, PREFIX};
 
-/// The place in a buffer where an unfinished frame begins.
+/// The buffer offset at which an unfinished frame starts.
 #[derive(Clone, Copy, Debug)]
 #[must_use = "a frame that was begun must be finished or abandoned"]
 pub struct FrameMark(usize);
 
-/// Begins a frame of `kind` at the end of `out`; its body is whatever is appended afterwards.
+/// Starts a frame of `kind` at the end of `out`. The bytes appended afterwards form the frame's
+/// body.
 #[inline]
 pub fn begin(out: &mut Vec<u8>, kind: FrameKind) -> FrameMark {
     let mark = FrameMark(out.len());
@@ -19,11 +20,11 @@ pub fn begin(out: &mut Vec<u8>, kind: FrameKind) -> FrameMark {
     mark
 }
 
-/// Ends the frame that began at `mark` and returns its size in the buffer, length field included.
+/// Completes the frame started at `mark`, and returns the frame's size including the length prefix.
 ///
 /// # Errors
-/// [`FrameError::TooLarge`] if kind and body exceed `limit` (or what a `u32` can say). The frame is
-/// then gone from `out` and everything before it is intact.
+/// Returns [`FrameError::TooLarge`] if the kind and body together exceed `limit` or `u32::MAX`
+/// bytes. The frame is then removed from `out`, and earlier frames stay intact.
 #[inline]
 pub fn finish(out: &mut Vec<u8>, mark: FrameMark, limit: usize) -> Result<usize, FrameError> {
     let size = out.len().saturating_sub(mark.0);
@@ -34,7 +35,8 @@ pub fn finish(out: &mut Vec<u8>, mark: FrameMark, limit: usize) -> Result<usize,
     closed.map(|()| size)
 }
 
-/// Removes the frame that began at `mark`, for a caller whose encoding failed half way.
+/// Removes the frame started at `mark`. Call this function if encoding fails partway through a
+/// frame.
 pub fn abandon(out: &mut Vec<u8>, mark: FrameMark) {
     out.truncate(mark.0);
 }

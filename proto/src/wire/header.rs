@@ -1,7 +1,8 @@
-//! The header of each frame kind: everything before payload and opaque bytes.
+//! Frame headers: the fields of each frame kind that precede the payload or opaque bytes.
 //!
-//! Each type has `encode`, which appends to a buffer so that a codec can put its payload straight
-//! behind, and `parse`, which returns the header and the rest of the body. Neither copies a text.
+//! Each header type has two methods. `encode` appends the header to a buffer, so that a codec can
+//! write the payload directly after the header. `parse` returns the header and the rest of the
+//! body. Neither method makes an owned copy of a string.
 
 use std::iter;
 
@@ -10,26 +11,28 @@ use super::{
     TextRef,
 };
 
-/// The front of a HELLO body: which versions the caller speaks.
+/// The start of a `HELLO` body: the range of protocol versions that the sender supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HelloPrefix {
-    /// The lowest protocol version the sender speaks, at least 1.
+    /// The lowest protocol version that the sender supports; at least 1.
     pub min_version: u8,
-    /// The highest protocol version the sender speaks.
+    /// The highest protocol version that the sender supports.
     pub max_version: u8,
 }
 
 impl HelloPrefix {
-    /// Appends magic and versions to `out`.
+    /// Appends the magic bytes and the versions to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&[self.min_version, self.max_version]);
     }
 
-    /// Reads magic and versions, and returns the opaque rest of `body` with them.
+    /// Parses the magic bytes and the versions, and returns the prefix and the opaque rest of
+    /// `body`.
     ///
     /// # Errors
-    /// [`FrameError::BadMagic`], [`FrameError::VersionRange`] or [`FrameError::Truncated`].
+    /// Returns [`FrameError::BadMagic`] if the magic bytes are wrong, [`FrameError::VersionRange`]
+    /// if the range is empty or includes 0, and [`FrameError::Truncated`] if `body` is too short.
     pub fn parse(body: &[u8]) -> Result<(Self, &[u8]), FrameError> {
         let mut input = BodyReader(body);
         let found = input.array("magic")?;
@@ -44,16 +47,16 @@ impl HelloPrefix {
     }
 }
 
-/// The header of a TELL: where the message goes, what it is, and who wants an answer.
+/// The header of a `TELL` frame: the message's target, its type, and where to send a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TellHeader<'a> {
-    /// The path the message is for.
+    /// The path of the target actor.
     pub target: TextRef<'a>,
     /// The codec and manifest of the payload.
     pub manifest: TextRef<'a>,
-    /// The path an answer may be told to.
+    /// The path of the sender, to which the target may respond with a tell.
     pub sender: Option<TextRef<'a>>,
-    /// The number the reply to an ask must carry; none for a plain tell.
+    /// The correlation id that the reply to an ask must carry, or `None` for a tell.
     pub correlation: Option<u64>,
     /// Optional fields, such as a trace context.
     pub extensions: Extensions<'a>,
@@ -66,11 +69,11 @@ impl<'a> TellHeader<'a> {
         Self { target, manifest, sender: None, correlation: None, extensions: Extensions::NONE }
     }
 
-    /// Appends the header to `out`; the payload follows.
+    /// Appends the header to `out`. The caller then appends the payload.
     ///
     /// # Errors
-    /// [`FrameError::TextLength`] for a literal that is empty or too long. `out` then holds half a
-    /// header: [`abandon`](super::abandon) the frame.
+    /// Returns [`FrameError::TextLength`] if a literal is empty or too long. `out` then contains a
+    /// partial header, so the caller must [`abandon`](super::abandon) the frame.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), FrameError> {
         out.push(self.flags());
@@ -86,12 +89,15 @@ impl<'a> TellHeader<'a> {
         Ok(())
     }
 
-    /// Appends a whole frame with the commonest header, ids of target and manifest and nothing
-    /// else: the bytes that [`encode`](Self::encode) between [`begin`](super::begin) and
-    /// [`finish`](super::finish) would give, in one piece.
+    /// Appends a complete frame with the most common header, which has only a target id and a
+    /// manifest id.
+    ///
+    /// This fast path produces the same bytes as calling [`encode`](Self::encode) between
+    /// [`begin`](super::begin) and [`finish`](super::finish).
     ///
     /// # Errors
-    /// [`FrameError::TooLarge`] if a `u32` cannot say the length; `out` is then as it was.
+    /// Returns [`FrameError::TooLarge`] if the length does not fit in a `u32`. `out` is then
+    /// unchanged.
     #[inline]
     pub fn encode_plain(
         target: TextId,
@@ -104,11 +110,14 @@ impl<'a> TellHeader<'a> {
         one_piece(front, &[], payload, out)
     }
 
-    /// Appends a whole frame with the commonest header of an ask, ids of target and manifest and
-    /// some extensions, as [`encode_plain`](Self::encode_plain) does for a tell.
+    /// Appends a complete frame with the most common header of an ask: a target id, a manifest id,
+    /// the correlation id and extensions.
+    ///
+    /// This is the counterpart of [`encode_plain`](Self::encode_plain) for asks.
     ///
     /// # Errors
-    /// [`FrameError::TooLarge`] if a `u32` cannot say the length; `out` is then as it was.
+    /// Returns [`FrameError::TooLarge`] if the length does not fit in a `u32`. `out` is then
+    /// unchanged.
     #[inline]
     pub fn encode_plain_ask(
         target: TextId,
@@ -120,7 +129,7 @@ impl<'a> TellHeader<'a> {
     ) -> Result<(), FrameError> {
         let ([t0, t1], [m0, m1]) = (target.get().to_be_bytes(), manifest.get().to_be_bytes());
         let [c0, c1, c2, c3, c4, c5, c6, c7] = correlation.to_be_bytes();
-        // Checked when they were made, so the length always fits.
+        // The length was validated when the extensions were created, so the conversion cannot fail.
         let [e0, e1] = u16::try_from(records.len()).unwrap_or(0).to_be_bytes();
         #[rustfmt::skip]
         let front = [
@@ -130,9 +139,10 @@ impl<'a> TellHeader<'a> {
         one_piece(front, records, payload, out)
     }
 
-    /// Reads the commonest header, ids of target and manifest and nothing else, and returns the
-    /// payload with them; `None` for any other, which is [`parse`](Self::parse)'s to read or to
-    /// refuse.
+    /// Parses the most common header, and returns the target id, the manifest id and the payload.
+    ///
+    /// Returns `None` for any other header, which [`parse`](Self::parse) must then accept or
+    /// reject.
     #[must_use]
     #[inline]
     pub fn parse_plain(body: &[u8]) -> Option<(TextId, TextId, &[u8])> {
@@ -142,10 +152,10 @@ impl<'a> TellHeader<'a> {
         Some((target, manifest, payload))
     }
 
-    /// Reads a header, and returns the payload with it.
+    /// Parses a `TELL` body into the header and the payload.
     ///
     /// # Errors
-    /// Any broken rule of the field layout, as a [`FrameError`].
+    /// Returns a [`FrameError`] if the body violates the field layout.
     #[inline(always)]
     pub fn parse(body: &'a [u8]) -> Result<(Self, &'a [u8]), FrameError> {
         let mut input = BodyReader(body);
@@ -168,10 +178,10 @@ impl<'a> TellHeader<'a> {
     }
 }
 
-/// The header of a REPLY: which ask it answers, and what the answer is.
+/// The header of a `REPLY` frame, which identifies the ask and the type of the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplyHeader<'a> {
-    /// The number the ask carried.
+    /// The correlation id of the ask.
     pub correlation: u64,
     /// The codec and manifest of the payload.
     pub manifest: TextRef<'a>,
@@ -186,11 +196,11 @@ impl<'a> ReplyHeader<'a> {
         Self { correlation, manifest, extensions: Extensions::NONE }
     }
 
-    /// Appends the header to `out`; the payload follows.
+    /// Appends the header to `out`. The caller then appends the payload.
     ///
     /// # Errors
-    /// [`FrameError::TextLength`] for a literal that is empty or too long. `out` then holds half a
-    /// header: [`abandon`](super::abandon) the frame.
+    /// Returns [`FrameError::TextLength`] if a literal is empty or too long. `out` then contains a
+    /// partial header, so the caller must [`abandon`](super::abandon) the frame.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), FrameError> {
         out.push(self.extensions.flag());
@@ -200,12 +210,15 @@ impl<'a> ReplyHeader<'a> {
         Ok(())
     }
 
-    /// Appends a whole frame with the commonest header, an id of the manifest and nothing else: the
-    /// bytes that [`encode`](Self::encode) between [`begin`](super::begin) and
-    /// [`finish`](super::finish) would give, in one piece.
+    /// Appends a complete frame with the most common header, which has only the correlation id and
+    /// a manifest id.
+    ///
+    /// This fast path produces the same bytes as calling [`encode`](Self::encode) between
+    /// [`begin`](super::begin) and [`finish`](super::finish).
     ///
     /// # Errors
-    /// [`FrameError::TooLarge`] if a `u32` cannot say the length; `out` is then as it was.
+    /// Returns [`FrameError::TooLarge`] if the length does not fit in a `u32`. `out` is then
+    /// unchanged.
     #[inline]
     pub fn encode_plain(
         correlation: u64,
@@ -220,10 +233,10 @@ impl<'a> ReplyHeader<'a> {
         one_piece(front, &[], payload, out)
     }
 
-    /// Reads a header, and returns the payload with it.
+    /// Parses a `REPLY` body into the header and the payload.
     ///
     /// # Errors
-    /// Any broken rule of the field layout, as a [`FrameError`].
+    /// Returns a [`FrameError`] if the body violates the field layout.
     #[inline(always)]
     pub fn parse(body: &'a [u8]) -> Result<(Self, &'a [u8]), FrameError> {
         let mut input = BodyReader(body);
@@ -237,28 +250,29 @@ impl<'a> ReplyHeader<'a> {
     }
 }
 
-/// The header of a CHUNK: which message the bytes behind it continue.
+/// The header of a `CHUNK` frame, which identifies the message that the chunk belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkHeader {
-    /// The number all chunks of one message share on a link.
+    /// The message number, shared by all chunks of a message on a link.
     pub message: u32,
-    /// What the first chunk says about the whole; none in all others.
+    /// The description of the whole message. Present only in the first chunk.
     pub start: Option<ChunkStart>,
     /// Whether the chunk completes the message.
     pub is_last: bool,
 }
 
-/// What a first chunk announces: the frame that the chunks together make.
+/// The description of the reassembled frame, sent in the first chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkStart {
-    /// The size of the whole body in bytes; a claim, to be checked before anything is reserved.
+    /// The declared size of the reassembled body, in bytes. The value comes from the peer and must
+    /// be validated before allocating memory.
     pub total: u32,
-    /// The kind of the whole frame.
+    /// The kind of the reassembled frame.
     pub kind: FrameKind,
 }
 
 impl ChunkHeader {
-    /// Appends the header to `out`; the bytes of the message follow.
+    /// Appends the header to `out`. The caller then appends the chunk's data.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let first = if self.start.is_some() { FIRST } else { 0 };
         let last = if self.is_last { LAST } else { 0 };
@@ -270,10 +284,11 @@ impl ChunkHeader {
         }
     }
 
-    /// Reads a header, and returns the bytes of the message with it.
+    /// Parses a `CHUNK` body into the header and the chunk's data.
     ///
     /// # Errors
-    /// [`FrameError::Truncated`] or [`FrameError::ReservedFlags`].
+    /// Returns [`FrameError::Truncated`] if the header is incomplete, and
+    /// [`FrameError::ReservedFlags`] if an unknown flag is set.
     pub fn parse(body: &[u8]) -> Result<(Self, &[u8]), FrameError> {
         let mut input = BodyReader(body);
         let message = input.u32("chunk message")?;
@@ -290,20 +305,20 @@ impl ChunkStart {
     }
 }
 
-/// The optional fields of a header, as checked records.
+/// The optional fields of a header, as a validated sequence of records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extensions<'a>(&'a [u8]);
 
 impl<'a> Extensions<'a> {
-    /// No records; they take no byte on the wire.
+    /// The empty sequence, which occupies no bytes on the wire.
     pub const NONE: Self = Self(&[]);
 
-    /// Appends one record to `records`, a buffer that [`parse`](Self::parse) then makes ready for
-    /// a header.
+    /// Appends a record to the buffer `records`. Pass the finished buffer to [`parse`](Self::parse)
+    /// to use the records in a header.
     ///
     /// # Errors
-    /// [`FrameError::ExtensionsLength`] if all records together exceed [`EXTENSIONS_LIMIT`];
-    /// `records` is untouched.
+    /// Returns [`FrameError::ExtensionsLength`] if the total size would exceed
+    /// [`EXTENSIONS_LIMIT`]. `records` is then unchanged.
     pub fn append(records: &mut Vec<u8>, id: u8, value: &[u8]) -> Result<(), FrameError> {
         let len = records.len().saturating_add(RECORD_HEADER).saturating_add(value.len());
         checked_extensions(len)?;
@@ -314,10 +329,11 @@ impl<'a> Extensions<'a> {
         Ok(())
     }
 
-    /// Checks that `records` is a sequence of whole records.
+    /// Validates that `records` is a sequence of complete records.
     ///
     /// # Errors
-    /// [`FrameError::Truncated`], or [`FrameError::ExtensionsLength`] above [`EXTENSIONS_LIMIT`].
+    /// Returns [`FrameError::Truncated`] if a record is incomplete, and
+    /// [`FrameError::ExtensionsLength`] if the size exceeds [`EXTENSIONS_LIMIT`].
     pub fn parse(records: &'a [u8]) -> Result<Self, FrameError> {
         checked_extensions(records.len())?;
         let mut input = BodyReader(records);
@@ -327,7 +343,8 @@ impl<'a> Extensions<'a> {
         Ok(Self(records))
     }
 
-    /// Wraps records that the caller has laid out; their size is checked at compile time.
+    /// Wraps records that the caller has already encoded. Only the size is checked, at compile
+    /// time.
     #[inline]
     #[doc(hidden)]
     pub fn spelt<const BYTES: usize>(records: &'a [u8; BYTES]) -> Self {
@@ -335,13 +352,13 @@ impl<'a> Extensions<'a> {
         Self(records)
     }
 
-    /// Iterates over the records as they were written: id and value.
+    /// Returns the id and value of each record, in wire order.
     pub fn records(self) -> impl Iterator<Item = (u8, &'a [u8])> {
         let mut input = BodyReader(self.0);
         iter::from_fn(move || record(&mut input).ok())
     }
 
-    /// Returns the value of the first record with this id.
+    /// Returns the value of the first record with the given id.
     #[must_use]
     pub fn get(self, id: u8) -> Option<&'a [u8]> {
         self.records().find(|record| record.0 == id).map(|record| record.1)
@@ -354,7 +371,7 @@ impl<'a> Extensions<'a> {
 
     #[inline]
     fn encode(self, out: &mut Vec<u8>) {
-        // Checked when they were made, so the length always fits.
+        // The length was validated when the extensions were created, so the conversion cannot fail.
         if let (false, Ok(len)) = (self.0.is_empty(), u16::try_from(self.0.len())) {
             out.extend_from_slice(&len.to_be_bytes());
             out.extend_from_slice(self.0);
@@ -371,18 +388,18 @@ impl<'a> Extensions<'a> {
     }
 }
 
-/// The body of a FAILURE: which ask has ended, and what its actor says.
+/// The body of a `FAILURE` frame, which ends an ask with an error message from the actor.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Failure<'a> {
-    /// The number of the ask.
+    /// The correlation id of the ask.
     pub correlation: u64,
-    /// Why there is no reply; may be empty.
+    /// The actor's error message, which may be empty.
     pub text: &'a str,
 }
 
 impl<'a> Failure<'a> {
-    /// Appends the body; a text that is too long is cut off.
+    /// Appends the body to `out`. An overlong message is truncated at a character boundary.
     pub fn encode(self, out: &mut Vec<u8>) {
         let mut ends = (0..=self.text.len().min(FAILURE_TEXT_LIMIT)).rev();
         let end = ends.find(|at| self.text.is_char_boundary(*at)).unwrap_or_default();
@@ -390,10 +407,11 @@ impl<'a> Failure<'a> {
         out.extend_from_slice(self.text.get(..end).unwrap_or_default().as_bytes());
     }
 
-    /// Parses a body.
+    /// Parses the body of a `FAILURE` frame.
     ///
     /// # Errors
-    /// [`FrameError`] if a field is cut off, or the text is none or too long.
+    /// Returns a [`FrameError`] if a field is truncated, or if the message is too long or not valid
+    /// UTF-8.
     pub fn parse(body: &'a [u8]) -> Result<Self, FrameError> {
         let mut input = BodyReader(body);
         let correlation = input.u64("correlation")?;
@@ -406,7 +424,7 @@ impl<'a> Failure<'a> {
     }
 }
 
-/// Flags that are all known.
+/// A flags byte in which no reserved bit is set.
 #[derive(Clone, Copy)]
 struct Flags(u8);
 
@@ -425,7 +443,7 @@ impl Flags {
         self.0 & flag != 0
     }
 
-    /// Reads a field that is there only if `flag` is.
+    /// Reads an optional field if `flag` is set.
     #[inline]
     fn then<T>(
         self,
@@ -446,7 +464,8 @@ fn checked_extensions(len: usize) -> Result<u16, FrameError> {
     u16::try_from(len).map_err(|_| FrameError::ExtensionsLength { len })
 }
 
-/// Appends a whole frame: a front that begins with room for the length, records, and the payload.
+/// Appends a complete frame consisting of `front`, `records` and `payload`. `front` must start with
+/// a placeholder for the length prefix.
 #[inline]
 fn one_piece<const FRONT: usize>(
     mut front: [u8; FRONT],
@@ -467,18 +486,18 @@ fn one_piece<const FRONT: usize>(
     Ok(())
 }
 
-/// A TELL names its sender.
+/// Flag: the `TELL` has a sender field.
 const SENDER: u8 = 0b001;
-/// A TELL carries a correlation and waits for a reply.
+/// Flag: the `TELL` is an ask, which has a correlation id and expects a reply.
 const ASK: u8 = 0b010;
-/// A TELL or REPLY carries extensions.
+/// Flag: the `TELL` or `REPLY` has extensions.
 const EXT: u8 = 0b100;
-/// A CHUNK begins its message.
+/// Flag: the `CHUNK` is the first of its message.
 const FIRST: u8 = 0b01;
-/// A CHUNK ends its message.
+/// Flag: the `CHUNK` is the last of its message.
 const LAST: u8 = 0b10;
-/// The bytes of a record before its value.
+/// The size in bytes of an extension record's id and length fields.
 const RECORD_HEADER: usize = 3;
 
-// The length field of extensions is a u16; the public limit says the same in words.
+// The length field of the extensions is a `u16`, and the public limit must match.
 const _: () = assert!(EXTENSIONS_LIMIT == u16::MAX as usize);

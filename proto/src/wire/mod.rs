@@ -1,13 +1,13 @@
-//! The bytes of the protocol: frames, their headers, and the dictionary of texts.
+//! Wire format: frames, frame headers and the string dictionary.
 //!
-//! This page is the format document of protocol version 1; the golden bytes in
-//! `tests/protocol/wire_format.rs` freeze it. The module sits on the lowest floor: it performs no
-//! IO, imports nothing else of the crate, and gives the bytes no meaning. What a control, gossip or
-//! hello body says is the business of the floors above.
+//! This page specifies protocol version 1, and the golden bytes in `tests/protocol/wire_format.rs`
+//! pin the format. The module belongs to layer 1: it performs no I/O, imports nothing else from the
+//! crate, and does not interpret frame bodies. Higher layers define the contents of control, gossip
+//! and hello bodies.
 //!
-//! Programs never need the items of this module, so this page does not list them.
+//! Applications never need the items of this module, so the items are hidden from this page.
 //!
-//! All numbers are big-endian. `text` is UTF-8 of 1 to 512 bytes.
+//! All integers are big-endian. A `text` field is 1 to 512 bytes of UTF-8.
 //!
 //! # Frame
 //!
@@ -19,27 +19,27 @@
 //!  +--------+------+------------------+
 //! ```
 //!
-//! `length` counts the kind and the body: 1 up to the limit of the reader. A reader refuses 0 and
-//! anything above its limit before it reserves memory, and must then close the link, because the
-//! place where the next frame starts is unknown.
+//! `length` counts the kind and the body, and ranges from 1 to the reader's limit. A reader rejects
+//! a length of 0 or above its limit before allocating memory. The reader must then close the link,
+//! because the start of the next frame is unknown.
 //!
-//! | kind | name    | body                                         | travels          |
+//! | kind | name    | body                                         | sent             |
 //! |-----:|---------|----------------------------------------------|------------------|
 //! |    1 | HELLO   | magic and versions, then opaque              | first, both ways |
 //! |    2 | CONTROL | opaque                                       | any time         |
 //! |    3 | GOSSIP  | opaque                                       | any time         |
 //! |    4 | TELL    | header, then payload                         | any time         |
 //! |    5 | REPLY   | header, then payload                         | any time         |
-//! |    6 | DEFINE  | a text and its id                            | before first use |
+//! |    6 | DEFINE  | a dictionary id and its text                 | before first use |
 //! |    7 | CHUNK   | header, then a piece of another frame's body | any time         |
-//! |    8 | FAILURE | why an actor has no reply, in its words      | any time         |
-//! |    9 | LAST    | how much has arrived, as u64                 | before the end   |
+//! |    8 | FAILURE | an actor's error message for an ask          | any time         |
+//! |    9 | LAST    | the final receive count, as u64              | before closing   |
 //! |   10 | PROOF   | opaque                                       | in the handshake |
-//! |   11 | PACKS   | nothing                                      | once             |
-//! |   12 | PACKED  | frames, compressed together                  | after a PACKS    |
-//! |   13 | BULK    | a number of bytes, as u32                    | any time         |
+//! |   11 | PACKS   | empty                                        | once             |
+//! |   12 | PACKED  | a compressed batch of frames                 | after a PACKS    |
+//! |   13 | BULK    | a byte count, as u32                         | any time         |
 //!
-//! A reader counts and skips the kinds it does not know.
+//! A reader counts and skips frames of unknown kinds.
 //!
 //! # HELLO
 //!
@@ -50,8 +50,8 @@
 //!  +-----------+-----+-----+----------------+
 //! ```
 //!
-//! `min..=max` are the protocol versions the sender speaks, with `1 <= min <= max`. This layout,
-//! and the frame around it, never change, whatever the version.
+//! `min..=max` is the range of protocol versions that the sender supports, with `1 <= min <= max`.
+//! This layout and the enclosing frame are the same in every protocol version.
 //!
 //! # TELL
 //!
@@ -96,8 +96,8 @@
 //!  +-------+----+--------+-------+----+--------+-------+ ...
 //! ```
 //!
-//! `bytes` counts everything behind it, and the records fill it exactly. Readers skip the ids they
-//! do not know, so an extension may only carry what a receiver can do without.
+//! `bytes` is the exact total size of the records that follow. Readers skip unknown ids, so an
+//! extension may carry only information that a receiver can do without.
 //!
 //! # DEFINE
 //!
@@ -108,10 +108,10 @@
 //!  +-----+---------------+
 //! ```
 //!
-//! The sender gives `text` the number `id`, 1 to 1024, for this direction of this link. It may
-//! arrive any time before the first use; repeating it is harmless, and giving an id a second text
-//! is an error. A dictionary holds at most 1024 texts and 64 KiB of text; what does not fit travels
-//! as a literal.
+//! The sender binds `id`, from 1 to 1024, to `text` for this direction of this link. The definition
+//! may arrive at any time before its first use. Repeating a definition is harmless, but binding an
+//! id to a different text is an error. A dictionary holds at most 1024 entries and 64 KiB of text;
+//! any text that does not fit is sent as a literal.
 //!
 //! # CHUNK
 //!
@@ -125,14 +125,15 @@
 //!  flags:  bit 0 FIRST   bit 1 LAST   bits 2-7 zero
 //! ```
 //!
-//! The bytes of all chunks with one `message` number, in order, are the body of a frame of `kind`,
-//! which is TELL or REPLY; `total` is the size of that body. Frames of other kinds may come between
-//! the chunks of a message, chunks of another message may not. A chunk has at least one byte of the
-//! message, and its first one the whole header. The message takes effect with its last chunk; a
-//! link that ends before has brought nothing of it.
+//! The `bytes` of all chunks with the same `message` number, concatenated in order, form the body
+//! of a frame of `kind`, which is TELL or REPLY. `total` is the size of this body. Frames of other
+//! kinds may appear between the chunks of a message, but chunks of another message may not. Every
+//! chunk carries at least one byte of the message, and the first chunk carries the whole message
+//! header. The message takes effect with its last chunk; if the link closes earlier, no part of the
+//! message is delivered.
 //!
-//! A reader refuses a `total` above its limit before it keeps a byte, and closes the link over any
-//! chunk that breaks these rules.
+//! A reader rejects a `total` above its limit before buffering any data, and closes the link if a
+//! chunk violates these rules.
 //!
 //! # FAILURE
 //!
@@ -143,29 +144,31 @@
 //!  +-------------+-----------------+
 //! ```
 //!
-//! The end of an ask. A CONTROL frame that ends the same ask without a text follows it, for readers
-//! that do not know this kind.
+//! A FAILURE frame ends an ask. For readers that do not know this kind, a CONTROL frame follows and
+//! ends the same ask without a text.
 //!
 //! # BULK
 //!
-//! For links that have a second stream in each direction, whose bytes are frames too. So many of
-//! them take effect here, before what comes next on the first stream; only CONTROL, GOSSIP and
-//! FAILURE frames from behind it may overtake them. A BULK of 0 says that the sender of it reads
-//! its second stream; nothing travels there before.
+//! BULK frames are used on links that have a second stream in each direction, which also carries
+//! frames. The given number of bytes from the second stream takes effect at the position of the
+//! BULK frame, before the following frames of the first stream. Only later CONTROL, GOSSIP and
+//! FAILURE frames may overtake these bytes. A count of 0 announces that the sender reads its second
+//! stream; no data is sent on the second stream before this announcement.
 //!
 //! # Versions and upgrades
 //!
-//! * Both sides speak the highest version that lies in both HELLO ranges; without one, they part.
-//! * A release speaks its own version and the one before it, so that a cluster can be upgraded
-//!   node by node.
-//! * A new extension id, or a new frame kind that an old reader may skip, needs no new version.
-//! * A new flag, a field that moves, or a new meaning of a field needs one: within a version,
-//!   reserved flags are an error, never ignored.
-//! * Numbers of kinds, flags and extensions are never used again for something else.
+//! * Both sides use the highest version contained in both HELLO ranges. If there is no such
+//!   version, they close the link.
+//! * A release supports its own version and the previous version, which allows rolling upgrades.
+//! * A new extension id, or a new frame kind that older readers can skip, does not require a new
+//!   version.
+//! * A new flag, a moved field or a changed meaning of a field requires a new version. Within a
+//!   version, reserved flags are an error and are never ignored.
+//! * The numbers of kinds, flags and extensions are never reused.
 //!
 //! # Example
 //!
-//! A TELL of the payload `hi`, with its texts spelled out:
+//! A TELL with the payload `hi`, using literals for the target and the manifest:
 //!
 //! ```
 //! let frame = [
@@ -207,112 +210,115 @@ pub use header::{
 #[doc(hidden)]
 pub use plain_tells::PlainTells;
 
-/// The kind of a frame: what it carries. Kinds unknown to this version are handed up as they are.
+/// The kind of a frame, which determines the meaning of the body. Unknown kinds are passed to the
+/// caller unchanged.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct FrameKind(pub u8);
 
 impl FrameKind {
-    /// The first frame of a link: magic, versions, handshake.
+    /// The first frame of a link: the magic bytes, the supported versions and the handshake data.
     pub const HELLO: Self = Self(1);
-    /// What keeps the association going.
+    /// A control message of the association.
     pub const CONTROL: Self = Self(2);
-    /// Membership.
+    /// A message of the membership protocol.
     pub const GOSSIP: Self = Self(3);
-    /// One message to a path.
+    /// A tell or ask addressed to an actor path.
     pub const TELL: Self = Self(4);
-    /// The answer to a tell that asked.
+    /// The reply to an ask.
     pub const REPLY: Self = Self(5);
-    /// The definition of a text's number in the dictionary.
+    /// The definition of a dictionary id.
     pub const DEFINE: Self = Self(6);
-    /// A piece of a frame too long to travel in one.
+    /// A piece of a frame that is too large to send at once.
     pub const CHUNK: Self = Self(7);
-    /// The end of an ask whose actor says why it has no reply.
+    /// The failure of an ask, with the actor's error message.
     pub const FAILURE: Self = Self(8);
-    /// The last receipt of a node that stops: it refuses whatever is not in there.
+    /// The final receive count of a stopping node, which refuses all messages beyond the count.
     pub const LAST: Self = Self(9);
-    /// A proof that the sender knows the shared secret of a cluster, or the demand for one.
+    /// A challenge or proof of the shared secret exchange.
     pub const PROOF: Self = Self(10);
-    /// The word of a node that takes compressed frames.
+    /// The announcement that the sender accepts compressed frames.
     pub const PACKS: Self = Self(11);
-    /// Frames that are compressed together.
+    /// A compressed batch of frames.
     pub const PACKED: Self = Self(12);
-    /// The place of frames that travel on the second stream of a link.
+    /// The position at which frames from the link's second stream take effect.
     pub const BULK: Self = Self(13);
 }
 
-/// The rule of the format that some bytes broke.
+/// A violation of the wire format.
 ///
-/// The errors of reading are the peer's fault and the same bytes fail again, so nothing is worth
-/// retrying unless a variant says otherwise. A decoder or dictionary is unchanged by an error.
+/// A decoding error is the peer's fault, and the same bytes always fail again. Do not retry unless
+/// the variant says otherwise. A decoder or dictionary is unchanged after an error.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
-    /// A frame had no room for its kind: the peer's fault, close the link.
+    /// The peer sent a frame of length 0, which cannot hold a kind. Close the link.
     #[error("frame of length 0")]
     ZeroLength,
-    /// A frame was longer than allowed: read, the peer's fault, close the link; written, the
-    /// caller's, and a smaller message may be tried.
+    /// A frame exceeds the size limit. When decoding, the peer is at fault and the link must be
+    /// closed. When encoding, the caller may retry with a smaller message.
     #[error("{}", too_large(*length, *limit))]
     TooLarge {
-        /// The length of the frame, kind and body, in bytes.
+        /// The length of the frame's kind and body, in bytes.
         length: usize,
-        /// The longest length allowed, in bytes.
+        /// The maximum allowed length, in bytes.
         limit: usize,
     },
-    /// A body ended inside a field: the peer's fault, do not retry.
+    /// The peer sent a body that ends in the middle of a field.
     #[error("body ends inside {what}")]
     Truncated {
-        /// The field that was cut off.
+        /// The name of the truncated field.
         what: &'static str,
     },
-    /// A flag was set that this version does not know: the peer's fault, do not retry.
+    /// The peer set a flag that is unknown to this version.
     #[error("reserved flags {flags:#010b} are set")]
     ReservedFlags {
         /// The reserved bits that were set.
         flags: u8,
     },
-    /// A text was not UTF-8: the peer's fault, do not retry.
+    /// The peer sent a string that is not valid UTF-8.
     #[error("{what} is not UTF-8")]
     NotUtf8 {
-        /// The field that holds the text.
+        /// The name of the invalid field.
         what: &'static str,
     },
-    /// A text was empty or above [`TEXT_LIMIT`]: whoever made the text, do not retry.
+    /// A string from the peer or the caller is empty or longer than `TEXT_LIMIT`.
     #[error("text of {len} bytes, allowed are 1 to {TEXT_LIMIT}")]
     TextLength {
-        /// The length of the text in bytes.
+        /// The length of the string, in bytes.
         len: usize,
     },
-    /// A text id was 0 or above [`DICTIONARY_ENTRIES`]: the peer's fault, do not retry.
+    /// The peer sent a dictionary id that is 0 or above `DICTIONARY_ENTRIES`.
     #[error("text id {id} is not in 1 to {DICTIONARY_ENTRIES}")]
     IdOutOfRange {
-        /// The id as it was read.
+        /// The invalid id.
         id: u16,
     },
-    /// A text id was used before it was defined: the peer's fault, do not retry.
+    /// The peer used a dictionary id before defining the id.
     #[error("text id {id} is not defined")]
     UnknownId {
-        /// The id that has no text.
+        /// The undefined id.
         id: u16,
     },
-    /// A text id was given a second, different text: the peer's fault, close the link.
+    /// The peer redefined a dictionary id with a different string. Close the link.
     #[error("text id {id} is already defined as another text")]
     Redefined {
-        /// The id that keeps its first text.
+        /// The id, which stays bound to its first string.
         id: u16,
     },
-    /// A definition would exceed [`DICTIONARY_BYTES`]: the peer's fault, close the link.
+    /// A definition from the peer would make the dictionary exceed `DICTIONARY_BYTES`. Close the
+    /// link.
     #[error("dictionary holds its {DICTIONARY_BYTES} bytes of text")]
     DictionaryFull,
-    /// A hello did not begin with the magic: something else than this protocol is calling, close.
+    /// A `HELLO` does not start with the magic bytes, so the peer is using another protocol. Close
+    /// the link.
     #[error("bad magic {:08x}", u32::from_be_bytes(*found))]
     BadMagic {
-        /// The four bytes found instead.
+        /// The four bytes received instead of the magic bytes.
         found: [u8; 4],
     },
-    /// A hello offered no version at all: the peer's fault, close the link.
+    /// The peer's `HELLO` offers no valid protocol version. Close the link.
     #[error("version range {min} to {max} is empty or contains 0")]
     VersionRange {
         /// The lowest version offered.
@@ -320,10 +326,10 @@ pub enum FrameError {
         /// The highest version offered.
         max: u8,
     },
-    /// Extensions were longer than their length field can say: the caller's fault, send fewer.
+    /// The caller's extensions are too large for their length field. Send fewer extensions.
     #[error("extensions of {len} bytes, allowed are {EXTENSIONS_LIMIT}")]
     ExtensionsLength {
-        /// The length of the record or of all records in bytes.
+        /// The size of the record, or of all records, in bytes.
         len: usize,
     },
 }
@@ -333,8 +339,8 @@ fn too_large(length: usize, limit: usize) -> String {
     other_protocol(length).map_or_else(otherwise, str::to_owned)
 }
 
-/// Says which other protocol begins with the four bytes that came in place of a length, if that is
-/// known.
+/// Detects a foreign protocol from the four bytes that were read as a frame length. Returns a
+/// diagnostic message for TLS, HTTP and the PROXY protocol, and `None` otherwise.
 #[doc(hidden)]
 #[must_use]
 pub fn other_protocol(length: usize) -> Option<&'static str> {
@@ -355,13 +361,15 @@ pub(crate) fn is_tls_record(length: usize) -> bool {
     matches!(u32::try_from(length).unwrap_or_default().to_be_bytes(), [0x15 | 0x16, 0x03, ..])
 }
 
-/// How requests of HTTP begin, and answers.
+/// The first four bytes of HTTP requests and responses.
 const HTTP: [&[u8; 4]; 10] =
     [b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI ", b"HTTP"];
-/// How load balancers begin that pass on from where a link came, in both versions.
+/// The first four bytes of versions 1 and 2 of the PROXY protocol, which load balancers use to
+/// forward the client's address.
 const PROXY: [&[u8; 4]; 2] = [b"PROX", b"\r\n\r\n"];
 
-/// The rest of a body: takes fields off its front, each with an error that names it.
+/// A cursor over the unread part of a frame body. Each read takes the field's name for use in
+/// errors.
 struct BodyReader<'a>(&'a [u8]);
 
 impl<'a> BodyReader<'a> {
@@ -400,30 +408,30 @@ impl<'a> BodyReader<'a> {
     }
 }
 
-/// The longest text of a FAILURE, in bytes.
+/// The maximum length of the error message in a `FAILURE` frame, in bytes.
 #[doc(hidden)]
 pub const FAILURE_TEXT_LIMIT: usize = 1024;
-/// The four bytes every link begins its hello with.
+/// The magic bytes at the start of every `HELLO` body.
 #[doc(hidden)]
 pub const MAGIC: [u8; 4] = *b"TWR1";
-/// The protocol version this document describes.
+/// The protocol version that this module specifies.
 #[doc(hidden)]
 pub const PROTOCOL_VERSION: u8 = 1;
-/// The longest frame a decoder accepts unless told otherwise: 16 MiB of message, 64 KiB of header.
+/// The default frame size limit of a decoder: 16 MiB for the message plus 64 KiB for the header.
 #[doc(hidden)]
 pub const DEFAULT_LIMIT: usize = 16 * 1024 * 1024 + 64 * 1024;
-/// The longest text, in bytes.
+/// The maximum length of a path or manifest string, in bytes.
 #[doc(hidden)]
 pub const TEXT_LIMIT: usize = 512;
-/// The most texts a dictionary holds, and the highest text id.
+/// The maximum number of dictionary entries, which is also the highest id.
 #[doc(hidden)]
 pub const DICTIONARY_ENTRIES: u16 = 1024;
-/// The most text a dictionary holds, in bytes.
+/// The maximum total length of the strings in a dictionary, in bytes.
 #[doc(hidden)]
 pub const DICTIONARY_BYTES: usize = 64 * 1024;
-/// The longest extensions of one header, in bytes.
+/// The maximum total size of a header's extensions, in bytes.
 #[doc(hidden)]
 pub const EXTENSIONS_LIMIT: usize = 65_535;
 
-/// Size of a frame's length field in bytes, which the length itself does not count.
+/// The size of a frame's length prefix, in bytes. The length does not include the prefix.
 const PREFIX: usize = 4;

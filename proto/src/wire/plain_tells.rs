@@ -1,31 +1,32 @@
-//! Runs of plain tells: whole frames with the commonest header, all to one target in one manifest.
+//! Batched decoding of plain tells: consecutive frames with the most common header and the same
+//! target and manifest.
 //!
-//! Whoever sends many small messages to an actor sends them one behind the other. They are taken
-//! together, and may be kept as they lie on the wire.
+//! Many small messages to an actor usually arrive back to back. Such a run is taken from the
+//! decoder as a batch, and can be stored in its wire form.
 
 use std::ops::Range;
 
 use super::{FrameKind, PREFIX, TellHeader, TextId};
 
-/// Plain tells that follow one another, all to one target in one manifest.
+/// A run of consecutive plain tells with the same target and manifest.
 #[derive(Clone, Copy, Debug)]
 pub struct PlainTells<'a> {
-    /// The target of all.
+    /// The target of every tell in the run.
     pub target: TextId,
-    /// The manifest of all.
+    /// The manifest of every tell in the run.
     pub manifest: TextId,
-    /// Number of tells, at least 1.
+    /// The number of tells; at least 1.
     pub count: usize,
-    /// The whole frames.
+    /// The encoded frames, including their length prefixes and headers.
     pub frames: &'a [u8],
 }
 
 impl<'a> PlainTells<'a> {
-    /// Bytes of a frame in front of its payload.
+    /// The number of bytes in a frame before the payload.
     pub const FRONT: usize = PREFIX + HEADER;
 
-    /// Finds those that `bytes` begins with: at most `most`, none with more than `largest` bytes of
-    /// payload.
+    /// Returns the run at the start of `bytes`: at most `most` tells, each with at most `largest`
+    /// bytes of payload.
     #[inline]
     pub(super) fn at(bytes: &'a [u8], most: usize, largest: usize) -> Option<Self> {
         let header: [u8; HEADER] = *bytes.get(PREFIX..)?.first_chunk()?;
@@ -48,14 +49,14 @@ impl<'a> PlainTells<'a> {
         Some(Self { target, manifest, count, frames })
     }
 
-    /// Returns the size of all payloads together.
+    /// Returns the total size of the payloads, in bytes.
     #[must_use]
     #[inline]
     pub fn payload_bytes(&self) -> usize {
         self.frames.len() - self.count * Self::FRONT
     }
 
-    /// Returns the payloads.
+    /// Returns an iterator over the payloads.
     pub fn payloads(self) -> impl Iterator<Item = &'a [u8]> {
         let mut begin = 0;
         (0..self.count).map(move |_| {
@@ -65,7 +66,8 @@ impl<'a> PlainTells<'a> {
         })
     }
 
-    /// Returns where the payload of the frame lies that begins at `begin`, and ends with it.
+    /// Returns the byte range of the payload of the frame that starts at offset `begin`. The end of
+    /// the range is also the end of the frame.
     #[must_use]
     #[inline]
     pub fn payload(frames: &[u8], begin: usize) -> Range<usize> {
@@ -74,8 +76,8 @@ impl<'a> PlainTells<'a> {
         begin + Self::FRONT..begin + PREFIX + length
     }
 
-    /// Appends a frame that only [`payload`](Self::payload) is to read: it says nothing but its
-    /// length, which must fit a u32.
+    /// Appends a frame with a zeroed header, intended to be read only by
+    /// [`payload`](Self::payload). The frame's length must fit in a `u32`.
     #[inline]
     pub fn append_nameless(payload: &[u8], frames: &mut Vec<u8>) {
         let length = u32::try_from(payload.len() + HEADER).unwrap_or(u32::MAX);
@@ -86,7 +88,7 @@ impl<'a> PlainTells<'a> {
     }
 }
 
-/// Bytes of kind, flags, and the ids of target and manifest.
+/// The combined size in bytes of the kind, the flags, the target id and the manifest id.
 const HEADER: usize = 6;
 
 #[cfg(test)]
@@ -103,7 +105,7 @@ mod tests {
         TellHeader::encode_plain(id(target), id(9), payload, out).unwrap();
     }
 
-    /// Makes a decoder that has read these bytes.
+    /// Creates a decoder with `bytes` as its unread input.
     fn decoder(bytes: &[u8]) -> FrameDecoder {
         FrameDecoder::of(bytes.to_vec())
     }
@@ -171,7 +173,7 @@ mod tests {
         assert_eq!(frames[one.clone()], *b"one");
         let other = PlainTells::payload(&frames, one.end);
         assert_eq!((other.len(), other.end), (0, frames.len()));
-        // Behind the last one there is nothing, and nothing to trip over.
+        // Reading past the last frame yields no payload and does not panic.
         assert_eq!(frames.get(PlainTells::payload(&frames, other.end)), None);
     }
 }
