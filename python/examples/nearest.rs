@@ -1,5 +1,8 @@
-//! Finds the paragraphs of some files that mean most nearly what a question asks. Workers in Python
-//! have the model: start `embed.py` first, and then in the folder `python`:
+//! Semantic search: finds the paragraphs in the given files that are closest in meaning to a
+//! question.
+//!
+//! Python workers run the embedding model. Start `embed.py` first, and then run this command in the
+//! `python` directory:
 //!
 //! ```text
 //! cargo run -p peer --bin nearest -- "what if the disk is full?" ../docs/*/*.md
@@ -43,13 +46,13 @@ async fn main() -> Result<(), Failure> {
 
     let node = Node::builder("Search").listen("tcp://127.0.0.1:0").seeds(["tcp://127.0.0.1:2551"]);
     let node = node.from_env("SEARCH")?.start().await?;
-    // An ask does no harm if it is done twice, so a worker may be killed meanwhile.
+    // Embedding is idempotent, so lost asks can be retried and a worker may be killed at any time.
     let embedders = node.group("embedders").repeat_lost_asks();
     let found = tokio::time::timeout(WAIT, embedders.when_members(1)).await;
     found.map_err(|_| "nobody is in the group `embedders`: does `embed.py` run?")??;
 
     let (_, wanted) = embed(embedders.clone(), question).await?;
-    // All at once: each worker takes up to 32 of those that wait for one run of its model.
+    // Send all asks concurrently, so that each worker can batch up to 32 texts per model call.
     let mut asks: JoinSet<_> =
         paragraphs.into_iter().map(|it| embed(embedders.clone(), it)).collect();
     let mut scored = Vec::new();
@@ -66,20 +69,20 @@ async fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns a text with its vector, whose length is 1.
+/// Returns the text together with its embedding, which is a unit vector.
 async fn embed(embedders: Group, body: String) -> Result<(String, Vec<f32>), Failure> {
     let text = Text { body };
     let Vector { values } = embedders.ask_any(&text, WAIT).await?;
     Ok((text.body, values))
 }
 
-/// Cuts a text at empty lines, and before each item of a list and each row of a table.
+/// Splits a text at blank lines, and before each list item and table row.
 fn paragraphs_of(text: &str) -> Vec<String> {
     let text = text.replace('\r', "").replace("\n- ", "\n\n").replace("\n|", "\n\n|");
     let words = text.split("\n\n").map(|it| it.split_whitespace().collect::<Vec<_>>());
     words.filter(|words| words.len() >= FEWEST_WORDS).map(|words| words.join(" ")).collect()
 }
 
-/// Headings and the like have fewer.
+/// The minimum number of words in a paragraph. Filters out headings and similar fragments.
 const FEWEST_WORDS: usize = 8;
 const WAIT: Duration = Duration::from_secs(120);

@@ -1,4 +1,4 @@
-//! The mailbox of one actor in Python, which holds its senders back when it is full.
+//! Bounded mailbox of a Python actor, which applies backpressure to senders when full.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,12 +15,13 @@ use crate::plain;
 use crate::port::{Done, Port, Shared, next_number};
 use crate::runtime::{Own, is_ending};
 
-/// What both halves of a mailbox share.
+/// The state shared by the sending and receiving halves of a mailbox.
 pub(crate) struct Queue {
     mail: Mutex<Mail>,
     room: Notify,
     reader: Reader,
-    /// The wire names of the messages, as Python numbers them.
+    /// The accepted codec and manifest pairs. Python identifies a message type by its index in this
+    /// list.
     names: Vec<(String, String)>,
     max_messages: usize,
     max_bytes: usize,
@@ -30,18 +31,18 @@ pub(crate) struct Queue {
 struct Mail {
     waiting: VecDeque<Letter>,
     bytes: usize,
-    /// How many messages Python has taken, and not handled yet.
+    /// The number of messages that Python has taken but not yet handled.
     unhandled: usize,
     is_closed: bool,
 }
 
-/// Who takes the messages: an event loop, or threads that wait.
+/// The consumer of the mailbox: an asyncio event loop, or blocking threads.
 enum Reader {
     Loop(Arc<Shared>, u64),
     Threads(Condvar),
 }
 
-/// The half that tellwire has.
+/// The sending half of a mailbox, held by the node.
 pub(crate) struct Sender(pub(crate) Arc<Queue>);
 
 impl Mailbox<Received> for Sender {
@@ -103,7 +104,8 @@ impl Mailbox<Received> for Sender {
 }
 
 impl Queue {
-    /// A message larger than all the room is taken when there is nothing else.
+    /// Returns whether the mailbox accepts another message. The size of the new message is not
+    /// considered, so that an empty mailbox accepts even a message larger than `max_bytes`.
     fn has_room(&self, mail: &Mail) -> bool {
         mail.waiting.len() < self.max_messages && mail.bytes < self.max_bytes
     }
@@ -131,7 +133,7 @@ impl Queue {
     }
 }
 
-/// The half that Python has.
+/// The receiving half of a mailbox, held by Python.
 #[pyclass(frozen)]
 pub(crate) struct Inbox(Own<Arc<Queue>>);
 
@@ -151,12 +153,13 @@ impl Inbox {
     }
 }
 
-/// A message for Python: the number of its name, its bytes, and what came with it.
+/// A message as passed to Python: the index of its wire name, its payload, and its envelope.
 type Taken<'py> = (usize, Bound<'py, PyBytes>, Letter);
 
 #[pymethods]
 impl Inbox {
-    /// Returns the number by which the port says that there is mail; none without a port.
+    /// Returns the id under which the port signals new messages, or `None` if the mailbox has no
+    /// port.
     #[getter]
     fn number(&self) -> PyResult<Option<u64>> {
         Ok(match &self.0.get()?.reader {
@@ -165,7 +168,8 @@ impl Inbox {
         })
     }
 
-    /// Takes what waits, at most so many, after `handled` that were taken before.
+    /// Takes up to `most` queued messages without blocking. `handled` is the number of previously
+    /// taken messages that have been handled since the last call.
     fn take<'py>(&self, py: Python<'py>, most: usize, handled: usize) -> PyResult<Vec<Taken<'py>>> {
         let queue = self.0.get()?;
         let mut mail = queue.mail.lock();
@@ -176,8 +180,8 @@ impl Inbox {
         letters.into_iter().map(|letter| letter.open(py, queue)).collect()
     }
 
-    /// Does the same for a thread, which waits until there is something. None once the actor has
-    /// ended.
+    /// Takes messages like `take`, but blocks the calling thread until a message is available.
+    /// Returns `None` once the mailbox is closed.
     fn wait<'py>(
         &self,
         py: Python<'py>,
@@ -206,12 +210,12 @@ impl Inbox {
         letters.into_iter().map(|letter| letter.open(py, queue)).collect::<PyResult<_>>().map(Some)
     }
 
-    /// Returns how many messages wait.
+    /// Returns the number of queued messages.
     fn __len__(&self) -> PyResult<usize> {
         Ok(self.0.get()?.mail.lock().waiting.len())
     }
 
-    /// Ends the mailbox; what is left becomes dead letters.
+    /// Closes the mailbox. The remaining messages become dead letters.
     fn close(&self) -> PyResult<()> {
         self.0.get()?.close();
         Ok(())
@@ -219,7 +223,8 @@ impl Inbox {
 }
 
 impl Mail {
-    /// Takes so many messages, but only one that is large. Expired asks are skipped.
+    /// Dequeues up to `most` messages, stopping once their total size reaches `MOST_AT_ONCE`.
+    /// Expired asks are skipped.
     fn take(&mut self, most: usize) -> Vec<Letter> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while taken.len() < most && bytes < MOST_AT_ONCE {
@@ -236,7 +241,7 @@ impl Mail {
     }
 }
 
-/// What came with a message: who sent it, and who waits for a reply.
+/// The envelope of a message: the sender, and the reply handle of an ask.
 #[pyclass(frozen)]
 pub(crate) struct Letter {
     delivery: Own<Mutex<Option<Delivery<Received>>>>,
@@ -256,7 +261,8 @@ impl Letter {
         }
     }
 
-    /// Does something with the right to reply, if there is one, and keeps what comes back of it.
+    /// Calls `act` with the reply handle, and stores the handle again if `act` returns it. Returns
+    /// `otherwise` if there is no handle.
     fn with_reply<T>(
         &self,
         otherwise: T,
@@ -272,7 +278,7 @@ impl Letter {
         Ok(outcome)
     }
 
-    /// Splits off the message.
+    /// Separates the payload from the envelope for delivery to Python.
     fn open<'py>(self, py: Python<'py>, queue: &Queue) -> PyResult<Taken<'py>> {
         let mut delivery = self.delivery.get()?.lock();
         let (payload, name) = match delivery.as_mut() {
@@ -291,13 +297,14 @@ impl Letter {
 
 #[pymethods]
 impl Letter {
-    /// Returns whether somebody waits for a reply, or for the end of a record of a journal.
+    /// Returns whether a caller is waiting for a reply, or a journal is waiting for the record to
+    /// be acknowledged.
     #[getter]
     fn is_ask(&self) -> PyResult<bool> {
         Ok(self.delivery.get()?.lock().as_ref().is_some_and(|it| it.envelope.reply.is_some()))
     }
 
-    /// Returns the path of the actor that has sent it.
+    /// Returns the path of the sending actor, if known.
     #[getter]
     fn sender(&self) -> PyResult<Option<String>> {
         let delivery = self.delivery.get()?.lock();
@@ -305,8 +312,10 @@ impl Letter {
         Ok(sender.map(|sender| sender.to_string()))
     }
 
-    /// Replies with an encoded message. Returns false if the asker reads other formats alone: then
-    /// the reply is still to come, unless this is the last format.
+    /// Replies with an encoded message.
+    ///
+    /// Returns `false` and leaves the ask pending if the caller does not accept this format, so
+    /// that Python can try the next format. If `is_last` is set, the reply is attempted regardless.
     fn reply(&self, wire_name: &str, payload: &[u8], is_last: bool) -> PyResult<bool> {
         let replied = self.with_reply(Ok(true), |reply| {
             if !is_last && !reply.takes(wire_name) {
@@ -317,7 +326,8 @@ impl Letter {
         Ok(replied?.map_err(Failure::from)?)
     }
 
-    /// Replies with a plain value; returns false if it is none.
+    /// Replies with a primitive value. Returns `false` and leaves the ask pending if `value` has
+    /// another type.
     fn reply_plain(&self, value: &Bound<'_, PyAny>) -> PyResult<bool> {
         let replied = self.with_reply(Ok(true), |reply| match plain::reply(reply, value) {
             Ok(replied) => (None, replied.map(|()| true)),
@@ -326,7 +336,7 @@ impl Letter {
         Ok(replied?.map_err(Failure::from)?)
     }
 
-    /// Tells the asker why there is no reply.
+    /// Fails the ask with the given error message.
     fn fail(&self, why: &str) -> PyResult<()> {
         self.with_reply((), |reply| {
             reply.fail_with(why);
@@ -334,12 +344,14 @@ impl Letter {
         })
     }
 
-    /// Makes a dead letter of a message that the actor will not handle any more.
+    /// Reports the message as a dead letter, because the actor has stopped before handling the
+    /// message.
     fn unhandled(&self) {
         self.reject(Reason::ActorStopped, HAS_STOPPED);
     }
 
-    /// Gives up a message that the actor has begun with, as its node ends.
+    /// Abandons a message whose handler was interrupted by the node's shutdown. An ask fails, and a
+    /// tell becomes a dead letter.
     fn interrupted(&self) -> PyResult<()> {
         const WHY: &str = "its node has ended before the actor was done";
         if self.is_ask()? {
@@ -349,7 +361,8 @@ impl Letter {
         Ok(())
     }
 
-    /// Makes a dead letter of an ask whose timeout has passed, and returns whether it is one.
+    /// Reports the message as a dead letter if the message is an ask whose timeout has passed.
+    /// Returns whether the ask had expired.
     #[pyo3(name = "is_late")]
     fn skip_if_expired(&self) -> bool {
         let is_expired = |delivery: &mut Delivery<Received>| {
@@ -361,7 +374,7 @@ impl Letter {
         true
     }
 
-    /// Makes a dead letter of a message that Python cannot decode.
+    /// Reports the message as a dead letter, because Python cannot decode the payload.
     fn undecodable(&self, why: &str) {
         self.reject(Reason::Undecodable, why);
     }
@@ -369,5 +382,6 @@ impl Letter {
 
 const EXPIRED: &str = "its timeout passed while it was queued";
 const HAS_STOPPED: &str = "the actor has stopped";
-/// Bytes that Python takes at once, beside a larger message.
+/// The number of payload bytes at which a batch for Python ends. The last message of a batch may
+/// exceed the limit.
 const MOST_AT_ONCE: usize = 1024 * 1024;

@@ -1,4 +1,4 @@
-//! Who is in the cluster, and what becomes of messages that nobody gets.
+//! Python bindings for cluster members, cluster events and dead letters.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::failure::snake;
 use crate::port::{Done, Port, run};
 use crate::runtime::Own;
 
-/// A member for Python: address, status, roles, data centre, version of the program.
+/// A member as passed to Python: the address, status, roles, data centre and application version.
 pub(crate) type MemberParts = (String, String, Vec<String>, String, String);
 
 pub(crate) fn parts(member: &Member) -> MemberParts {
@@ -26,7 +26,7 @@ pub(crate) fn parts(member: &Member) -> MemberParts {
     )
 }
 
-/// What happens in the cluster.
+/// A subscription to cluster events.
 #[pyclass(frozen)]
 pub(crate) struct ClusterEvents(Own<Arc<Mutex<ClusterUpdates>>>);
 
@@ -38,8 +38,8 @@ impl ClusterEvents {
 
 #[pymethods]
 impl ClusterEvents {
-    /// Waits for the next event: its kind, its member if it has one, and its words. None once the
-    /// node has stopped.
+    /// Waits for the next event, and returns its kind, its member if any, and its description.
+    /// Returns `None` once the node has stopped.
     fn next(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
         let updates = Arc::clone(self.0.get()?);
         run(py, port, async move {
@@ -49,7 +49,7 @@ impl ClusterEvents {
                     Some(ClusterUpdate::Event(event)) => {
                         Some((snake(&event), event.member().map(parts), event.to_string()))
                     }
-                    // Members are asked for by `members`.
+                    // Skip other updates; Python queries the member list through `members`.
                     Some(_) => continue,
                     None => None,
                 }));
@@ -58,7 +58,7 @@ impl ClusterEvents {
     }
 }
 
-/// Messages that were not delivered.
+/// A subscription to dead letters.
 #[pyclass(frozen)]
 pub(crate) struct DeadLetters(Own<Arc<Mutex<DeadLetterStream>>>);
 
@@ -70,8 +70,8 @@ impl DeadLetters {
 
 #[pymethods]
 impl DeadLetters {
-    /// Waits for the next one: reason, target, manifest, peer, count, detail. None once the node
-    /// has stopped.
+    /// Waits for the next dead letter, and returns its reason, target, manifest, peer, count and
+    /// detail. Returns `None` once the node has stopped.
     fn next(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
         let letters = Arc::clone(self.0.get()?);
         run(py, port, async move {

@@ -1,4 +1,4 @@
-//! Entities: actors that Rust nodes run for each key.
+//! Python bindings for references to entities, which are hosted by Rust nodes.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ impl Entity {
         })
     }
 
-    /// Waits for the end of the entity where it is: its path, and what has ended it.
+    /// Waits until the entity terminates on its current host, and returns its path and the cause.
     fn watch(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
         let entity = self.0.get()?.clone();
         run(py, port, async move {

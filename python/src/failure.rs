@@ -1,4 +1,4 @@
-//! Errors on their way to Python, where `tellwire/_errors.py` has a class for each.
+//! Conversion of Rust errors to the Python exception classes defined in `tellwire/_errors.py`.
 
 use std::fmt::Debug;
 
@@ -7,17 +7,17 @@ use tellwire::event::Reason;
 use tellwire::node::{AskError, RegisterError, ResolveError, StartError, TellError};
 use tellwire::service::group::{AnyError, AskAnyError, GroupError, NotAllTold};
 
-/// Why something has failed.
+/// An error that can be converted to a Python exception.
 #[derive(Debug, Clone)]
 pub(crate) struct Failure {
-    /// The name of the class in Python.
+    /// The name of the Python exception class.
     class: &'static str,
-    /// The words of the Rust error.
+    /// The message of the Rust error.
     text: String,
-    /// What the Rust error is called, as `link_lost`.
+    /// The reason code in snake case, such as `link_lost`.
     reason: String,
     may_have_run: bool,
-    /// The formats that the peer takes in place of the one at hand.
+    /// The formats that the peer accepts, if the peer does not accept the format used.
     formats: Vec<String>,
 }
 
@@ -27,7 +27,7 @@ impl Failure {
         Self { class, text: why.to_string(), reason, may_have_run: false, formats }
     }
 
-    /// Makes the exception.
+    /// Creates the Python exception.
     pub(crate) fn into_error(self, py: Python<'_>) -> PyErr {
         let Self { class, text, reason, may_have_run, formats } = self;
         let make = || py.import("tellwire._errors")?.getattr("make");
@@ -74,7 +74,8 @@ impl From<AskError> for Failure {
             AskError::Reply(_) => ("UnexpectedReply", "reply".to_owned()),
             _ => ("AskError", String::new()),
         };
-        // The words of the actor alone: the class says the rest.
+        // For `ActorFailed`, use only the actor's own message; the exception class conveys the
+        // rest.
         let text = match &why {
             AskError::ActorFailed(words) => words.clone(),
             AskError::Failed(Reason::HandshakeRefused) => {
@@ -131,7 +132,7 @@ failures! {
     "Error": RegisterError, GroupError;
 }
 
-/// Returns the name of a variant in small letters: `LinkLost` as `link_lost`.
+/// Returns the name of an enum variant in snake case, such as `link_lost` for `LinkLost`.
 pub(crate) fn snake(variant: &impl Debug) -> String {
     let (text, mut name) = (format!("{variant:?}"), String::new());
     for letter in text.chars().take_while(char::is_ascii_alphanumeric) {

@@ -1,4 +1,4 @@
-//! Groups: actors under one name.
+//! Python bindings for groups, which are sets of actors addressed by a common name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,14 +108,14 @@ impl Group {
     }
 }
 
-/// Who comes and goes.
+/// A subscription to the membership changes of a group.
 #[pyclass(frozen)]
 pub(crate) struct GroupChanges(Own<Arc<Mutex<group::GroupChanges>>>);
 
 #[pymethods]
 impl GroupChanges {
-    /// Waits for the next change: whether somebody has joined, and who. None once the node has
-    /// stopped.
+    /// Waits for the next change, and returns whether the actor joined (`true`) or left, and the
+    /// actor's path. Returns `None` once the node has stopped.
     fn next(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
         let changes = Arc::clone(self.0.get()?);
         run(py, port, async move {

@@ -1,12 +1,12 @@
-//! tellwire for Python: the half in Rust, which `tellwire/` wraps.
+//! Python bindings for tellwire: the native extension module that the `tellwire/` package wraps.
 //!
 //! ```text
 //! tokio:   push (number, outcome) into the port's queue; if `is_signalled` was false, set it and write 1 byte
 //! asyncio: the event loop watches the port: read the byte, clear `is_signalled`, THEN take the whole queue
 //! ```
-//! No thread of tokio ever takes Python's lock, nor holds a Python object: a program that computes
-//! in Python for a minute still answers its peers, and one that ends does not crash. So all that
-//! tokio is given are numbers, for which Python keeps the futures and the actors.
+//! Tokio threads never acquire the GIL or hold a Python object. A node therefore keeps responding
+//! to its peers while Python computes for a minute, and the process does not crash at interpreter
+//! exit. Tokio receives only numeric ids, which Python maps to its futures and actors.
 
 mod actor;
 mod cluster;

@@ -1,4 +1,4 @@
-//! The log of tellwire, on its way to that of Python.
+//! Log forwarding from `tracing` to Python's `logging` module.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -12,32 +12,35 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::port::{Done, Port, Shared};
 
-/// What waits for Python.
+/// The buffer of log events that Python has not yet taken.
 struct Log {
     events: VecDeque<Entry>,
-    /// How many found no room.
+    /// The number of events dropped because the buffer was full.
     lost: u64,
-    /// The event loop that is told of the first one.
+    /// The port of the event loop to notify when the buffer becomes non-empty.
     port: Weak<Shared>,
 }
 
-/// Python's number for the level, the module, and the words.
+/// A log event: the Python log level, the module, and the message.
 type Entry = (u8, &'static str, String);
 
 static LOG: Mutex<Log> = Mutex::new(Log { events: VecDeque::new(), lost: 0, port: Weak::new() });
 
-/// Has what tellwire logs from now on, at this level of Python or above, wait for `take_log`. With
-/// a port, that one reports the number 0 when there is something.
+/// Starts buffering log events at or above the Python log level `level`, for retrieval by
+/// `take_log`.
+///
+/// If `port` is given, the port signals id 0 when events are available.
 #[pyfunction]
 pub(crate) fn log_to(port: Option<&Port>, level: u8) {
     if let Some(port) = port {
         LOG.lock().port = std::sync::Arc::downgrade(port.shared());
     }
-    // Only the first call sets it; a program may have set one of its own, which counts then.
+    // Only the first call installs the subscriber. A subscriber that the application has already
+    // installed takes precedence.
     drop(tracing::subscriber::set_global_default(ToPython { level }));
 }
 
-/// Takes what was logged, and how many events found no room.
+/// Takes the buffered events, and the number of events dropped since the last call.
 #[pyfunction]
 pub(crate) fn take_log() -> (Vec<Entry>, u64) {
     let mut log = LOG.lock();
@@ -107,7 +110,7 @@ impl Visit for Words {
     }
 }
 
-/// Returns the number that Python's `logging` has for a level.
+/// Converts a `tracing` level to the numeric level of Python's `logging` module.
 fn number(level: Level) -> u8 {
     match level {
         Level::ERROR => 40,
@@ -118,5 +121,5 @@ fn number(level: Level) -> u8 {
     }
 }
 
-/// Events that wait for Python; more are counted.
+/// The maximum number of buffered events. Further events are dropped and counted.
 const MOST: usize = 1_000;

@@ -1,4 +1,4 @@
-//! The node of a program.
+//! Python bindings for the node.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::port::{Done, Port, run};
 use crate::refs::Ref;
 use crate::runtime::{Own, remember, runtime};
 
-/// What `tellwire.Node` was given.
+/// The arguments passed to `tellwire.Node`.
 #[derive(FromPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct Options {
@@ -43,7 +43,7 @@ pub(crate) struct Options {
     network: Option<Py<Network>>,
 }
 
-/// A network within this process, for tests.
+/// An in-process network, for tests.
 #[pyclass(frozen)]
 pub(crate) struct Network(InProcessNetwork);
 
@@ -55,7 +55,7 @@ impl Network {
     }
 }
 
-/// Starts a node that lets nobody in yet.
+/// Starts a node that accepts no peers until `open` is called.
 #[pyfunction]
 pub(crate) fn start(py: Python<'_>, port: Option<&Port>, options: Options) -> PyResult<Py<PyAny>> {
     let builder = builder(options)?;
@@ -129,14 +129,16 @@ impl Node {
         Ok(self.0.get()?.address().to_string())
     }
 
-    /// Returns where the page of the node is, if it has one.
+    /// Returns the address of the node's dashboard, if enabled.
     #[getter]
     fn page(&self) -> PyResult<Option<String>> {
         Ok(self.0.get()?.page_address().map(|address| address.to_string()))
     }
 
-    /// Registers a mailbox for messages of these names, given as format and manifest. An event loop
-    /// is told by its port when there is mail, and threads wait for it.
+    /// Registers a mailbox for the given message types, each a pair of format and manifest.
+    ///
+    /// With a `port`, the event loop is notified of new messages. Without a port, threads block in
+    /// `Inbox::wait`.
     fn register(
         &self,
         path: &str,
@@ -159,7 +161,7 @@ impl Node {
         Ok(node.unregister(path).map_err(Failure::from)?)
     }
 
-    /// Lets peers in, and joins the cluster.
+    /// Starts accepting peers, and joins the cluster.
     fn open(&self) -> PyResult<()> {
         let (node, _guard) = (self.0.get()?, runtime()?.enter());
         node.open();
@@ -208,8 +210,8 @@ impl Node {
         Ok(DeadLetters::new(self.0.get()?.dead_letters()))
     }
 
-    /// Finishes the work and leaves; returns how many messages were not handled, how many not sent,
-    /// and whether all was in time.
+    /// Shuts the node down gracefully. Returns the number of unhandled messages, the number of
+    /// unsent messages, and whether the shutdown met the deadline.
     fn shutdown(
         &self,
         py: Python<'_>,

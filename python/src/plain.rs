@@ -1,4 +1,5 @@
-//! Replies without a name of their own: `()`, numbers, `bool` and `String` of Rust.
+//! Primitive replies: conversion between Python values and Rust's `()`, numbers, `bool` and
+//! `String`, which need no user-defined manifest.
 
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
@@ -16,7 +17,8 @@ macro_rules! plain {
     };
 }
 
-/// Reads a plain reply, if it is one.
+/// Decodes a primitive reply, or returns `None` if `wire_name` denotes a user-defined message. A
+/// composite reply yields an error.
 pub(crate) fn read(py: Python<'_>, wire_name: &str, payload: &[u8]) -> Option<PyResult<Py<PyAny>>> {
     if is::<()>(wire_name) {
         return Some(Ok(py.None()));
@@ -41,7 +43,8 @@ where
     value.map_err(|why| Failure::new("UnexpectedReply", why).into_error(py))?.into_py_any(py)
 }
 
-/// Replies with a plain value; one of another type is an error, and the reply is still to come.
+/// Replies with a primitive value. If `value` has another type, returns the unused reply handle as
+/// the error.
 pub(crate) fn reply(
     reply: ReplyTo,
     value: &Bound<'_, PyAny>,
@@ -49,7 +52,7 @@ pub(crate) fn reply(
     if value.is_none() || reply.is_of_record() {
         return Ok(reply.reply(&()));
     }
-    // A `bool` is an `int` in Python.
+    // Check `bool` first, because `bool` is a subclass of `int` in Python.
     if let Ok(value) = value.cast::<PyBool>() {
         return Ok(reply.reply(&value.is_true()));
     }

@@ -1,4 +1,5 @@
-//! The way from tokio to an event loop of Python, and to a thread that waits.
+//! Completion port: delivers the results of Tokio tasks to a Python event loop or to a blocked
+//! thread.
 
 use std::future::Future;
 use std::io::{ErrorKind, Read, Write};
@@ -21,20 +22,20 @@ use crate::failure::Failure;
 use crate::plain;
 use crate::runtime::{Own, runtime, stay_if_ending};
 
-/// What has come of something, without any Python object.
+/// The successful result of an operation. Contains no Python objects.
 pub(crate) enum Done {
     Nothing,
     Reply(Encoded),
     Value(Make),
 }
 
-/// Makes the Python object of a value, on a thread of Python.
+/// A closure that converts a value to a Python object, called on a Python thread.
 pub(crate) type Make = Box<dyn for<'py> FnOnce(Python<'py>) -> PyResult<Py<PyAny>> + Send>;
 
 pub(crate) type Outcome = Result<Done, Failure>;
 
 impl Done {
-    /// Wraps what becomes a Python object.
+    /// Wraps a value for later conversion to a Python object.
     pub(crate) fn value<T>(value: T) -> Self
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
@@ -56,7 +57,8 @@ impl Done {
     }
 }
 
-/// What is done, for one event loop. Bounded by what Python has begun: one entry each.
+/// The completion queue of an event loop. The queue is bounded by the number of operations that
+/// Python has started, with one entry each.
 pub(crate) struct Shared {
     done: Mutex<Vec<(u64, Outcome)>>,
     is_signalled: AtomicBool,
@@ -68,14 +70,14 @@ impl Shared {
     pub(crate) fn put(&self, number: u64, outcome: Outcome) {
         self.done.lock().push((number, outcome));
         if !self.is_signalled.swap(true, Ordering::SeqCst) {
-            // The buffer has room for a byte: there is never more than one. If the loop is gone,
-            // nobody waits.
+            // The socket buffer always has space, because at most one byte is pending. If the event
+            // loop is gone, the signal is not needed.
             drop((&self.here).write(&[1]));
         }
     }
 }
 
-/// The port of one event loop.
+/// The completion port of an event loop.
 #[pyclass(frozen)]
 pub(crate) struct Port(Arc<Shared>);
 
@@ -90,18 +92,19 @@ impl Port {
         Ok(Self(Arc::new(Shared { done, is_signalled, here, there })))
     }
 
-    /// Returns what the event loop has to watch.
+    /// Returns the file descriptor that the event loop must watch for readability.
     fn fileno(&self) -> i32 {
         self.0.there.as_raw_fd()
     }
 
-    /// Takes all that is done: the number, whether it went well, and the value or error.
+    /// Takes all completed operations, as tuples of the id, a success flag, and the value or
+    /// exception.
     fn take(&self, py: Python<'_>) -> PyResult<Vec<(u64, bool, Py<PyAny>)>> {
         match (&self.0.there).read(&mut [0; 8]) {
             Err(why) if why.kind() != ErrorKind::WouldBlock => return Err(why.into()),
             Ok(_) | Err(_) => {}
         }
-        // Before the queue is taken, so that no later entry goes without a signal.
+        // Clear the flag before draining the queue, so that every later entry triggers a signal.
         self.0.is_signalled.store(false, Ordering::SeqCst);
         let done = std::mem::take(&mut *self.0.done.lock());
         let object = |(number, outcome): (u64, Outcome)| match outcome
@@ -121,10 +124,10 @@ impl Port {
     }
 }
 
-/// Something that was begun for an event loop.
+/// A handle to an operation started for an event loop.
 #[pyclass(frozen)]
 pub(crate) struct Running {
-    /// The number under which the port reports it.
+    /// The id under which the port reports the operation's result.
     #[pyo3(get)]
     number: u64,
     task: Own<AbortHandle>,
@@ -132,21 +135,23 @@ pub(crate) struct Running {
 
 #[pymethods]
 impl Running {
-    /// Ends it. Its port may report it all the same.
+    /// Cancels the operation. The port may still report a result.
     fn cancel(&self) -> PyResult<()> {
         self.task.get()?.abort();
         Ok(())
     }
 }
 
-/// Returns a number that nothing else has.
+/// Returns a new id that is unique within the process.
 pub(crate) fn next_number() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
     LAST.fetch_add(1, Ordering::Relaxed) + 1
 }
 
-/// Has tokio do something. With a port it returns a [`Running`], and else waits for what comes of
-/// it, with Python's lock released.
+/// Runs `work` on the Tokio runtime.
+///
+/// With a port, returns a [`Running`] handle immediately. Without a port, releases the GIL and
+/// blocks until the result is available.
 pub(crate) fn run(
     py: Python<'_>,
     port: Option<&Port>,
@@ -164,7 +169,7 @@ fn wait(
     work: impl Future<Output = Outcome> + Send + 'static,
 ) -> PyResult<Py<PyAny>> {
     let (done, mut outcomes) = sync_channel(1);
-    // If nobody waits any more, the outcome is lost with the call.
+    // If the caller has stopped waiting, the result is discarded.
     let task = runtime()?.spawn(async move { drop(done.send(work.await)) });
     loop {
         let outcome;
@@ -183,5 +188,5 @@ fn wait(
     }
 }
 
-/// The time after which a thread that waits looks whether ctrl-c was pressed.
+/// The interval at which a blocked thread checks for signals such as Ctrl-C.
 const LOOK_EVERY: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! A way to an actor.
+//! Python bindings for actor references.
 
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ impl Ref {
         })
     }
 
-    /// Waits for the end of the actor: its path, and what has ended it.
+    /// Waits until the actor terminates, and returns its path and the cause.
     fn watch(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
         let watch = self.0.get()?.watch();
         run(py, port, async move {

@@ -1,5 +1,4 @@
-//! The threads of tokio, of which a process has one set, and what becomes of them when it forks or
-//! ends.
+//! The process-wide Tokio runtime, and the handling of forks and process exit.
 
 use std::mem;
 use std::sync::OnceLock;
@@ -13,7 +12,7 @@ use pyo3::prelude::*;
 use tellwire::node::WeakNode;
 use tokio::runtime::{Builder, Runtime};
 
-/// What a process has made that ends with it.
+/// The runtime and the nodes that belong to the current process.
 struct Process {
     generation: u64,
     runtime: &'static Runtime,
@@ -21,12 +20,13 @@ struct Process {
 }
 
 static PROCESS: Mutex<Option<Process>> = Mutex::new(None);
-/// How often the process was forked, seen from its first parent: handles of a former one are dead.
+/// The number of forks between the original process and this process. Handles from an earlier
+/// generation are invalid.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
-/// The thread on which the process ends.
+/// The thread that runs the exit handler. Unset until the process starts to exit.
 static ENDING: OnceLock<ThreadId> = OnceLock::new();
 
-/// Returns the process's runtime, whose threads begin when the first node does.
+/// Returns the runtime of this process. The runtime is created when the first node starts.
 pub(crate) fn runtime() -> PyResult<&'static Runtime> {
     let mut process = PROCESS.lock();
     let generation = GENERATION.load(Ordering::Relaxed);
@@ -39,14 +39,14 @@ pub(crate) fn runtime() -> PyResult<&'static Runtime> {
         .thread_name("tellwire")
         .enable_all()
         .build()?;
-    // Never dropped: the drop would wait for its threads, perhaps while Python ends.
+    // Leak the runtime: a drop would wait for its threads, possibly during interpreter shutdown.
     let runtime: &'static Runtime = Box::leak(Box::new(runtime));
-    // Nor are the nodes of the parent.
+    // Leak the nodes inherited from the parent process as well.
     mem::forget(process.replace(Process { generation, runtime, nodes: Vec::new() }));
     Ok(runtime)
 }
 
-/// Remembers a node, which says goodbye when the process ends.
+/// Registers a node for graceful shutdown at process exit.
 pub(crate) fn remember(node: &tellwire::Node) {
     if let Some(process) = &mut *PROCESS.lock() {
         process.nodes.retain(|node| node.upgrade().is_some());
@@ -54,13 +54,13 @@ pub(crate) fn remember(node: &tellwire::Node) {
     }
 }
 
-/// Returns whether the process is ending, so that no actor will handle anything more.
+/// Returns whether the process is exiting, in which case no actor will handle further messages.
 pub(crate) fn is_ending() -> bool {
     ENDING.get().is_some()
 }
 
-/// Has a thread that the end of the process has caught in a call never return: it would only report
-/// an error that there is nobody to read.
+/// Parks the calling thread forever if another thread is exiting the process. A call interrupted by
+/// the exit could only raise an error that no code would handle.
 pub(crate) fn stay_if_ending(py: Python<'_>) {
     if ENDING.get().is_some_and(|ending| *ending != thread::current().id()) {
         py.detach(|| {
@@ -71,7 +71,7 @@ pub(crate) fn stay_if_ending(py: Python<'_>) {
     }
 }
 
-/// Has the nodes that are left say goodbye, so that others do not take them for crashed.
+/// Shuts down the remaining nodes gracefully, so that peers do not treat the exit as a crash.
 #[pyfunction]
 pub(crate) fn goodbye(py: Python<'_>) {
     ENDING.get_or_init(|| thread::current().id());
@@ -94,14 +94,16 @@ pub(crate) fn goodbye(py: Python<'_>) {
     });
 }
 
-/// Notes in a child that it was forked: no thread of tokio lives on there.
+/// Records in a child process that a fork has occurred. No Tokio thread survives in the child.
 #[pyfunction]
 pub(crate) fn forked() {
     GENERATION.fetch_add(1, Ordering::Relaxed);
 }
 
-/// A handle that belongs to the process that has made it. In a child it cannot be used, and is
-/// forgotten instead of dropped: a drop might wait for threads that are not there.
+/// A handle that is valid only in the process that created the handle.
+///
+/// In a forked child, the value is inaccessible and is leaked instead of dropped, because a drop
+/// might wait for threads that do not exist in the child.
 pub(crate) struct Own<T> {
     generation: u64,
     value: Option<T>,
@@ -112,7 +114,7 @@ impl<T> Own<T> {
         Self { generation: GENERATION.load(Ordering::Relaxed), value: Some(value) }
     }
 
-    /// Returns what it holds, unless this is a child.
+    /// Returns the value, or an error if the handle was inherited through a fork.
     pub(crate) fn get(&self) -> PyResult<&T> {
         let value = self.value.as_ref().filter(|_| !self.is_inherited());
         value.ok_or_else(|| {
@@ -135,5 +137,5 @@ impl<T> Drop for Own<T> {
     }
 }
 
-/// The time that the end of a program may take.
+/// The timeout for shutting down all nodes at process exit.
 const LAST_WORDS: Duration = Duration::from_secs(1);

@@ -1,4 +1,5 @@
-//! The Rust side of the tests and figures. Each command ends with its standard input.
+//! The Rust peer for the Python tests and benchmarks. Every command exits when its standard input
+//! closes.
 //!
 //! ```text
 //! serve [SEED]                      actors that answer; prints the address
@@ -67,19 +68,19 @@ struct Raw {
     content: Vec<u8>,
 }
 
-/// What travels in bincode alone.
+/// A message that is registered only with bincode.
 #[derive(Debug, Serialize, Deserialize)]
 struct Secret {
     number: u32,
 }
 
-/// What travels in JSON alone.
+/// A message that is registered only with JSON.
 #[derive(Debug, Serialize, Deserialize)]
 struct Script {
     body: String,
 }
 
-/// `Text` as somebody else has declared it.
+/// An incompatible declaration of `Text`, with different fields.
 #[derive(Debug, Serialize, Deserialize)]
 struct OtherText {
     title: String,
@@ -101,7 +102,8 @@ tellwire::remote_messages! {
     table WEB, codec = Json;
     "embed.v1.Script" => Script,
 }
-/// In a module of its own, and in no node but the one that is to be wrong.
+/// The table with the incompatible `Text`. Only the deliberately mismatched node of the `wrong`
+/// command uses this table.
 mod other {
     use super::{MessagePack, OtherText};
 
@@ -210,7 +212,7 @@ async fn tell(path: &str, count: u64, size: usize, pace: Option<&str>) -> Result
         }
         actor.send(&text).await?;
     }
-    // The last one is an ask, whose reply shows that all were handled.
+    // Finish with an ask, whose reply confirms that all tells were handled.
     let wait = Duration::from_secs(300);
     let last: Result<Vector, _> = actor.ask(&text, wait).await;
     last?;
@@ -299,7 +301,7 @@ async fn wrong(path: &str) -> Result<(), Error> {
     let wait = Duration::from_secs(20);
     let node = start(&[]).await?;
     let actor = node.resolve(path)?;
-    // So that there is a link, and each node knows what the other takes.
+    // Establish a link first, so that each node knows which message types the other accepts.
     let reply: Result<Vector, _> = actor.ask(&Text { body: "a".to_owned() }, wait).await;
     println!("right: {}", reply.is_ok());
     let reply: Result<u32, _> = actor.ask(&Secret { number: 7 }, wait).await;

@@ -1,5 +1,5 @@
-//! tellwire bound the usual way, by `pyo3-async-runtimes`: each message and each reply takes
-//! Python's lock on a thread of tokio.
+//! A conventional Python binding of tellwire, built on `pyo3-async-runtimes`. Every message and
+//! every reply acquires the GIL on a Tokio thread.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -41,7 +41,8 @@ impl Node {
         self.0.address().to_string()
     }
 
-    /// Has a coroutine function handle texts, one after the other, from bytes to bytes.
+    /// Registers an actor that handles `Text` messages sequentially. `handle` is a coroutine
+    /// function that maps the encoded message to the encoded reply.
     fn actor(&self, py: Python<'_>, path: &str, handle: Py<PyAny>) -> PyResult<()> {
         let (locals, runtime) = (TaskLocals::with_running_loop(py)?, bridge::get_runtime());
         let (_guard, (mailbox, mut inbox)) = (runtime.enter(), channel::<Delivery<Received>>(1024));
@@ -63,7 +64,7 @@ impl Node {
         Ok(())
     }
 
-    /// Asks an actor with a text.
+    /// Sends an encoded `Text` as an ask, and returns the encoded reply.
     fn ask<'py>(
         &self,
         py: Python<'py>,
