@@ -1,4 +1,4 @@
-//! actix actors on a node.
+//! Adapter for actix: registers actix actors on a node.
 //!
 //! ```no_run,standalone_crate
 //! use actix::Addr;
@@ -16,11 +16,11 @@
 //! adapter::actix(&cart).accept::<AddItem>().register(&node, "/user/cart")?;
 //! # Ok(()) }
 //! ```
-//! A remote actor asks for the message's result. actix does not tell when its mailbox has room, so
-//! the adapter brings a bound of its own: it hands over so many messages at a time, and one counts
-//! until there is a result.
+//! A remote ask receives the message's `Result` type as its reply. actix does not signal when its
+//! mailbox has capacity, so the adapter enforces its own limit on messages in flight. A message
+//! counts against the limit until its result is available.
 //!
-//! With the feature `entities`, `adapter::entities` has one such actor for each key.
+//! With the `entities` feature, `adapter::entities` runs an actix actor for each entity key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,12 +44,12 @@ use crate::path::{ActorPath, IntoActorPath};
 use crate::service::entity::EntitiesBuilder;
 use crate::service::watch::{Terminated, Watch};
 
-/// Begins the registration of an actix actor.
+/// Returns a builder for registering an actix actor on a node.
 pub fn actix<A: Actor>(actor: &Addr<A>) -> ActixActor<A> {
     ActixActor { actor: actor.clone(), capacity: CAPACITY, accepted: Accepted::new() }
 }
 
-/// Gathers the messages that an actix actor is to take from other actors.
+/// A builder that collects the message types that an actix actor accepts through its node.
 #[must_use = "nothing is registered before `register`"]
 pub struct ActixActor<A: Actor> {
     actor: Addr<A>,
@@ -58,7 +58,7 @@ pub struct ActixActor<A: Actor> {
 }
 
 impl<A: Actor> ActixActor<A> {
-    /// Lets the actor take messages of one more type, and answers asks with their result.
+    /// Accepts messages of type `M`. An ask receives the message's result as its reply.
     pub fn accept<M>(mut self) -> Self
     where
         M: RemoteMessage + Message,
@@ -70,16 +70,16 @@ impl<A: Actor> ActixActor<A> {
         self
     }
 
-    /// Sets how many messages the actor may have at a time, with those whose result takes a while.
-    /// Default 1 024.
+    /// Sets the maximum number of messages in flight to the actor, including messages whose
+    /// asynchronous result is still pending. The default is 1,024.
     pub fn capacity(self, messages: usize) -> Self {
         Self { capacity: messages, ..self }
     }
 
-    /// Registers the actor, until it ends, and gives the whole path.
+    /// Registers the actor at `path` until the actor stops, and returns the full path.
     ///
     /// # Errors
-    /// [`RegisterError`]: nothing was changed.
+    /// Returns a `RegisterError` if the actor cannot be registered. The node is then unchanged.
     pub fn register(self, node: &Node, path: impl IntoActorPath) -> Result<ActorPath, RegisterError>
     where
         Addr<A>: Send + Sync,
@@ -94,7 +94,7 @@ impl<A: Actor> EntitiesOf<Addr<A>>
 where
     Addr<A>: Send + Sync,
 {
-    /// Lets the actors take messages of one more type, and answers asks with their result.
+    /// Accepts messages of type `M`. An ask receives the message's result as its reply.
     pub fn accept<M>(self) -> Self
     where
         M: RemoteMessage + Sync + Message,
@@ -105,13 +105,13 @@ where
         self.add(|message: M| Box::new(Handing(message)) as Parcel<Target<A>>)
     }
 
-    /// Says which node runs them, as a kind of entities like any other.
+    /// Returns the regular entity builder for hosting these actors on `node` under the name `kind`.
     pub fn on(self, node: &Node, kind: &str) -> EntitiesBuilder<Passed, Resident> {
         self.begin(node, kind, |actor| Target { actor, room: Room::new(1) })
     }
 }
 
-/// An actor, and the room that is left for messages.
+/// An actix actor and its limit on messages in flight.
 struct Target<A: Actor> {
     actor: Addr<A>,
     room: Room,
@@ -137,7 +137,7 @@ impl<A: Actor> Behind for Target<A> {
     }
 
     async fn ended(&self) -> bool {
-        // actix does not tell.
+        // Poll, because actix provides no termination notification.
         while self.actor.connected() {
             sleep(LOOK_EVERY).await;
         }
@@ -149,7 +149,8 @@ impl<A: Actor> Behind for Target<A> {
         self.room.emptied().await;
     }
 
-    /// An actix actor ends by itself when nobody has its address, and cannot be told to.
+    /// Waits only for the messages in flight. An actix actor cannot be stopped from outside, and
+    /// stops by itself when its last address is dropped.
     async fn finish(&self) {
         self.room.emptied().await;
     }
@@ -157,7 +158,7 @@ impl<A: Actor> Behind for Target<A> {
     async fn kill(&self) {}
 }
 
-/// A message on its way.
+/// A message to be forwarded to an actix actor.
 struct Handing<M>(M);
 
 impl<A, M> HandOver<Target<A>> for Handing<M>
@@ -180,12 +181,13 @@ where
                 hearer.fail(Reason::ActorStopped);
                 return false;
             }
-            // Each clone of an address has a place of its own in the mailbox, however full that is.
+            // Each clone of an address has a guaranteed slot in the mailbox, even if the mailbox is
+            // full.
             let result = actor.send(self.0);
             node.tasks.spawn(async move {
                 match result.await {
                     Ok(result) => hearer.hear(&result),
-                    // It may have been handled, all or in part.
+                    // The message may have been handled, fully or partially.
                     Err(_) => hearer.fail(Reason::NoReply),
                 }
                 drop(place);
@@ -195,8 +197,9 @@ where
     }
 }
 
-/// Tells an actix actor of the end of one that may be anywhere; not of the end of this node, which
-/// ends the watch.
+/// Sends `Terminated` to an actix actor when the watched local or remote actor terminates.
+///
+/// If this node stops first, the watch ends without a notification.
 pub fn watch(watcher: Recipient<Terminated>, remote: impl Into<Watch>) {
     let watch = remote.into();
     let node = Arc::clone(watch.node());
@@ -217,7 +220,8 @@ impl<A: Actor> std::fmt::Debug for ActixActor<A> {
     }
 }
 
-/// The time between two looks at whether an actor is there that gets no messages.
+/// The interval for polling whether an actor is still alive, which matters while the actor receives
+/// no messages.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Messages that an actor may have at a time unless it is said otherwise.
+/// The default limit on messages in flight to an actor.
 const CAPACITY: usize = 1024;

@@ -1,6 +1,8 @@
-//! The bridge on which the adapters stand: an actor of the node that hands over one message after
-//! the other, and waits while the mailbox behind it is full. So the order stays, senders are held
-//! back, and what the other actor never got is a dead letter.
+//! Bridge actor, the common base of the framework adapters.
+//!
+//! The bridge is a tellwire actor that forwards messages sequentially to a framework actor, and
+//! waits while the framework's mailbox is full. This preserves message order, applies backpressure
+//! to senders, and turns every message that never reaches the framework actor into a dead letter.
 //!
 //! ```text
 //! link ─▶ mailbox of the node ─▶ bridge ─▶ mailbox of the framework ─▶ actor
@@ -33,42 +35,44 @@ use crate::node::{Actor, ActorBuilder, Context, LocalActor, Node, RegisterError,
 use crate::path::{ActorPath, IntoActorPath};
 use crate::service::singleton::{SingletonActor, note_failure};
 
-/// The actor that hands its messages over to another one.
+/// The tellwire actor that forwards its messages to a framework actor.
 pub(super) struct Bridge<T> {
     to: T,
     has_started: bool,
 }
 
-/// An actor of another framework, as far as its node has to know.
+/// The node's interface to an actor of another framework.
 pub(super) trait Behind: Clone + Send + Sync + 'static {
-    /// Returns whether it has handled all that it was given, apart from what the task `asking`
-    /// handles.
+    /// Returns whether the actor has handled all forwarded messages, ignoring a message that the
+    /// task `asking` is handling.
     fn is_idle(&self, asking: Option<task::Id>) -> bool;
-    /// Returns how many messages it was given and has not handled.
+    /// Returns the number of forwarded messages that the actor has not yet handled.
     fn left(&self) -> usize;
     fn is_gone(&self) -> bool;
-    /// Waits until it has started, or has failed to, if its framework tells.
+    /// Waits until the actor has started or failed to start. Returns immediately if the framework
+    /// does not expose this state.
     fn started(&self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
-    /// Returns why it has not started, if that has ended it and its framework tells.
+    /// Returns the startup error that terminated the actor, if the framework exposes such an error.
     fn failure(&self) -> Option<String> {
         None
     }
-    /// Notes that it was given one more message.
+    /// Records that another message was forwarded to the actor.
     fn note(&self) {}
-    /// Waits until it ends, and returns whether that was a panic.
+    /// Waits until the actor terminates, and returns whether the cause was a panic.
     fn ended(&self) -> impl Future<Output = bool> + Send;
-    /// Waits until it has handled what it was given.
+    /// Waits until the actor has handled all forwarded messages.
     #[cfg(feature = "entities")]
     fn handled(&self) -> impl Future<Output = ()> + Send;
-    /// Ends it when it has handled what it has, and waits for that.
+    /// Stops the actor after its mailbox is drained, and waits for termination.
     fn finish(&self) -> impl Future<Output = ()> + Send;
-    /// Ends it whatever it has, and waits for that.
+    /// Stops the actor without draining its mailbox, and waits for termination.
     fn kill(&self) -> impl Future<Output = ()> + Send;
 }
 
-/// Says what is known of the actor behind a bridge, and takes no messages.
+/// An `Acceptor` that accepts no messages, and only reports whether the framework actor is idle or
+/// gone.
 struct Known<T>(T);
 
 impl<T: Behind> Acceptor for Known<T> {
@@ -91,21 +95,23 @@ impl<T: Behind> Acceptor for Known<T> {
     }
 }
 
-/// A message on its way to a `T`.
+/// A type-erased message to be forwarded to a `T`.
 pub(super) type Parcel<T> = Box<dyn HandOver<T>>;
 
-/// One message, whatever its type.
+/// A message of any type that can be forwarded to the framework actor `T`.
 pub(super) trait HandOver<T>: Send {
-    /// Puts the message into the mailbox; an asker gets the reply from there.
+    /// Puts the message into the framework's mailbox, and arranges for `asker` to receive the
+    /// reply.
     fn hand_over(self: Box<Self>, to: &T, asker: Option<ReplyTo>, cx: &Context) -> HandedOver;
 }
 
-/// What has become of a message.
+/// The result of forwarding a message.
 pub(super) enum HandedOver {
     Taken,
-    /// The actor has ended.
+    /// The actor has terminated.
     Gone,
-    /// There is no room yet; the future tells whether the actor has taken it in the end.
+    /// The mailbox has no capacity yet. The future resolves to whether the actor eventually
+    /// accepted the message.
     Waits(Pin<Box<dyn Future<Output = bool> + Send>>),
 }
 
@@ -114,7 +120,8 @@ impl HandedOver {
         Self::Waits(Box::pin(room))
     }
 
-    /// Says that there is no reply, once the actor has the message.
+    /// Confirms the message to `asker`, without a reply value, once the actor has accepted the
+    /// message.
     #[cfg(feature = "ractor")]
     pub(super) fn without_reply(self, asker: Option<ReplyTo>) -> Self {
         let Some(asker) = asker else { return self };
@@ -135,7 +142,8 @@ impl HandedOver {
     }
 }
 
-/// Room for so many messages that an actor has not handled, where its own mailbox cannot tell.
+/// A limit on an actor's unhandled messages, for frameworks whose mailboxes do not report their
+/// capacity.
 #[cfg(any(feature = "actix", feature = "ractor"))]
 #[derive(Clone)]
 pub(super) struct Room {
@@ -150,12 +158,12 @@ impl Room {
         Self { places: Arc::new(Semaphore::new(size)), size }
     }
 
-    /// Returns how many messages are in it.
+    /// Returns the number of messages in flight.
     pub(super) fn taken(&self) -> usize {
         self.size - self.places.available_permits()
     }
 
-    /// Waits until it is empty.
+    /// Waits until no message is in flight.
     #[cfg(any(feature = "actix", feature = "entities"))]
     pub(super) async fn emptied(&self) {
         let all = u32::try_from(self.size).unwrap_or(u32::MAX);
@@ -163,8 +171,8 @@ impl Room {
         drop(self.places.acquire_many(all).await);
     }
 
-    /// Has `give` pass a message on, with the place that it keeps, as soon as there is one. It
-    /// returns whether the actor is still there.
+    /// Calls `give` with a permit as soon as a permit is available. `give` forwards the message,
+    /// which holds the permit, and returns whether the actor is still alive.
     pub(super) fn enter(
         &self,
         give: impl FnOnce(OwnedSemaphorePermit) -> bool + Send + 'static,
@@ -179,7 +187,8 @@ impl Room {
 
 impl<T: Behind> Actor<Parcel<T>> for Bridge<T> {
     async fn receive(&mut self, parcel: Parcel<T>, cx: &mut Context) {
-        // What is in its own mailbox would be lost with a start that fails.
+        // Wait for the actor to start, because a failed start would lose the messages in the
+        // framework's mailbox.
         let is_first = !std::mem::replace(&mut self.has_started, true);
         if is_first {
             self.to.started().await;
@@ -201,7 +210,7 @@ impl<T: Behind> Actor<Parcel<T>> for Bridge<T> {
     }
 }
 
-/// The messages that an actor is to take.
+/// The message types that an actor accepts.
 pub(super) struct Accepted<T> {
     accepts: Vec<Accept<T>>,
     manifests: Vec<&'static str>,
@@ -221,7 +230,8 @@ impl<T: Behind> Accepted<T> {
         self.manifests.push(M::MANIFEST);
     }
 
-    /// Registers an actor until it ends.
+    /// Spawns a bridge for the actor `to` at `path`. The path stays registered until the actor
+    /// terminates.
     pub(super) fn register(
         self,
         node: &Node,
@@ -259,24 +269,25 @@ impl<T: Behind> Accepted<T> {
     }
 }
 
-/// The actors of other frameworks on a node, by their local paths.
+/// The framework actors registered on a node, by local path.
 #[derive(Default)]
 struct Guests(Mutex<HashMap<Box<str>, Arc<Guest>>>);
 
 /// A registered actor of another framework.
 struct Guest {
     bridge: LocalActor,
-    /// Cancelled when its start has succeeded.
+    /// Cancelled when the actor has started successfully.
     started: CancellationToken,
-    /// Cancelled when it has ended, or is registered no more.
+    /// Cancelled when the actor has terminated or has been unregistered.
     ended: CancellationToken,
-    /// Whether it runs as a singleton, and so must have ended before another one starts.
+    /// Whether the actor runs as a singleton, and must therefore terminate before the next run
+    /// starts.
     is_single: AtomicBool,
-    /// Whether what it has left is counted.
+    /// Whether the actor's unhandled messages have been reported as dead letters.
     is_counted: AtomicBool,
 }
 
-/// The time that a guest is on a node.
+/// A guard for the lifetime of a framework actor's registration, which cleans up at node shutdown.
 struct Stay<T: Behind> {
     guest: Arc<Guest>,
     to: T,
@@ -301,7 +312,10 @@ impl Guests {
 }
 
 impl Guest {
-    /// Waits for the end of the actor or of its registration, and has the one follow the other.
+    /// Waits until the actor or its bridge stops, and propagates the stop.
+    ///
+    /// The bridge always stops with the actor. The actor stops with the bridge only if the actor is
+    /// a singleton.
     async fn attend(&self, to: &impl Behind, node: &Core) {
         let _ended = self.ended.clone().drop_guard();
         let start = async {
@@ -322,11 +336,12 @@ impl Guest {
             () = self.bridge.stopped() => if self.is_single.load(Ordering::Acquire) {
                 tokio::select! { biased;
                     () = self.bridge.told_to_stop() => {
-                        // Some frameworks tell of the message at hand only when they are asked.
+                        // Some frameworks report progress on the current message only after being
+                        // probed.
                         if !to.is_idle(None) {
                             sleep(TO_ANSWER).await;
                         }
-                        // First: of one that has ended nobody knows what it had.
+                        // Count before killing, because a terminated actor's backlog is unknown.
                         self.count_left(to, node, "the singleton had to stop");
                         to.kill().await;
                     }
@@ -338,7 +353,7 @@ impl Guest {
         report(node, self.bridge.path(), to.failure());
     }
 
-    /// Makes dead letters of what the actor was given, and will not handle; once.
+    /// Reports the actor's unhandled messages as dead letters. Only the first call has an effect.
     fn count_left(&self, to: &impl Behind, node: &Core, why: &str) {
         if self.is_counted.swap(true, Ordering::AcqRel) {
             return;
@@ -354,7 +369,7 @@ impl Guest {
     }
 }
 
-/// Says why an actor has not started, if that is so.
+/// Logs and records the actor's startup error, if there is any.
 pub(super) fn report(node: &Core, path: &ActorPath, failure: Option<String>) {
     let Some(error) = failure.map(|why| OneLine(why).to_string()) else { return };
     if let Some(held_back) = node.log.admit() {
@@ -364,8 +379,9 @@ pub(super) fn report(node: &Core, path: &ActorPath, failure: Option<String>) {
 }
 
 impl<T: Behind> Drop for Stay<T> {
-    /// Counts what a node that ends leaves behind, as the process may end next. If it does not, a
-    /// singleton must not go on beside its next run.
+    /// Reports the unhandled messages when the node shuts down, because the process may exit next.
+    /// Also kills a singleton, which must not overlap with its next run if the process keeps
+    /// running.
     fn drop(&mut self) {
         if !self.node.directory.is_closing() {
             return;
@@ -378,8 +394,8 @@ impl<T: Behind> Drop for Stay<T> {
     }
 }
 
-/// The path at which an adapter has registered an actor of another framework. When the run is over,
-/// the actor finishes what it has, and is stopped.
+/// Runs an actor of another framework as a singleton, given the path at which an adapter registered
+/// the actor. At the end of the run, the actor drains its mailbox and is stopped.
 impl SingletonActor for ActorPath {
     fn into_local(self, node: &Node) -> Result<LocalActor, RegisterError> {
         let guests: Option<Arc<Guests>> = node.core().slots.get();
@@ -390,5 +406,5 @@ impl SingletonActor for ActorPath {
     }
 }
 
-/// The time for an actor that is to be killed to say that it is idle.
+/// How long an actor that is about to be killed has to report that it is idle.
 const TO_ANSWER: Duration = Duration::from_millis(20);

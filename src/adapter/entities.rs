@@ -1,9 +1,9 @@
-//! Entities whose actors are of another framework.
+//! Entity adapter: entities implemented by actors of other frameworks.
 //!
-//! The entity has the messages for its key wait, hands over one after the other, and goes on when
-//! the actor has handled it. So its limits are those of all entities, and nobody takes one for idle
-//! that has something to do. An entity that ends has its actor end first: the next one, here or on
-//! another node, begins after that.
+//! The entity queues the messages for its key, and forwards each message only after the actor has
+//! handled the previous message. The usual entity limits therefore apply, and an entity with
+//! pending work is never considered idle. A stopping entity first stops its actor, so the
+//! successor, on this node or another, starts only afterwards.
 
 use std::any::Any;
 use std::future::Future;
@@ -16,7 +16,8 @@ use crate::node::core::Core;
 use crate::node::{Actor, Context, Node, ReplyTo};
 use crate::service::entity::{EntitiesBuilder, Entity};
 
-/// Begins entities whose actors are of another framework: the closure starts the one of a key.
+/// Returns a builder for entities implemented by actors of another framework. `spawn` starts the
+/// actor for a key.
 ///
 /// ```no_run,standalone_crate
 /// use kameo::actor::{ActorRef, Spawn};
@@ -39,14 +40,15 @@ use crate::service::entity::{EntitiesBuilder, Entity};
 /// adapter::entities(cart).accept::<AddItem>().on(&node, "cart").start()?;
 /// # Ok(()) }
 /// ```
-/// Messages are accepted as by the framework's own adapter. After a move, and after it has ended,
-/// an actor begins anew by the closure. An actor that ends by itself is followed by the next one
-/// with the next message.
+/// Message types are accepted in the same way as in the framework's own adapter. `spawn` is called
+/// again after the entity has moved to another node or has stopped. If an actor stops by itself,
+/// the next message starts a new actor.
 pub fn entities<R>(spawn: impl Fn(Entity) -> R + Send + Sync + 'static) -> EntitiesOf<R> {
     EntitiesOf { spawn: Box::new(spawn), accepted: Vec::new() }
 }
 
-/// Gathers the messages that entities are to take whose actors have the references `R`.
+/// A builder that collects the message types accepted by framework-backed entities. `R` is the
+/// framework's actor reference type.
 #[must_use = "they begin with `on(…).start()`"]
 pub struct EntitiesOf<R> {
     spawn: Box<dyn Fn(Entity) -> R + Send + Sync>,
@@ -56,16 +58,16 @@ pub struct EntitiesOf<R> {
 type Accept =
     Box<dyn FnOnce(EntitiesBuilder<Passed, Resident>) -> EntitiesBuilder<Passed, Resident> + Send>;
 
-/// A message on its way to an actor of another framework.
+/// A type-erased message to be forwarded to an actor of another framework.
 #[derive(Debug)]
 pub struct Passed(Box<dyn Any + Send>);
 
-/// An entity that is an actor of another framework.
+/// An entity that forwards its messages to an actor of another framework.
 pub struct Resident {
     actor: Arc<dyn Housed>,
     begin: Arc<Begin>,
     node: Weak<Core>,
-    /// Whether the actor handles a message.
+    /// Whether the actor is currently handling a message.
     is_busy: bool,
     has_ended: bool,
 }
@@ -74,12 +76,12 @@ type Begin = dyn Fn(Entity) -> Arc<dyn Housed> + Send + Sync;
 
 type Done<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
-/// An actor behind an entity, whatever its framework.
+/// An object-safe interface to the framework actor of an entity.
 trait Housed: Send + Sync {
     fn hand_over(&self, message: Passed, asker: Option<ReplyTo>, cx: &Context) -> HandedOver;
     fn is_gone(&self) -> bool;
     fn failure(&self) -> Option<String>;
-    /// Waits until it has handled what it was given.
+    /// Waits until the actor has handled all forwarded messages.
     fn handled(&self) -> Done<'_>;
     fn finish(&self) -> Done<'_>;
     fn kill(&self) -> Done<'_>;
@@ -115,7 +117,7 @@ impl<T: Behind> Housed for T {
 }
 
 impl<R: 'static> EntitiesOf<R> {
-    /// Lets them take messages of one more type.
+    /// Accepts messages of type `M`, using `pack` to wrap each message for forwarding.
     pub(super) fn add<T: Behind, M: RemoteMessage + Sync>(
         mut self,
         pack: impl Fn(M) -> Parcel<T> + Send + Sync + 'static,
@@ -125,7 +127,7 @@ impl<R: 'static> EntitiesOf<R> {
         self
     }
 
-    /// Hands over to the entities of a node.
+    /// Converts this builder into the regular entity builder for `kind` on `node`.
     pub(super) fn begin<T: Behind>(
         self,
         node: &Node,
@@ -155,7 +157,7 @@ impl Resident {
 impl Actor<Passed> for Resident {
     async fn receive(&mut self, message: Passed, cx: &mut Context) {
         if let Some(entity) = cx.entity().filter(|_| self.actor.is_gone()) {
-            // It has ended by itself since the last message.
+            // The actor has stopped by itself since the last message, so start a new actor.
             self.actor.finish().await;
             report(cx.core(), cx.path(), self.actor.failure());
             self.actor = (self.begin)(entity.clone());
@@ -181,8 +183,8 @@ impl Actor<Passed> for Resident {
 }
 
 impl Drop for Resident {
-    /// Ends the actor where nobody has waited for that: its shard is another node's by now, or this
-    /// node ends.
+    /// Stops the actor in the background if the entity is dropped without a graceful stop. This
+    /// happens when another node already owns the shard, or when this node shuts down.
     fn drop(&mut self) {
         let Some(node) = self.node.upgrade().filter(|_| !self.has_ended) else { return };
         let (actor, is_busy) = (Arc::clone(&self.actor), self.is_busy);

@@ -1,4 +1,4 @@
-//! Who hears what a handler of another framework returns.
+//! Reply target: the destination of the value returned by a framework actor's handler.
 
 use std::sync::Arc;
 
@@ -9,16 +9,16 @@ use crate::node::core::Core;
 use crate::node::{Context, ReplyTo};
 use crate::path::ActorPath;
 
-/// Who hears the reply to one message.
+/// The destination of the reply to a message.
 pub(super) enum Hearer {
-    /// An asker, or the journal whose record it is.
+    /// The caller of an ask, or the journal that delivered the record.
     Asker(ReplyTo),
-    /// Nobody, as the message was told: an error is for the log.
+    /// The message was a tell, so the reply is discarded and an error is logged.
     Log { node: Arc<Core>, path: ActorPath, manifest: &'static str },
 }
 
 impl Hearer {
-    /// Returns who hears the reply to a message of type `M`.
+    /// Returns the reply target for a message of type `M`.
     pub(super) fn of<M: RemoteMessage>(asker: Option<ReplyTo>, cx: &Context) -> Self {
         let told = || Self::Log {
             node: Arc::clone(cx.core()),
@@ -28,13 +28,13 @@ impl Hearer {
         asker.map_or_else(told, Self::Asker)
     }
 
-    /// Takes the reply.
+    /// Sends the reply to the caller. For a tell, logs the reply if the reply is an error.
     pub(super) fn hear<R: RemoteMessage>(self, reply: &R) {
         match self {
             Self::Asker(asker) => answer(asker, reply),
             Self::Log { node, path, manifest } if R::IS_FAILURE(reply) => {
                 if let Some(held_back) = node.log.admit() {
-                    // Not by its `Debug`, which may show what the message says.
+                    // Avoid `Debug`, which could expose the message's contents.
                     let error =
                         R::WORDS(reply).map(|words| tracing::field::display(OneLine(words)));
                     tracing::warn!(%path, manifest, error, held_back, "an actor could not do its part");
@@ -44,13 +44,13 @@ impl Hearer {
         }
     }
 
-    /// Returns whether it is the journal whose record the message is.
+    /// Returns whether the message is a record delivered by a journal.
     #[cfg(feature = "kameo")]
     pub(super) fn is_journal(&self) -> bool {
         matches!(self, Self::Asker(asker) if asker.handling().is_some())
     }
 
-    /// Tells an asker why there is no reply.
+    /// Fails the ask with `reason`. Does nothing for a tell.
     pub(super) fn fail(self, reason: Reason) {
         if let Self::Asker(asker) = self {
             asker.fail(reason);

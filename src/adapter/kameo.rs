@@ -1,4 +1,4 @@
-//! kameo actors on a node. Needs Rust 1.88.
+//! Adapter for kameo: registers kameo actors on a node. Requires Rust 1.88.
 //!
 //! ```no_run,standalone_crate
 //! use kameo::actor::{ActorRef, Spawn};
@@ -26,18 +26,22 @@
 //! adapter::kameo(&cart).accept::<AddItem>().register(&node, "/user/cart")?;
 //! # Ok(()) }
 //! ```
-//! A remote actor asks for what the handler returns: `cart.ask::<_, Result<u32, String>>(…)`. Where
-//! it only tells, an error that the handler returns is a warning in the log, with its words if it
-//! implements `Display`; a local tell would stop the actor.
+//! A remote ask receives the handler's return value: `cart.ask::<_, Result<u32, String>>(…)`. If
+//! the handler returns an error for a remote tell, the adapter logs a warning, including the
+//! error's text if the type implements `Display`. In contrast, an error from a local kameo tell
+//! stops the actor.
 //!
-//! The registered path counts as a reference, so it keeps the actor alive. An actor that its
-//! supervisor starts again keeps the path, and watchers hear how its last run has ended. kameo does
-//! not tell that of a run that ends with its supervisor, nor of one that ends at once without a
-//! message to the path: they hear then how the first run has ended, or that it has stopped if its
-//! last start was some seconds ago. After `stop_gracefully` kameo gives no later run a message, so
-//! the path is free once that run is over, whatever the supervisor does.
+//! The registration holds a reference to the actor, and so keeps the actor alive. An actor
+//! restarted by its supervisor keeps its path, and watchers learn how the last run ended.
 //!
-//! With the feature `entities`, `adapter::entities` has one such actor for each key.
+//! kameo does not report the outcome of a run that ends together with its supervisor, or that ends
+//! immediately without a message to the path. Watchers then receive the outcome of the first run,
+//! or a normal stop if the last start was at least a few seconds earlier.
+//!
+//! After `stop_gracefully`, kameo delivers no messages to later runs. The path is therefore
+//! released when the current run ends, even if the supervisor restarts the actor.
+//!
+//! With the `entities` feature, `adapter::entities` runs a kameo actor for each entity key.
 
 mod witness;
 
@@ -76,12 +80,12 @@ use crate::service::watch::{Cause, Watch, WatchError};
 
 pub use crate::codec::RemoteReply;
 
-/// Begins the registration of a kameo actor.
+/// Returns a builder for registering a kameo actor on a node.
 pub fn kameo<A: Actor>(actor: &ActorRef<A>) -> KameoActor<A> {
     KameoActor { actor: actor.clone(), accepted: Accepted::new() }
 }
 
-/// Gathers the messages that a kameo actor is to take from other actors.
+/// A builder that collects the message types that a kameo actor accepts through its node.
 #[must_use = "nothing is registered before `register`"]
 pub struct KameoActor<A: Actor> {
     actor: ActorRef<A>,
@@ -89,8 +93,7 @@ pub struct KameoActor<A: Actor> {
 }
 
 impl<A: Actor> KameoActor<A> {
-    /// Lets the actor take messages of one more type, and answers asks with what its handler
-    /// returns.
+    /// Accepts messages of type `M`. An ask receives the handler's return value as its reply.
     pub fn accept<M>(mut self) -> Self
     where
         M: RemoteMessage,
@@ -101,17 +104,17 @@ impl<A: Actor> KameoActor<A> {
         self
     }
 
-    /// Registers the actor, until it ends, and gives the whole path.
+    /// Registers the actor at `path` until the actor stops, and returns the full path.
     ///
     /// # Errors
-    /// [`RegisterError`]: nothing was changed.
+    /// Returns a `RegisterError` if the actor cannot be registered. The node is then unchanged.
     pub fn register(
         self,
         node: &Node,
         path: impl IntoActorPath,
     ) -> Result<ActorPath, RegisterError> {
         let to = Target::new(self.actor);
-        // Tells in which task it runs.
+        // The first marker records the id of the actor's task.
         to.mark(0);
         self.accepted.register(node, path, to)
     }
@@ -119,8 +122,7 @@ impl<A: Actor> KameoActor<A> {
 
 #[cfg(feature = "entities")]
 impl<A: Actor> EntitiesOf<ActorRef<A>> {
-    /// Lets the actors take messages of one more type, and answers asks with what their handler
-    /// returns.
+    /// Accepts messages of type `M`. An ask receives the handler's return value as its reply.
     pub fn accept<M>(self) -> Self
     where
         M: RemoteMessage + Sync,
@@ -130,18 +132,18 @@ impl<A: Actor> EntitiesOf<ActorRef<A>> {
         self.add(|message: M| Box::new(Handing(message)) as Parcel<Target<A>>)
     }
 
-    /// Says which node runs them, as a kind of entities like any other.
+    /// Returns the regular entity builder for hosting these actors on `node` under the name `kind`.
     pub fn on(self, node: &Node, kind: &str) -> EntitiesBuilder<Passed, Resident> {
         self.begin(node, kind, Target::new)
     }
 }
 
-/// What a handler returns where all goes well.
+/// The success type of the handler for `M`.
 type OkOf<A, M> = <<A as Message<M>>::Reply as Reply>::Ok;
-/// What it returns otherwise.
+/// The error type of the handler for `M`.
 type ErrorOf<A, M> = <<A as Message<M>>::Reply as Reply>::Error;
 
-/// A message on its way.
+/// A message to be forwarded to a kameo actor.
 struct Handing<M>(M);
 
 impl<A, M> HandOver<Target<A>> for Handing<M>
@@ -182,7 +184,8 @@ where
     }
 }
 
-/// Asks the actor, and passes its reply on while it goes on; returns whether it has the message.
+/// Enqueues an ask, and forwards the reply to `hearer` in the background. Returns whether the actor
+/// accepted the message.
 async fn ask<A, M>(to: Target<A>, mut message: M, hearer: Hearer, node: Arc<Core>) -> bool
 where
     M: RemoteMessage,
@@ -190,18 +193,19 @@ where
     OkOf<A, M>: RemoteReply<ErrorOf<A, M>>,
 {
     to.witness.link(&to.actor).await;
-    // Not `enqueue`, which waits for room by itself: it panics if the actor has ended.
+    // `enqueue` would wait for capacity by itself, but panics if the actor has terminated.
     loop {
         let there = to.actor.clone();
         let mut reply = Box::pin(async move { there.ask(message).try_send().await });
-        // The first poll puts the message into the mailbox, or gives it back.
+        // The first poll either enqueues the message or returns the message in an error.
         match poll_fn(|cx| Poll::Ready(reply.as_mut().poll(cx))).await {
             Poll::Ready(Err(SendError::MailboxFull(back))) => message = back,
             Poll::Ready(Err(SendError::ActorNotRunning(_))) => {
                 hearer.fail(Reason::ActorStopped);
                 return false;
             }
-            // On another thread the actor may have panicked with the message already.
+            // An actor on another thread may already have panicked on the message, so
+            // `ActorStopped` is left to the next arm.
             Poll::Ready(reply) if !matches!(reply, Err(SendError::ActorStopped)) => {
                 pass_on::<A, M>(reply, hearer);
                 return true;
@@ -211,7 +215,8 @@ where
                 node.tasks.spawn(async move {
                     let reply = if let Poll::Ready(lost) = first { lost } else { reply.await };
                     let is_lost = matches!(reply, Err(SendError::ActorStopped));
-                    // An asker is not to wait for that.
+                    // Only a journal waits for the panic check; an ordinary caller should not be
+                    // delayed.
                     if is_lost && hearer.is_journal() && has_panicked(&actor).await {
                         return hearer.fail(Reason::Panicked);
                     }
@@ -224,8 +229,10 @@ where
     }
 }
 
-/// Returns whether an actor has ended in a panic, which kameo says a moment after the reply is
-/// lost: of its first run only, if a supervisor starts it again.
+/// Returns whether the actor terminated with a panic.
+///
+/// kameo publishes the outcome shortly after the reply is dropped, so this function polls. For a
+/// supervised actor, kameo reports only the outcome of the first run.
 async fn has_panicked<A: Actor>(actor: &ActorRef<A>) -> bool {
     let panicked = |end: &ActorStopReason| matches!(end, ActorStopReason::Panicked(_));
     for _ in 0..LOOKS {
@@ -237,7 +244,7 @@ async fn has_panicked<A: Actor>(actor: &ActorRef<A>) -> bool {
     false
 }
 
-/// Returns what a hook has failed with. Nothing but `Debug` is known of its error.
+/// Formats the error of a failed lifecycle hook. The error type is only known to implement `Debug`.
 fn words(error: &PanicError) -> String {
     error.with_str(str::to_owned).unwrap_or_else(|| error.with(|error| format!("{error:?}")))
 }
@@ -251,41 +258,44 @@ where
     let outcome = match reply {
         Ok(reply) => Ok(reply),
         Err(SendError::HandlerError(error)) => Err(error),
-        // It has given the message back.
+        // kameo returned the message unhandled.
         Err(SendError::ActorNotRunning(_) | SendError::ActorRestarting(_)) => {
             return hearer.fail(Reason::ActorStopped);
         }
-        // It may have been handled, all or in part.
+        // The message may have been handled, fully or partially.
         Err(_) => return hearer.fail(Reason::NoReply),
     };
     hearer.hear(&<OkOf<A, M> as RemoteReply<_>>::remote(outcome));
 }
 
-/// An actor, and how far it is.
+/// A kameo actor, together with the tracking of its progress and termination.
 struct Target<A: Actor> {
     actor: ActorRef<A>,
     progress: Arc<Progress>,
     witness: Arc<Witness>,
 }
 
-/// How far an actor is with what it was given, which it notes when it comes to a mark in its
-/// mailbox.
+/// An actor's progress through the forwarded messages.
+///
+/// The adapter enqueues *markers*, which are callbacks that update the progress when the actor
+/// reaches them. Each marker has two stages; see `Target::mark`.
 #[derive(Default)]
 struct Progress {
-    /// Messages that it was given.
+    /// The number of messages forwarded to the actor.
     given: AtomicU64,
-    /// Messages that were given before the last mark that it came to.
+    /// The number of messages forwarded before the latest completed marker.
     handled: AtomicU64,
-    /// The same by the first half of a mark, which does not wait behind all that has come since.
-    /// Only the first run notes it.
+    /// Like `handled`, but updated by a marker's first stage, which does not wait behind messages
+    /// that arrived later. Only the actor's first run updates this counter.
     passed: AtomicU64,
-    /// Lives as long as the last mark is on its way.
+    /// A weak reference that stays alive while the latest marker is pending.
     mark: Mutex<Weak<()>>,
-    /// The task in which it came to the last one.
+    /// The task in which the actor completed the latest marker.
     task: Mutex<Option<task::Id>>,
-    /// Whether it waits for the end of its node, which does not wait for that message then.
+    /// Whether the actor's current handler is waiting for the node's shutdown. The shutdown then
+    /// does not wait for this handler.
     is_asking: AtomicBool,
-    /// What has ended its last run, if that was heard.
+    /// The stop reason of the actor's last run, if observed.
     end: OnceLock<ActorStopReason>,
 }
 
@@ -294,13 +304,13 @@ impl<A: Actor> Target<A> {
         Self { actor, progress: Arc::default(), witness: Arc::new(Witness::new()) }
     }
 
-    /// Puts a mark behind so many messages.
+    /// Enqueues a marker that records `given` messages as handled.
     fn mark(&self, given: u64) {
         let alive = Arc::new(());
         *self.progress.mark.lock() = Arc::downgrade(&alive);
         let to = self.clone();
-        // An actor that starts, or starts again, comes to the first mark before the messages that
-        // it has kept until it is ready, but to the second one after them.
+        // Use two stages. A starting or restarting actor runs the first stage before the messages
+        // that were buffered during startup, but the second stage after them.
         self.run(move || {
             let progress = Arc::clone(&to.progress);
             if to.actor.with_shutdown_result(|_| ()).is_none() {
@@ -314,10 +324,10 @@ impl<A: Actor> Target<A> {
         });
     }
 
-    /// Waits until the actor has come to what is the end of its mailbox now.
+    /// Waits until the actor has processed everything currently in its mailbox.
     async fn reached(&self) {
         let (on_its_way, reached) = oneshot::channel::<()>();
-        // Either may fail because it has ended.
+        // Both the send and the wait fail if the actor has terminated.
         let is_sent =
             self.actor.mailbox_sender().send(self.step(|| drop(on_its_way))).await.is_ok();
         if is_sent {
@@ -325,8 +335,8 @@ impl<A: Actor> Target<A> {
         }
     }
 
-    /// Waits until a supervisor has started it again after `stop_gracefully`. That closes the
-    /// mailbox to messages for good, so no later run gets any.
+    /// Waits until a supervisor has restarted the actor after `stop_gracefully`. `stop_gracefully`
+    /// permanently closes the mailbox to messages, so no later run receives any.
     async fn started_in_vain(&self) {
         loop {
             sleep(LOOK_AT_MAILBOX).await;
@@ -334,7 +344,8 @@ impl<A: Actor> Target<A> {
                 continue;
             }
             let (ran, has_run) = oneshot::channel();
-            // Behind the order to stop, so only another run comes to it.
+            // The callback is queued after the stop signal, so only a later run can execute the
+            // callback.
             let step = self.step(move || ran.send(()).unwrap_or_default());
             if self.actor.mailbox_sender().send(step).await.is_ok() && has_run.await.is_ok() {
                 return;
@@ -342,7 +353,8 @@ impl<A: Actor> Target<A> {
         }
     }
 
-    /// Runs something in the actor, after what is in its mailbox; not at all if that is full.
+    /// Enqueues `step` to run in the actor after the queued messages. `step` is dropped if the
+    /// mailbox is full.
     fn run(&self, step: impl FnOnce() + Send + 'static) {
         drop(self.actor.mailbox_sender().try_send(self.step(step)));
     }
@@ -377,7 +389,7 @@ impl<A: Actor> Behind for Target<A> {
         }
         let given = progress.given.load(Ordering::Acquire);
         if progress.handled.load(Ordering::Acquire) == given {
-            // Actors that use kameo alone may have told it something.
+            // Other actors may have sent messages directly through kameo.
             return mailbox.capacity() == mailbox.max_capacity();
         }
         let is_marked = progress.mark.lock().strong_count() > 0;
@@ -396,8 +408,8 @@ impl<A: Actor> Behind for Target<A> {
         let handled = handled.max(progress.passed.load(Ordering::Acquire));
         let left = progress.given.load(Ordering::Acquire).saturating_sub(handled);
         let left = usize::try_from(left).unwrap_or(usize::MAX);
-        // A mark that is there as well stands for the message that it handles. None fits into a
-        // full mailbox.
+        // A queued marker occupies a slot, which accounts for the message being handled. Without a
+        // marker, as in a full mailbox, add 1 for this message.
         let is_marked = progress.mark.lock().strong_count() > 0;
         let waiting = mailbox.max_capacity().zip(mailbox.capacity()).map(|(all, free)| all - free);
         let waiting = waiting.map(|it| it + usize::from(it > 0 && !is_marked));
@@ -410,7 +422,7 @@ impl<A: Actor> Behind for Target<A> {
     }
 
     async fn started(&self) {
-        // Else it has come to a mark.
+        // A recorded task id means that the actor has completed a marker, and so has started.
         if self.progress.task.lock().is_none() {
             self.reached().await;
         }
@@ -422,7 +434,7 @@ impl<A: Actor> Behind for Target<A> {
                 words(error)
             }
             Some(_) => return None,
-            // A later run has come to a mark.
+            // The actor has completed a marker, so a later run has started successfully.
             None if self.progress.task.lock().is_some() => return None,
             None => self.actor.with_startup_result(|start| match start.err()? {
                 HookError::Panicked(error) => Some(words(&error)),
@@ -433,7 +445,8 @@ impl<A: Actor> Behind for Target<A> {
     }
 
     fn note(&self) {
-        // After the message, which a mark for it must not overtake.
+        // Count after enqueueing, so that a marker covering the message cannot overtake the
+        // message.
         let given = self.progress.given.fetch_add(1, Ordering::AcqRel) + 1;
         if given % MARK_EVERY == 0 && self.actor.mailbox_sender().max_capacity().is_none() {
             self.mark(given);
@@ -443,11 +456,12 @@ impl<A: Actor> Behind for Target<A> {
     async fn ended(&self) -> bool {
         let panicked = |end: &ActorStopReason| matches!(end, ActorStopReason::Panicked(_));
         tokio::select! { biased;
-            // That is when the mailbox is closed: a supervisor keeps it for the next run.
+            // Completes when the mailbox closes. A supervisor keeps the mailbox open for the next
+            // run.
             () = self.witness.attend(&self.actor) => {}
             () = self.started_in_vain() => return false,
         }
-        // Of the first run, which mostly is the last one too.
+        // The outcome of the first run, which is usually also the last run.
         let first = self.actor.wait_for_shutdown_with_result(|end| end.is_ok_and(panicked)).await;
         match self.witness.end().await {
             Some(end) => panicked(self.progress.end.get_or_init(|| end)),
@@ -461,7 +475,7 @@ impl<A: Actor> Behind for Target<A> {
     }
 
     async fn finish(&self) {
-        // Fails if it has ended.
+        // Fails only if the actor has already terminated.
         self.actor.stop_gracefully().await.unwrap_or_default();
         self.ended().await;
     }
@@ -472,12 +486,15 @@ impl<A: Actor> Behind for Target<A> {
     }
 }
 
-/// Links a kameo actor to one that may be anywhere: when that one ends, `on_link_died` is called
-/// with the id that this returns.
+/// Links a kameo actor to a local or remote actor. When the linked actor terminates, `on_link_died`
+/// is called with the id returned by this function.
 ///
-/// A stop in order counts as `ActorStopReason::Normal`, all else as `Killed`, also if there is no
-/// such actor. An actor without an `on_link_died` of its own then stops too. The end of this node
-/// is none of the remote actor: it takes the link away, and nothing is called.
+/// A graceful stop is reported as `ActorStopReason::Normal`. Any other cause, including a
+/// nonexistent actor, is reported as `Killed`, which also stops `actor` unless `actor` overrides
+/// `on_link_died`.
+///
+/// The shutdown of this node does not count as termination of the linked actor: the link is
+/// removed, and `on_link_died` is not called.
 pub async fn link<A: Actor>(actor: &ActorRef<A>, remote: impl Into<Watch>) -> ActorId {
     let watch = remote.into();
     let node = Arc::clone(watch.node());
@@ -485,7 +502,8 @@ pub async fn link<A: Actor>(actor: &ActorRef<A>, remote: impl Into<Watch>) -> Ac
     actor.link(&stand_in).await;
     let id = stand_in.id();
     let linked = actor.downgrade();
-    // Not cut off with the node: the stand-in would end with its last reference, and count as dead.
+    // Detach the task from the node. Aborting the task would drop the proxy's last reference, and
+    // kameo would report the proxy as dead.
     node.tasks.spawn_detached(async move {
         match watch.await.map(|end| end.cause) {
             Ok(Cause::Stopped | Cause::NodeLeft) => drop(stand_in.stop_gracefully().await),
@@ -500,7 +518,7 @@ pub async fn link<A: Actor>(actor: &ActorRef<A>, remote: impl Into<Watch>) -> Ac
     id
 }
 
-/// An actor here that ends with one elsewhere.
+/// A local proxy actor that stops when the watched actor terminates.
 struct StandIn;
 
 impl Actor for StandIn {
@@ -518,10 +536,13 @@ impl<A: Actor> std::fmt::Debug for KameoActor<A> {
     }
 }
 
-/// Messages between two marks in a mailbox without a bound, which does not tell how many it has.
+/// The number of messages between markers in an unbounded mailbox, which does not report its
+/// length.
 const MARK_EVERY: u64 = 16;
-/// How often, and after what time each, it is looked how an actor has ended that has not replied.
+/// The number of attempts, `LOOK_EVERY` apart, to read the stop reason of an actor that has not
+/// replied.
 const LOOKS: u32 = 20;
 const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// The time between two looks whether an actor still takes messages, which kameo does not tell.
+/// The interval for polling whether an actor still accepts messages, for which kameo has no
+/// notification.
 const LOOK_AT_MAILBOX: Duration = Duration::from_millis(250);

@@ -1,7 +1,8 @@
-//! Actors of other frameworks as actors of a node: a feature and a file for each.
+//! Framework adapters, which register actors of other frameworks on a node. Each adapter has its
+//! own Cargo feature and module.
 //!
-//! Floor 6. The path is free again when the actor has ended, and whoever
-//! [watches](crate::RemoteRef::watch) it is told then.
+//! This module belongs to layer 6. When an adapted actor terminates, its path is released and its
+//! [watchers](crate::RemoteRef::watch) are notified.
 
 #[cfg(feature = "actix")]
 pub mod actix;
@@ -37,10 +38,10 @@ use self::hearer::Hearer;
 use crate::codec::RemoteMessage;
 use crate::node::ReplyTo;
 
-/// Sends a reply where an asker waits for one.
+/// Sends `reply` to the caller of an ask, and logs a failure at debug level.
 fn answer<R: RemoteMessage>(asker: ReplyTo, reply: &R) {
     if let Err(error) = asker.reply(reply) {
-        // Without its words, which may quote the reply.
+        // Omit the error's text, which may quote the reply.
         tracing::debug!(manifest = R::MANIFEST, reason = %error.reason(), "a reply was not sent");
     }
 }

@@ -1,4 +1,4 @@
-//! ractor actors on a node.
+//! Adapter for ractor: registers ractor actors on a node.
 //!
 //! ```no_run,standalone_crate
 //! use ractor::{ActorRef, RpcReplyPort};
@@ -17,10 +17,10 @@
 //! adapter::ractor(&cart).accept(CartMsg::Add).answer(CartMsg::Checkout).register(&node, "/user/cart")?;
 //! # Ok(()) }
 //! ```
-//! ractor's mailboxes have no bound, so the adapter brings one: it hands over so many messages at a
-//! time, and [`Received`] tells when the actor is done with one.
+//! ractor's mailboxes are unbounded, so the adapter enforces its own limit on messages in flight.
+//! Dropping a [`Received`] signals that the actor has finished with the message.
 //!
-//! With the feature `entities`, `adapter::entities` has one such actor for each key.
+//! With the `entities` feature, `adapter::entities` runs a ractor actor for each entity key.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -44,12 +44,12 @@ use crate::path::{ActorPath, IntoActorPath};
 use crate::service::entity::EntitiesBuilder;
 use crate::service::watch::{Watch, WatchError};
 
-/// Begins the registration of a ractor actor.
+/// Returns a builder for registering a ractor actor on a node.
 pub fn ractor<T: Message>(actor: &ActorRef<T>) -> RactorActor<T> {
     RactorActor { actor: actor.clone(), capacity: CAPACITY, accepted: Accepted::new() }
 }
 
-/// Gathers the messages that a ractor actor is to take from other actors.
+/// A builder that collects the message types that a ractor actor accepts through its node.
 #[must_use = "nothing is registered before `register`"]
 pub struct RactorActor<T: Message> {
     actor: ActorRef<T>,
@@ -57,22 +57,25 @@ pub struct RactorActor<T: Message> {
     accepted: Accepted<Target<T>>,
 }
 
-/// A message from another actor; as long as it lives, it counts against the bound of the mailbox.
+/// A message delivered by the adapter. The message counts against the actor's capacity until this
+/// wrapper is dropped.
 #[derive(Debug)]
 pub struct Received<M> {
     message: M,
     _room: OwnedSemaphorePermit,
 }
 
-/// An actor, and the room that is left in its mailbox.
+/// A ractor actor and its limit on messages in flight.
 struct Target<T> {
     actor: ActorRef<T>,
     room: Room,
 }
 
 impl<T: Message> RactorActor<T> {
-    /// Lets the actor take messages of one more type: `CartMsg::Add`, for a variant
-    /// `Add(Received<AddItem>)`. An ask of that type gets no reply.
+    /// Accepts messages of type `M`. An ask of this type gets no reply.
+    ///
+    /// `make` wraps the message in the actor's message type: pass `CartMsg::Add` for a variant
+    /// `Add(Received<AddItem>)`.
     pub fn accept<M, F>(mut self, make: F) -> Self
     where
         M: RemoteMessage,
@@ -82,9 +85,11 @@ impl<T: Message> RactorActor<T> {
         self
     }
 
-    /// Lets the actor answer asks of one more type: `CartMsg::Checkout`, for a variant
-    /// `Checkout(Checkout, RpcReplyPort<Receipt>)`. The reply to a tell goes nowhere, and an `Err`
-    /// into the log.
+    /// Accepts asks of type `M`, which the actor answers through a reply port.
+    ///
+    /// `make` builds the actor's message: pass `CartMsg::Checkout` for a variant
+    /// `Checkout(Checkout, RpcReplyPort<Receipt>)`. If the message was sent as a tell, the reply is
+    /// discarded, and an `Err` is logged.
     pub fn answer<M, R, F>(mut self, make: F) -> Self
     where
         M: RemoteMessage,
@@ -95,15 +100,15 @@ impl<T: Message> RactorActor<T> {
         self
     }
 
-    /// Sets how many messages the actor may have at a time. Default 1 024.
+    /// Sets the maximum number of messages in flight to the actor. The default is 1,024.
     pub fn capacity(self, messages: usize) -> Self {
         Self { capacity: messages, ..self }
     }
 
-    /// Registers the actor, until it ends, and gives the whole path.
+    /// Registers the actor at `path` until the actor stops, and returns the full path.
     ///
     /// # Errors
-    /// [`RegisterError`]: nothing was changed.
+    /// Returns a `RegisterError` if the actor cannot be registered. The node is then unchanged.
     pub fn register(
         self,
         node: &Node,
@@ -116,7 +121,7 @@ impl<T: Message> RactorActor<T> {
 
 #[cfg(feature = "entities")]
 impl<T: Message> EntitiesOf<ActorRef<T>> {
-    /// Lets the actors take messages of one more type, as [`RactorActor::accept`] does.
+    /// Accepts messages of type `M`, like [`RactorActor::accept`].
     pub fn accept<M, F>(self, make: F) -> Self
     where
         M: RemoteMessage + Sync,
@@ -125,7 +130,7 @@ impl<T: Message> EntitiesOf<ActorRef<T>> {
         self.add(move |message: M| telling(message, make.clone()))
     }
 
-    /// Lets the actors answer asks of one more type, as [`RactorActor::answer`] does.
+    /// Accepts and answers asks of type `M`, like [`RactorActor::answer`].
     pub fn answer<M, R, F>(self, make: F) -> Self
     where
         M: RemoteMessage + Sync,
@@ -135,7 +140,7 @@ impl<T: Message> EntitiesOf<ActorRef<T>> {
         self.add(move |message: M| asking(message, make.clone()))
     }
 
-    /// Says which node runs them, as a kind of entities like any other.
+    /// Returns the regular entity builder for hosting these actors on `node` under the name `kind`.
     pub fn on(self, node: &Node, kind: &str) -> EntitiesBuilder<Passed, Resident> {
         self.begin(node, kind, |actor| Target { actor, room: Room::new(1) })
     }
@@ -161,7 +166,7 @@ where
 }
 
 impl<M> Received<M> {
-    /// Returns the message, which counts no more from here on.
+    /// Unwraps the message, which then no longer counts against the actor's capacity.
     pub fn into_inner(self) -> M {
         self.message
     }
@@ -182,7 +187,7 @@ impl<M> DerefMut for Received<M> {
 }
 
 impl<T: Message> Target<T> {
-    /// Sends what `make` returns as soon as there is room for it.
+    /// Sends the message built by `make` as soon as the actor has capacity.
     fn send(&self, make: impl FnOnce(OwnedSemaphorePermit) -> T + Send + 'static) -> HandedOver {
         let actor = self.actor.clone();
         self.room.enter(move |place| actor.send_message(make(place)).is_ok())
@@ -216,7 +221,7 @@ impl<T: Message> Behind for Target<T> {
 
     async fn ended(&self) -> bool {
         drop(self.actor.wait(None).await);
-        // ractor tells supervisors alone whether it was a panic.
+        // ractor reports a panic only to supervisors.
         false
     }
 
@@ -226,7 +231,7 @@ impl<T: Message> Behind for Target<T> {
     }
 
     async fn finish(&self) {
-        // Fails if it has ended.
+        // Fails only if the actor has already terminated.
         drop(self.actor.drain());
         self.ended().await;
     }
@@ -237,7 +242,7 @@ impl<T: Message> Behind for Target<T> {
     }
 }
 
-/// A tell on its way.
+/// A tell to be forwarded to a ractor actor.
 struct Telling<M, F> {
     message: M,
     make: F,
@@ -260,7 +265,7 @@ where
     }
 }
 
-/// An ask on its way.
+/// An ask to be forwarded to a ractor actor.
 struct Asking<M, F> {
     message: M,
     make: F,
@@ -284,7 +289,8 @@ where
         to.send(move |room| {
             let (port, reply) = concurrency::oneshot();
             node.tasks.spawn(async move {
-                // An actor that drops the port has no reply; then the asker learns that.
+                // If the actor drops the port, dropping `hearer` notifies the caller that there is
+                // no reply.
                 if let Ok(reply) = reply.await {
                     hearer.hear(&reply);
                 }
@@ -295,12 +301,14 @@ where
     }
 }
 
-/// Puts a ractor actor in charge of one that may be anywhere: when that one ends, the supervisor
-/// gets a `SupervisionEvent::ActorTerminated` of the returned cell, with the cause in words. It
-/// gets none when this node ends, for the actor may live on.
+/// Lets a ractor actor supervise a local or remote actor.
+///
+/// When the watched actor terminates, `supervisor` receives a `SupervisionEvent::ActorTerminated`
+/// for the returned cell, with a description of the cause. No event is sent when this node stops,
+/// because the watched actor may still be alive.
 ///
 /// # Errors
-/// ractor's, if the supervisor has ended itself.
+/// Returns ractor's `SpawnErr` if the supervisor has already terminated.
 pub async fn supervise(
     supervisor: &ActorCell,
     remote: impl Into<Watch>,
@@ -310,7 +318,7 @@ pub async fn supervise(
     let supervisor = supervisor.clone();
     let (stand_in, _) = Actor::spawn_linked(None, StandIn, (), supervisor.clone()).await?;
     let cell = stand_in.get_cell();
-    // Not cut off with the node: nobody else would end the stand-in.
+    // Detach the task from the node, because only this task stops the proxy.
     node.tasks.spawn_detached(async move {
         let cause = match watch.await {
             Ok(end) => format!("{}: {}", end.path, end.cause),
@@ -326,11 +334,11 @@ pub async fn supervise(
     Ok(cell)
 }
 
-/// An actor here that ends with one elsewhere.
+/// A local proxy actor that stops when the watched actor terminates.
 struct StandIn;
 
 impl Actor for StandIn {
-    // Of no use, but a message whatever ractor's features are.
+    // Never sent. The type implements `Message` under every combination of ractor's features.
     type Msg = SupervisionEvent;
     type State = ();
     type Arguments = ();
@@ -350,7 +358,8 @@ impl<T: Message> std::fmt::Debug for RactorActor<T> {
     }
 }
 
-/// Messages that an actor may have at a time unless it is said otherwise.
+/// The default limit on messages in flight to an actor.
 const CAPACITY: usize = 1024;
-/// The time between two looks whether an actor has started, which ractor tells nobody here.
+/// The interval for polling whether an actor has started, because ractor does not notify the
+/// adapter.
 const LOOK_EVERY: Duration = Duration::from_millis(2);

@@ -1,5 +1,5 @@
-//! A [`tower_service::Service`] as an actor: its readiness holds senders back, its response is the
-//! reply.
+//! Adapter for tower: runs a [`tower_service::Service`] as an actor. The service's readiness
+//! applies backpressure to senders, and its response becomes the reply.
 //!
 //! ```no_run,standalone_crate
 //! # #[derive(serde::Serialize, serde::Deserialize)] struct Resize(u32);
@@ -9,7 +9,7 @@
 //! node.spawn("/user/resizer", tellwire::adapter::tower(resizer))?;
 //! # Ok(()) }
 //! ```
-//! Requests run side by side as far as the service is ready for them, up to 1 024 at a time.
+//! Requests run concurrently as far as the service's readiness allows, up to 1,024 at a time.
 
 use std::fmt::Display;
 use std::future::poll_fn;
@@ -23,12 +23,12 @@ use crate::codec::RemoteMessage;
 use crate::event::OneLine;
 use crate::node::{Actor, Context};
 
-/// Makes an actor of a service.
+/// Wraps a tower service in an actor.
 pub fn tower<S>(service: S) -> TowerActor<S> {
     TowerActor { service, room: Arc::new(Semaphore::new(AT_A_TIME)) }
 }
 
-/// A service that takes messages as requests.
+/// An actor that passes each message to a tower service as a request.
 #[derive(Debug)]
 pub struct TowerActor<S> {
     service: S,
@@ -71,5 +71,5 @@ where
     }
 }
 
-/// Requests that run at a time, however ready the service is.
+/// The maximum number of concurrent requests, regardless of the service's readiness.
 const AT_A_TIME: usize = 1024;

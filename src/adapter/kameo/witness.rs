@@ -1,5 +1,7 @@
-//! How the last run of a kameo actor has ended. kameo tells that of the first one, and of each
-//! later one only to the actors that are linked to it.
+//! Termination observer: determines how the last run of a kameo actor ended.
+//!
+//! kameo exposes the stop reason of an actor's first run. The reason for a later run is reported
+//! only to linked actors.
 //!
 //! ```text
 //! run ── panics ──▶ supervisor ── starts it again, and drops its links ──▶ run ── ends ──▶ links
@@ -18,13 +20,15 @@ use tokio::time::sleep;
 
 use super::{LOOK_EVERY, LOOKS, StandIn};
 
-/// What is linked to an actor, and never runs: so the actor hears nothing of it.
+/// An actor reference and mailbox that are linked to the observed actor. The witness never runs, so
+/// the observed actor receives no link notification from the witness.
 pub(super) struct Witness {
     own: ActorRef<StandIn>,
     heard: Mutex<MailboxReceiver<StandIn>>,
-    /// How often it was linked.
+    /// The number of times that the witness has been linked.
     links: AtomicU64,
-    /// Which of these has lasted from one look to the next, after the first run; 0 if none.
+    /// The value of `links` for the latest link to a restarted run that survived a full poll
+    /// interval, or 0 if there is none.
     lasting: AtomicU64,
 }
 
@@ -36,7 +40,8 @@ impl Witness {
         Self { own, heard: Mutex::new(heard), links: AtomicU64::new(0), lasting: AtomicU64::new(0) }
     }
 
-    /// Keeps the link to an actor as long as that has a mailbox, which goes from run to run.
+    /// Keeps the witness linked to `actor` until the actor's mailbox closes. The mailbox persists
+    /// across restarts.
     pub(super) async fn attend<A: Actor>(&self, actor: &ActorRef<A>) {
         loop {
             self.link(actor).await;
@@ -52,14 +57,15 @@ impl Witness {
         }
     }
 
-    /// Returns whether the last run that it was linked to was a later one, and has lasted. How the
-    /// first one has ended says nothing then.
+    /// Returns whether the most recently linked run was a restart that survived a full poll
+    /// interval. The outcome of the first run is then irrelevant.
     pub(super) fn has_recovered(&self) -> bool {
         let lasting = self.lasting.load(Ordering::Acquire);
         lasting > 0 && lasting == self.links.load(Ordering::Acquire)
     }
 
-    /// Returns what has ended the last run; none if that was over before there was a link to it.
+    /// Returns the stop reason of the last run, or `None` if the run ended before the witness was
+    /// linked.
     pub(super) async fn end(&self) -> Option<ActorStopReason> {
         for _ in 0..LOOKS {
             let is_linked = self.is_linked();
@@ -74,8 +80,8 @@ impl Witness {
         None
     }
 
-    /// Links it to the present run of an actor, if it is not. Each message waits for that: it may
-    /// end the run.
+    /// Links the witness to the actor's current run, unless already linked. Every message waits for
+    /// the link, because any message may end the run.
     pub(super) async fn link<A: Actor>(&self, actor: &ActorRef<A>) {
         if !self.is_linked() {
             actor.link(&self.own).await;
@@ -83,13 +89,14 @@ impl Witness {
         }
     }
 
-    /// Returns whether an actor has the link, or is just telling of its end. Costs next to nothing.
+    /// Returns whether the actor holds the link or is currently reporting its termination. This
+    /// check is very cheap.
     pub(super) fn is_linked(&self) -> bool {
         self.own.mailbox_sender().weak_count() > 0
     }
 }
 
-/// The time between two looks at the link of an actor that gets no messages.
+/// The interval for checking the link to an actor that receives no messages.
 const LOOK_AT_LEAST_EVERY: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
@@ -113,7 +120,7 @@ mod tests {
         }
     }
 
-    /// Ends it; by a panic if so.
+    /// Stops the actor, with a panic if the flag is set.
     struct Close(bool);
 
     impl Message<Close> for Till {
@@ -127,7 +134,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_run_says_how_an_actor_has_ended() {
-        // It is started again once, whatever has ended it.
+        // The supervisor restarts the actor exactly once, regardless of the stop reason.
         for ends in [[true, false], [false, true], [true, true], [false, false]] {
             let supervisor = Till::spawn(Till);
             let till = Till::supervise(&supervisor, Till).restart_policy(RestartPolicy::Permanent);
