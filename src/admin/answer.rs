@@ -1,4 +1,4 @@
-//! The answers of a node to its operator.
+//! Admin request handlers: execute an operator's queries and commands on the local node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,8 @@ use crate::node::{AssociationSnapshot, Node, UnansweredAsks, WeakNode};
 use crate::path::ActorPath;
 use crate::settings::WhenDowned;
 
-/// Answers whoever asks in JSON, or says why not in words.
+/// Executes a query or command, and returns the JSON response or an error message. Commands are
+/// logged together with the caller `by`.
 pub(super) async fn answer(
     node: &WeakNode,
     question: Question,
@@ -42,12 +43,12 @@ pub(super) async fn answer(
     };
     let mut is_logged = log_order(&records, by, &order);
     if !is_logged && matches!(question, Question::Leave) {
-        // The process may end with it.
+        // Log before executing, because leaving may end the process.
         is_logged = log_deed(&records, by, &order);
     }
     let answer = carry_out(node, question, by).await;
     match &answer {
-        // To try no record again has no effect.
+        // A count of 0 means that no record was retried, so the command had no effect.
         Ok(count) if !is_logged && count != "0" => _ = log_deed(&records, by, &order),
         Ok(_) => {}
         Err(why) => log_refusal(is_logged, by, why),
@@ -55,16 +56,17 @@ pub(super) async fn answer(
     answer
 }
 
-/// Says in the log that nothing may have come of an order, if that is logged itself.
+/// Logs that a command was refused or has failed, provided that the command itself was logged.
 pub(super) fn log_refusal(is_logged: bool, by: &str, why: &str) {
     if is_logged {
-        // Without the order: who counts those in the log finds each once.
+        // Do not repeat the command, so that a search of the log finds each command exactly once.
         tracing::info!(by, why = cut(why), "an operator's order was refused, or has failed");
     }
 }
 
 async fn carry_out(node: &WeakNode, question: Question, by: &str) -> Result<String, String> {
-    // None of these holds the node while it waits: that ends with its last handle.
+    // Upgrade on demand and never hold the node across a wait, because the node stops when its last
+    // handle is dropped.
     let here = || node.upgrade().ok_or(STOPPED);
     let cluster = || here().map(|node| node.cluster());
     let records = || here().map(|node| Records::of(&node));
@@ -125,17 +127,18 @@ async fn carry_out(node: &WeakNode, question: Question, by: &str) -> Result<Stri
     }
 }
 
-/// Returns what a recorder has heard, and waits for some if there is nothing.
+/// Returns the recorded messages after `since`, waiting for new messages if there are none.
 async fn recording(recorder: &Recorder, payloads: bool, since: Since) -> Recording {
     let mut recording = Recording::from(recorder.messages.after(since).await);
     if !payloads {
-        // Somebody else may want them.
+        // The recorder may be capturing payloads for another caller.
         recording.messages.iter_mut().for_each(RecordedMessage::strip);
     }
     recording
 }
 
-/// Returns the recorder of what goes to and comes from another node; who has begun it is logged.
+/// Returns the recorder for the traffic with the peer `with`. If a new recording starts, logs the
+/// caller.
 fn record(node: &Node, with: &str, payloads: bool, by: &str) -> Result<Arc<Recorder>, String> {
     let with: Address = with.parse().map_err(|error| format!("`{}`: {error}", shown(with)))?;
     let records = Records::of(node);
@@ -151,7 +154,8 @@ fn record(node: &Node, with: &str, payloads: bool, by: &str) -> Result<Arc<Recor
     Ok(recorder)
 }
 
-/// Returns in words what a node is told to do, if the question is an order.
+/// Describes a command for the log, or returns `None` for a query. `at` names the node that
+/// executes the command.
 pub(super) fn order_to(at: &str, question: &Question) -> Option<String> {
     Some(match question {
         Question::Join { seeds } => format!("{at} joins {}", shown(&seeds.join(", "))),
@@ -165,25 +169,26 @@ pub(super) fn order_to(at: &str, question: &Question) -> Option<String> {
     })
 }
 
-/// Returns addresses as somebody has written them, but without what may be secret.
+/// Formats a user-supplied list of addresses, redacting any parts that may contain secrets.
 fn shown(addresses: &str) -> String {
     let all = addresses.split([',', ';', ' ']).filter(|it| !it.is_empty());
     Vec::from_iter(all.map(Excerpt::before_secrets)).join(", ")
 }
 
-/// The same for the name of a follower, which may be meant as its path.
+/// Redacts possible secrets from a follower's name, which may be a malformed actor path.
 fn shown_follower(name: &str) -> &str {
     let is_no_path = name.contains("://") && name.parse::<ActorPath>().is_err();
     if is_no_path { Excerpt::before_secrets(name) } else { name }
 }
 
-/// Logs who has told the node to do something, whatever else is logged. Returns whether there was
-/// room for it.
+/// Logs a command and its caller, using a throttle separate from other log messages. Returns
+/// `false` if the entry was throttled.
 pub(super) fn log_order(records: &Records, by: &str, order: &str) -> bool {
     log(records.orders.admit(), by, order)
 }
 
-/// The same for an order that has an effect, which no flood of others may hide.
+/// Logs a command that has an effect. A separate throttle ensures that a flood of other commands
+/// cannot hide the entry.
 fn log_deed(records: &Records, by: &str, order: &str) -> bool {
     log(records.deeds.admit_once(format!("{by} {order}")), by, order)
 }
@@ -195,7 +200,7 @@ fn log(admitted: Option<Option<u64>>, by: &str, order: &str) -> bool {
     true
 }
 
-/// Returns as much of an order, or of a refusal that may repeat it, as is logged.
+/// Truncates a command, or an error that may quote the command, to the maximum length for the log.
 fn cut(text: &str) -> String {
     match text.char_indices().nth(LONGEST_ORDER) {
         Some((end, _)) => format!("{}…", &text[..end]),
@@ -211,7 +216,8 @@ fn json_or_why<T: Serialize, E: ToString>(answer: Result<T, E>) -> Result<String
     json(&answer.map_err(|error| error.to_string())?)
 }
 
-/// Returns whether a node takes part: Up in a cluster, or alone by choice, and not about to stop.
+/// Returns whether the node is ready: open, not stopping, and either `Up` or `WeaklyUp` in a
+/// cluster or deliberately standalone.
 pub(super) fn is_ready(node: &Node) -> bool {
     let cluster = node.cluster();
     let is_up = |status| matches!(status, MemberStatus::Up | MemberStatus::WeaklyUp);
@@ -223,7 +229,7 @@ pub(super) fn is_ready(node: &Node) -> bool {
     takes_part && node.is_open() && !node.core().is_stopping()
 }
 
-/// Says who a node is, and how its cluster is.
+/// Builds the report on a node's identity and the state of its cluster.
 pub(super) async fn report(node: &Node, explanation: Option<&Explanation>) -> NodeReport {
     let diagnostics = diagnostics(node, explanation).await;
     let downing = explanation.and_then(|known| known.downing.as_ref()).map(|next| DowningReport {
@@ -269,8 +275,8 @@ pub(super) async fn report(node: &Node, explanation: Option<&Explanation>) -> No
     }
 }
 
-/// Returns the members of the cluster that a node is in; one that has left knows only who was
-/// there.
+/// Returns the members of the node's cluster. The list is empty once the membership has ended,
+/// because the node then knows only the former members.
 pub(super) fn members(node: &Node) -> Vec<Member> {
     match node.cluster().phase() {
         Phase::Stopped(_) => Vec::new(),
@@ -278,7 +284,7 @@ pub(super) fn members(node: &Node) -> Vec<Member> {
     }
 }
 
-/// Says why a node is not ready, in words.
+/// Returns a description of why the node is not ready.
 pub(super) fn why_not_ready(node: &Node) -> String {
     let core = node.core();
     match core.is_stopping() {
@@ -306,9 +312,9 @@ pub(super) fn why_not_ready(node: &Node) -> String {
     }
 }
 
-/// Shows the associations of a node, in the order of the addresses.
+/// Returns a report for each of the node's associations, sorted by peer address.
 pub(super) fn links(node: &Node) -> Vec<LinkReport> {
-    // Clients that are gone are remembered for a while.
+    // Omit disconnected clients, whose associations are retained for a while.
     let counts =
         |it: &&AssociationSnapshot| !it.address.is_nowhere() || it.state == AssociationState::Up;
     let mut links: Vec<_> = node.associations().iter().filter(counts).map(link).collect();
@@ -332,13 +338,15 @@ fn link(association: &AssociationSnapshot) -> LinkReport {
     }
 }
 
-/// Returns the bytes of the tells and replies that wait. What the nodes themselves exchange waits
-/// too for a peer that is gone, and says nothing of its actors.
+/// Returns the size in bytes of the queued tells and replies.
+///
+/// The control lane is excluded: control messages are also queued for a peer that is gone, and do
+/// not indicate a backlog for the peer's actors.
 pub(super) fn waiting_bytes(association: &AssociationSnapshot) -> usize {
     association.queued_bytes.saturating_sub(association.queued(Lane::Control).bytes)
 }
 
-/// Shows the groups that a node knows.
+/// Returns a report for each group known to the node.
 pub(super) fn groups(node: &Node) -> Vec<GroupReport> {
     let report = |name: String| {
         let members = node.group(&name).members();
@@ -348,7 +356,7 @@ pub(super) fn groups(node: &Node) -> Vec<GroupReport> {
     node.groups().into_iter().take(MOST_GROUPS).map(report).collect()
 }
 
-/// Shows what a node has counted.
+/// Returns the node's counters.
 pub(super) fn counts(node: &Node) -> Counts {
     let (stats, links) = (node.stats(), node.associations());
     let there = |counted: Vec<(String, u64)>| counted.into_iter().filter(|(_, count)| *count > 0);
@@ -374,7 +382,7 @@ pub(super) fn counts(node: &Node) -> Counts {
     }
 }
 
-/// Returns the asks that have ended without a reply, for each reason.
+/// Returns the number of asks that ended without a reply, by reason.
 pub(super) fn unanswered(asks: &UnansweredAsks) -> Vec<(String, u64)> {
     let others =
         [("late", asks.late), ("given_up", asks.given_up), ("actor_failed", asks.actor_failed)];
@@ -382,7 +390,7 @@ pub(super) fn unanswered(asks: &UnansweredAsks) -> Vec<(String, u64)> {
     others.chain(by_reason(&asks.failed)).collect()
 }
 
-/// Returns the count for each reason, also where it is zero.
+/// Returns the count for every reason, including zero counts.
 pub(super) fn by_reason(counted: &[(Reason, u64)]) -> Vec<(String, u64)> {
     let count =
         |reason| counted.iter().find(|(it, _)| *it == reason).map_or(0, |(_, count)| *count);
@@ -393,10 +401,10 @@ fn milliseconds(time: Duration) -> f64 {
     (time.as_secs_f64() * 1e6).round() / 1e3
 }
 
-/// Groups that are shown.
+/// The maximum number of groups in a response.
 const MOST_GROUPS: usize = 1_000;
-/// Members of a group that are shown.
+/// The maximum number of members listed per group.
 const MOST_OF_GROUP: usize = 100;
-/// Letters of an order that are logged.
+/// The maximum length of a command in the log, in characters.
 const LONGEST_ORDER: usize = 300;
 const STOPPED: &str = "the node has stopped";

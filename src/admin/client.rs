@@ -1,4 +1,4 @@
-//! The side that asks.
+//! Admin client: sends queries and commands to a node's admin service.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,8 @@ use crate::event::{OneLine, Reason};
 use crate::node::{AskError, Node, NodeBuilder, RemoteRef, ResolveError, StartError, TellError};
 use crate::transport::LinkError;
 
-/// Asks a node about itself and its cluster, as its operator.
+/// A client for a node's admin service, which reports on the node and its cluster and accepts
+/// operator commands.
 ///
 /// ```standalone_crate
 /// use tellwire::admin::Admin;
@@ -38,20 +39,20 @@ pub struct Admin {
     of: Option<Address>,
 }
 
-/// Why there is no answer.
+/// The error returned when an admin query or command fails.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
-    /// The node takes no questions: its program has to call
+    /// The node's admin service is disabled. To enable the service, the application must call
     /// [`NodeBuilder::admin`](crate::node::NodeBuilder::admin).
     #[error(
         "{node} takes no questions: its program has to call `.admin(Peers::Trusted)` on the builder"
     )]
     Off {
-        /// Which node.
+        /// The address of the queried node.
         node: String,
     },
-    /// The node takes questions, but not of this one.
+    /// The node's admin service does not accept requests from this caller.
     #[error(
         "{node} takes no questions of this node: `.admin(…)` in its program says whose it takes. \
          With `Peers::Members` ask through a member; with `Peers::Trusted` also from its machine, \
@@ -60,39 +61,40 @@ pub enum AdminError {
          allows anonymous clients sees no certificate, whatever its `.admin(…)`"
     )]
     NotAllowed {
-        /// Which node.
+        /// The address of the queried node.
         node: String,
     },
-    /// The node has answered that it cannot.
+    /// The node answered with an error.
     #[error("{node}: {}", OneLine(.why))]
     Refused {
-        /// Which node.
+        /// The address of the queried node.
         node: String,
-        /// What it says.
+        /// The node's error message.
         why: String,
     },
-    /// The node was not reached, or has not answered.
+    /// The node was unreachable or did not answer.
     #[error("{node}: {why}")]
     Ask {
-        /// Which node.
+        /// The address of the queried node.
         node: String,
-        /// What went wrong.
+        /// The underlying error.
         why: AskError,
     },
-    /// The node was told to do something, and has not said whether it does.
+    /// The node did not confirm a command, so the command may or may not have run.
     #[error("{node}{}{}", MAY_BE_TAKEN, OneLine(.why))]
     Unknown {
-        /// Which node.
+        /// The address of the node that the command was sent to.
         node: String,
-        /// Why there is no answer.
+        /// The reason why there is no answer.
         why: String,
     },
-    /// The answer is that of another version, or none of ours.
+    /// The response cannot be parsed. The response is from an incompatible version, or not from a
+    /// tellwire admin service.
     #[error("{node} has answered something else: {}", OneLine(.why))]
     Unreadable {
-        /// Which node.
+        /// The address of the queried node.
         node: String,
-        /// What is wrong with it.
+        /// The parse error.
         why: String,
     },
 }
@@ -100,38 +102,43 @@ pub enum AdminError {
 debug_in_words!(AdminError);
 
 impl Admin {
-    /// Asks the node at an address, by this node, which may be a [client](NodeBuilder::client).
+    /// Creates an admin client for the node at the address `node`. Requests are sent from the local
+    /// node `by`, which may be a [client](NodeBuilder::client).
     ///
     /// # Errors
-    /// [`ResolveError`] if there is no way to that address.
+    /// Returns a [`ResolveError`] if there is no route to the address.
     pub fn new(by: &Node, node: &Address) -> Result<Self, ResolveError> {
         Ok(Self { at: by.resolve(path_at(node)?)?, of: None })
     }
 
-    /// Asks at a path where no node takes questions: its refusal shows that it is there, and one
-    /// that lets only operators ask takes that for no attempt.
+    /// Creates a client that targets a path without a service, for probing a node.
+    ///
+    /// The refusal proves that the node is running. A node that restricts its admin service to
+    /// operators does not treat the probe as an access attempt.
     #[doc(hidden)]
     pub fn of_no_service(by: &Node, node: &Address) -> Result<Self, ResolveError> {
         Ok(Self { at: by.resolve(format!("{node}/system/nobody"))?, of: None })
     }
 
-    /// Asks another node, through the one at hand: for members that this node cannot reach. It asks
-    /// only members of its own cluster so.
+    /// Returns a client that queries `node` through the current node, for members that the caller
+    /// cannot reach directly.
+    ///
+    /// A node forwards requests only to members of its own cluster.
     #[must_use]
     pub fn of(&self, node: &Address) -> Self {
         Self { at: self.at.clone(), of: Some(node.clone()) }
     }
 
-    /// Returns the address of the node that is asked.
+    /// Returns the address of the queried node.
     #[must_use]
     pub fn address(&self) -> String {
         self.of.as_ref().map_or_else(|| node_of(&self.at), Address::to_string)
     }
 
-    /// Returns who the node is, and how its cluster is.
+    /// Returns a report on the node's identity and the state of its cluster.
     ///
     /// # Errors
-    /// [`AdminError`], as for all questions.
+    /// Returns an [`AdminError`] if the query fails.
     pub async fn node(&self) -> Result<NodeReport, AdminError> {
         let mut report: NodeReport = self.ask(&Question::Node).await?;
         if report.diagnostics.is_empty() {
@@ -145,7 +152,7 @@ impl Admin {
     /// the code [`Unknown`](crate::diagnostic::Code::Unknown).
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// Returns an [`AdminError`] if the query fails.
     pub async fn diagnostics(&self) -> Result<Vec<Diagnostic>, AdminError> {
         match self.ask(&Question::Diagnostics).await {
             Err(error) if error.kind() == AdminErrorKind::UnknownQuery => {
@@ -155,7 +162,7 @@ impl Admin {
         }
     }
 
-    /// Returns the other clusters that the node knows, including those that are about to merge.
+    /// Returns the other clusters known to the node, including clusters that are about to merge.
     #[doc(hidden)]
     pub async fn other_clusters(&self) -> Result<Vec<Diagnostic>, AdminError> {
         match self.ask(&Question::OtherClusters).await {
@@ -166,7 +173,7 @@ impl Admin {
         }
     }
 
-    /// Returns why there is no link to the node, if the node is queried directly and has none.
+    /// Returns the last link error, if the node is queried directly and no link to the node is up.
     #[must_use]
     pub fn link_error(&self) -> Option<LinkError> {
         let view = self.at.peer().view();
@@ -176,16 +183,16 @@ impl Admin {
     /// Returns the [diagnostics](Self::diagnostics) as text, with one line for each cause.
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// Returns an [`AdminError`] if the query fails.
     pub async fn problems(&self) -> Result<Vec<String>, AdminError> {
         self.ask(&Question::Problems).await
     }
 
-    /// Returns why the cluster is as it is, in full: what
-    /// [`Cluster::explain`](crate::node::Cluster::explain) says.
+    /// Returns the full explanation of the cluster's state, as produced by
+    /// [`Cluster::explain`](crate::node::Cluster::explain).
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// Returns an [`AdminError`] if the query fails.
     pub async fn explain(&self) -> Result<String, AdminError> {
         self.ask(&Question::Explain).await
     }
@@ -193,57 +200,61 @@ impl Admin {
     /// Returns the associations of the node.
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// Returns an [`AdminError`] if the query fails.
     pub async fn associations(&self) -> Result<Vec<LinkReport>, AdminError> {
         self.ask(&Question::Links).await
     }
 
-    /// Returns the groups, with their members.
+    /// Returns the groups and their members.
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// Returns an [`AdminError`] if the query fails.
     pub async fn groups(&self) -> Result<Vec<GroupReport>, AdminError> {
         self.ask(&Question::Groups).await
     }
 
-    /// Returns what the node has of each kind of entities that it runs or sends to.
+    /// Returns statistics for each entity kind that the node hosts or sends to.
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// Returns an [`AdminError`] if the query fails.
     pub async fn entities(&self) -> Result<Vec<EntitiesReport>, AdminError> {
         self.ask(&Question::Entities).await
     }
 
-    /// Returns the address of the node that has an entity, or would begin it with its first
-    /// message; none while it moves.
+    /// Returns the address of the node that hosts an entity, or that would start the entity on its
+    /// first message. Returns `None` during a handoff.
     ///
     /// # Errors
-    /// [`AdminError`]: [`AdminError::Refused`] if no node runs entities of this kind.
+    /// Returns [`AdminError::Refused`] if no node hosts entities of this kind, or another
+    /// `AdminError` if the query fails.
     pub async fn home(&self, kind: &str, key: &str) -> Result<Option<String>, AdminError> {
         self.ask(&Question::Home { kind: kind.to_owned(), key: key.to_owned() }).await
     }
 
-    /// Returns what the node has counted.
+    /// Returns the node's counters.
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// Returns an [`AdminError`] if the query fails.
     pub async fn counts(&self) -> Result<Counts, AdminError> {
         self.ask(&Question::Counts).await
     }
 
-    /// Returns what has happened to links and cluster since an entry, or all that is remembered. If
-    /// there is nothing, it waits so long for something, 30 s at most.
+    /// Returns the link and cluster events that follow the entry `after`, or all retained events if
+    /// `after` is `None`.
+    ///
+    /// If there are no such events, the node waits up to `wait` for a new event. The wait is capped
+    /// at 30 s.
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// Returns an [`AdminError`] if the query fails.
     pub async fn events(&self, after: Option<u64>, wait: Duration) -> Result<Recent, AdminError> {
         self.ask(&Question::Events(since(after, wait))).await
     }
 
-    /// Returns the dead letters since an entry, in the same way.
+    /// Returns the dead letters that follow the entry `after`. The arguments work as in `events`.
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// Returns an [`AdminError`] if the query fails.
     pub async fn dead_letters(
         &self,
         after: Option<u64>,
@@ -252,12 +263,13 @@ impl Admin {
         self.ask(&Question::DeadLetters(since(after, wait))).await
     }
 
-    /// Returns what the association between the node and a peer has carried since a message,
-    /// waiting for some as [`events`](Self::events) does. The first question begins to record; a
-    /// minute without a question ends it.
+    /// Returns the messages exchanged between the node and the peer `with` after the message
+    /// `after`, waiting for new messages like [`events`](Self::events).
+    ///
+    /// The first query starts the recording, which stops after a minute without queries.
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// Returns an [`AdminError`] if the query fails.
     pub async fn messages(
         &self,
         with: &Address,
@@ -269,50 +281,54 @@ impl Admin {
         self.ask(&Question::Messages { with, payloads, since }).await
     }
 
-    /// Returns the records that followers of the node's journals have failed with too often: the
-    /// first thousand.
+    /// Returns the parked records of the node's journals, up to the first 1,000. A record is parked
+    /// when a follower has failed on the record too often.
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// Returns an [`AdminError`] if the query fails.
     pub async fn set_aside(&self) -> Result<Vec<AsideReport>, AdminError> {
         self.ask(&Question::SetAside).await
     }
 
-    /// Has the followers of a journal get again what was set aside for them, or one record of that.
-    /// Returns how many they get.
+    /// Redelivers a journal's parked records to their followers, or only the record `number` if
+    /// given. Returns the number of records to be redelivered.
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// Returns an [`AdminError`] if the command fails.
     pub async fn try_again(&self, journal: &str, number: Option<u64>) -> Result<u64, AdminError> {
         self.ask(&Question::TryAgain { journal: journal.to_owned(), number }).await
     }
 
-    /// Has a journal forget a follower that is gone for good, by its whole name: nothing is kept
-    /// for it any more, nor what was set aside.
+    /// Removes a permanently retired follower, identified by its full name, from a journal. The
+    /// journal then retains no records for the follower, including parked records.
     ///
     /// # Errors
-    /// [`AdminError`]: if the journal does not know it, [`AdminError::Refused`] names those that it knows.
+    /// Returns [`AdminError::Refused`], with a list of the known followers, if the journal has no
+    /// such follower. Returns another `AdminError` if the command fails.
     pub async fn forget(&self, journal: &str, follower: &str) -> Result<(), AdminError> {
         let (journal, follower) = (journal.to_owned(), follower.to_owned());
         self.ask(&Question::Forget { journal, follower }).await
     }
 
-    /// Returns how long a question and its answer take.
+    /// Measures the round-trip time of a query.
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// Returns an [`AdminError`] if the query fails.
     pub async fn ping(&self) -> Result<Duration, AdminError> {
         let asked = Instant::now();
         self.ask::<()>(&Question::Ping).await?;
         Ok(asked.elapsed())
     }
 
-    /// Has the node join a cluster through these seeds, as
-    /// [`Cluster::join`](crate::node::Cluster::join): it forms one if its own address comes first.
-    /// It goes on joining when this returns.
+    /// Tells the node to join a cluster through `seeds`, like
+    /// [`Cluster::join`](crate::node::Cluster::join).
+    ///
+    /// The node may form a cluster if its own address comes first. Joining continues in the
+    /// background after this method returns.
     ///
     /// # Errors
-    /// [`AdminError`]; after [`AdminError::Unknown`] it may join all the same.
+    /// Returns an `AdminError` if the command fails. After [`AdminError::Unknown`], the node may
+    /// still join.
     pub async fn join<S: ToString>(
         &self,
         seeds: impl IntoIterator<Item = S>,
@@ -321,29 +337,36 @@ impl Admin {
         self.ask(&Question::Join { seeds }).await
     }
 
-    /// Has the node leave its cluster in order, and returns what it says when it has. The node
-    /// itself goes on.
+    /// Tells the node to leave its cluster gracefully, and returns the node's description of the
+    /// outcome once the node has left. The node keeps running.
     ///
     /// # Errors
-    /// [`AdminError`]; after [`AdminError::Unknown`] the node may leave all the same.
+    /// Returns an `AdminError` if the command fails. After [`AdminError::Unknown`], the node may
+    /// still leave.
     pub async fn leave(&self) -> Result<String, AdminError> {
         self.ask(&Question::Leave).await
     }
 
-    /// Has the node declare a member dead. There is no way back for it, so be sure that it is gone.
+    /// Tells the node to down `member`. Downing cannot be undone, so first make sure that the
+    /// member has stopped.
     ///
     /// # Errors
-    /// [`AdminError`]; after [`AdminError::Unknown`] it may have done so.
+    /// Returns an `AdminError` if the command fails. After [`AdminError::Unknown`], the member may
+    /// have been downed.
     pub async fn down(&self, member: &Address) -> Result<(), AdminError> {
         self.ask(&Question::Down { node: member.to_string(), warn: false }).await
     }
 
-    /// Does the same as [`down`](Self::down), and says what comes of it if the member still runs,
-    /// as [`Cluster::down_with_warnings`](crate::node::Cluster::down_with_warnings). A node of an
-    /// earlier version says nothing.
+    /// Downs `member` like [`down`](Self::down), and returns warnings about the consequences if the
+    /// member is still running.
+    ///
+    /// The warnings are the same as from
+    /// [`Cluster::down_with_warnings`](crate::node::Cluster::down_with_warnings). A node of an
+    /// earlier version returns no warnings.
     ///
     /// # Errors
-    /// [`AdminError`]; after [`AdminError::Unknown`] it may have done so.
+    /// Returns an `AdminError` if the command fails. After [`AdminError::Unknown`], the member may
+    /// have been downed.
     pub async fn down_with_warnings(&self, member: &Address) -> Result<Vec<String>, AdminError> {
         let question = Question::Down { node: member.to_string(), warn: true };
         self.ask(&question).await.map(Option::unwrap_or_default)
@@ -358,7 +381,7 @@ impl Admin {
     }
 }
 
-/// Asks, and returns the answer as it came.
+/// Sends a request to the admin service `at`, and returns the unparsed response.
 pub(super) async fn ask_admin(
     at: &RemoteRef,
     (of, by): (Option<&Address>, Option<&str>),
@@ -371,7 +394,7 @@ pub(super) async fn ask_admin(
     };
     let text = serde_json::to_string(&asked)
         .map_err(|error| AdminError::Unreadable { node: node_of(at), why: error.to_string() })?;
-    // Then nothing is sent.
+    // During backoff, the request is not sent at all.
     let is_away = at.peer().view().state == AssociationState::Backoff;
     let answer = at.ask_if_up::<String, String>(&text, patience(question, of.is_some())).await;
     answer.map_err(|why| match question.is_order() && may_be_taken(&why, is_away) {
@@ -384,38 +407,40 @@ pub(super) async fn ask_admin(
     })
 }
 
-/// Returns how long a node has for its answer, or another one that is asked through it.
+/// Returns the timeout for a request. `is_further` is set if the request is forwarded to another
+/// member.
 fn patience(question: &Question, is_further: bool) -> Duration {
-    // The node in between gives up first, and says on whom.
+    // Allow extra time, so that the forwarding node times out first and reports which member failed
+    // to answer.
     let further = if is_further { FURTHER } else { Duration::ZERO };
     let more = match question {
         Question::Events(since)
         | Question::DeadLetters(since)
         | Question::Messages { since, .. } => since.wait(),
         Question::Leave => LEAVING,
-        // A member asks the seeds first.
+        // A member probes the seeds before answering.
         Question::Join { .. } => FURTHER,
         _ => Duration::ZERO,
     };
     PATIENCE + further + more
 }
 
-/// Returns whether a node may have taken an order all the same.
+/// Returns whether the node may have executed a command despite the error.
 fn may_be_taken(why: &AskError, is_away: bool) -> bool {
     match why {
-        // The node has answered.
+        // The node answered with an error, so the outcome is known.
         AskError::ActorFailed(_) => false,
         AskError::Unreached { .. } if is_away => false,
         why => why.may_have_run(),
     }
 }
 
-/// Says why a question has no answer.
+/// Converts the failure of an ask to an `AdminError`.
 fn refused(at: &RemoteRef, why: AskError) -> AdminError {
     let node = node_of(at);
     match why {
         AskError::Failed(Reason::UnknownPath | Reason::UnknownManifest) => AdminError::Off { node },
-        // The first release knows no questions.
+        // The first release has no admin service.
         AskError::Tell(TellError::UnknownToPeer { .. }) => AdminError::Off { node },
         AskError::Failed(Reason::NotAccepted) => AdminError::NotAllowed { node },
         AskError::ActorFailed(text) => AdminError::from_reply(node, text),
@@ -428,11 +453,12 @@ fn refused(at: &RemoteRef, why: AskError) -> AdminError {
     }
 }
 
-/// Finds out to which actor system the node at an endpoint belongs: `tcp://10.0.0.7:2551`, say.
-/// `client` says how it is to be reached.
+/// Discovers the system name of the node at an endpoint such as `tcp://10.0.0.7:2551`.
+///
+/// `client` configures the temporary client node that connects to the endpoint.
 ///
 /// # Errors
-/// [`FindError`].
+/// Returns a [`FindError`] if the client cannot start, or if the node cannot be reached.
 pub async fn find_system(
     endpoint: &Endpoint,
     client: impl FnOnce(NodeBuilder) -> NodeBuilder,
@@ -440,7 +466,7 @@ pub async fn find_system(
     probe_system(endpoint, client, &mut None).await
 }
 
-/// Does the same as [`find_system`], and stores the error of the link if there is one.
+/// Works like [`find_system`], and also stores any link error in `link_error`.
 #[doc(hidden)]
 pub async fn probe_system(
     endpoint: &Endpoint,
@@ -461,20 +487,20 @@ pub async fn probe_system(
     }
 }
 
-/// Why it is not known to which system a node belongs.
+/// The error returned when a node's system name cannot be discovered.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum FindError {
-    /// The client does not start.
+    /// The temporary client node failed to start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The endpoint breaks the grammar.
+    /// The endpoint does not form a valid address.
     #[error(transparent)]
     Address(#[from] AddressError),
-    /// There is no way to the endpoint.
+    /// There is no route to the endpoint.
     #[error(transparent)]
     Resolve(#[from] ResolveError),
-    /// The node has not answered.
+    /// The node did not answer.
     #[error(transparent)]
     Ask(#[from] AdminError),
 }
@@ -485,7 +511,8 @@ fn since(after: Option<u64>, wait: Duration) -> Since {
     Since { after, wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX) }
 }
 
-/// Names a node as whoever asks has done: while its system is not known, by its endpoint alone.
+/// Formats the node's address as the caller specified the address: only the endpoint, if the system
+/// name is not yet known.
 fn node_of(at: &RemoteRef) -> String {
     let name = |address: &Address| match address.system() {
         ASKING => address.endpoint().to_string(),
@@ -494,10 +521,10 @@ fn node_of(at: &RemoteRef) -> String {
     at.path().address().map(name).unwrap_or_default()
 }
 
-/// How long a node has for an answer: a dial or a handshake that comes to nothing ends before, and
-/// has a reason.
+/// The base timeout of a request. A failing dial or handshake ends sooner, so the caller gets the
+/// specific error instead of a timeout.
 const PATIENCE: Duration = Duration::from_secs(6);
-/// How much longer the answer of another node may take.
+/// The additional timeout for a request that involves another node.
 const FURTHER: Duration = Duration::from_secs(2);
-/// How long it has to leave its cluster.
+/// The additional timeout for a `Leave` command.
 const LEAVING: Duration = Duration::from_secs(30);

@@ -1,7 +1,7 @@
-//! The only code that reads the wording of a node's replies.
+//! Backward compatibility for admin replies: the only code that depends on their wording.
 //!
 //! A node reports errors as text, and nodes of released versions also report their problems as
-//! text. The [phrases](phrase) that identify them are part of the protocol.
+//! text. The identifying [phrases](phrase) are therefore part of the protocol.
 
 use super::AdminError;
 use crate::address::Address;
@@ -22,7 +22,7 @@ pub enum AdminErrorKind {
     Stopping,
     /// The node runs a version that does not know the query.
     UnknownQuery,
-    /// The command would change nothing, because it repeats the previous one.
+    /// The command would have no effect, because it repeats the previous command.
     Repeated,
     /// The command may or may not have run.
     Indeterminate,
@@ -48,8 +48,8 @@ impl AdminError {
         }
     }
 
-    /// Returns the reason without the addresses that precede it, so that the same failure of
-    /// several nodes reads the same.
+    /// Returns the error message without its leading addresses, so that the same failure on several
+    /// nodes yields the same text.
     #[must_use]
     pub fn reason(&self) -> String {
         let text = self.to_string();
@@ -63,7 +63,7 @@ impl AdminError {
         if reason.is_empty() { text } else { reason }
     }
 
-    /// Creates the error for the text with which `node` has failed a query.
+    /// Creates an error from the message with which `node` failed a query.
     pub(super) fn from_reply(node: String, text: String) -> Self {
         match text.split_once(phrase::MAY_BE_TAKEN) {
             Some((node, why)) => Self::Unknown { node: node.to_owned(), why: why.to_owned() },
@@ -72,7 +72,7 @@ impl AdminError {
     }
 }
 
-/// Classifies the text with which a node has failed a query.
+/// Classifies the error message with which a node failed a query.
 pub(super) fn kind_of(text: &str) -> AdminErrorKind {
     let forwarded = text.split_once(": ").filter(|(node, _)| node.parse::<Address>().is_ok());
     let unreached = forwarded.and_then(|(_, error)| error.strip_prefix(phrase::NOT_REACHED));
@@ -86,7 +86,7 @@ pub(super) fn kind_of(text: &str) -> AdminErrorKind {
     }
 }
 
-/// Converts a line from an older node. The line is shown as it was received.
+/// Converts a problem line from an older node to a diagnostic, which displays the line unchanged.
 pub(super) fn from_line(line: &str) -> Diagnostic {
     let code = if line.contains(phrase::STAYS_OUT) {
         Code::NodeStaysOut
@@ -120,7 +120,7 @@ pub fn lacks_entity_key(error: &str) -> bool {
     error.ends_with(phrase::NO_ENTITY_KEY)
 }
 
-/// Removes the lines from `new` that are in `said` already.
+/// Removes from `new` the lines already present in `said`.
 #[deprecated(note = "use `diagnostic::deduplicate`")]
 pub fn say_once(said: &mut [&mut Vec<String>], new: &mut Vec<String>) {
     new.retain(|line| !said.iter().any(|lines| lines.contains(line)));
@@ -147,7 +147,8 @@ mod tests {
 
     const NODE: &str = "tcp://Shop@10.0.0.1:2551";
 
-    /// Released command lines contain these literals. They must never change.
+    /// Released versions of the command-line tool contain these literals, so the phrases must never
+    /// change.
     #[test]
     fn phrases_are_those_of_the_released_versions() {
         let pinned = [

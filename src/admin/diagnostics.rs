@@ -1,5 +1,5 @@
-//! Collects a node's diagnostics: those of its explanation, and those that only the admin service
-//! can see.
+//! Diagnostics collection: combines the problems in a node's cluster explanation with the problems
+//! visible only to the admin service.
 
 use super::answer::{is_ready, why_not_ready};
 use super::journals;
@@ -11,15 +11,16 @@ use crate::membership::explain::{Explanation, list};
 use crate::membership::machine::Phase;
 use crate::node::{Node, WeakNode};
 
-/// Returns the active problems of a node; `None` once the node has stopped.
+/// Returns the active problems of a node, or `None` once the node has stopped.
 pub(super) async fn current(node: &WeakNode) -> Option<Vec<Diagnostic>> {
-    // The node is not held while the membership answers, because it stops with its last handle.
+    // Do not hold the node while waiting for the membership task, because the node stops when its
+    // last handle is dropped.
     let cluster = node.upgrade()?.cluster();
     let explanation = cluster.explain().await.ok();
     Some(diagnostics(&node.upgrade()?, explanation.as_ref()).await)
 }
 
-/// Returns the active problems of a node, each once.
+/// Returns the active problems of a node, without duplicates.
 pub(super) async fn diagnostics(node: &Node, explanation: Option<&Explanation>) -> Vec<Diagnostic> {
     let records = Records::of(node);
     let own = node.core().address();
@@ -39,7 +40,7 @@ pub(super) async fn diagnostics(node: &Node, explanation: Option<&Explanation>) 
     deduplicate(bounded(all))
 }
 
-/// Reports that the node takes no part in a cluster, unless it was told to leave or to stop.
+/// Returns a diagnostic if the node is not ready, unless the node was told to leave or to stop.
 fn not_ready(node: &Node) -> Option<Diagnostic> {
     let cluster = node.cluster();
     let is_leaving = cluster.phase() == Phase::Member
@@ -57,8 +58,11 @@ fn not_ready(node: &Node) -> Option<Diagnostic> {
     Some(Diagnostic::new(code, node.core().address(), message))
 }
 
-/// Returns whether an actor's silence is informative. It is not if this node cannot reach the
-/// actor's node, or is outside the cluster and so has stale information about other nodes.
+/// Returns whether an unresponsive actor is worth reporting.
+///
+/// The report is suppressed if this node cannot reach the actor's node. Reports about remote actors
+/// are also suppressed while this node is outside the cluster, because its information about other
+/// nodes is then stale.
 fn is_relevant(explanation: &Explanation, actor: &Diagnostic) -> bool {
     if explanation.is_outside() {
         return actor.is_about(explanation.own.address().as_str());

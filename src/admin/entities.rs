@@ -1,4 +1,4 @@
-//! What a node has of each kind of entities, and where one of them is.
+//! Admin queries for entities: statistics per kind, and the location of an entity.
 
 use super::report::EntitiesReport;
 use crate::event::OneLine;
@@ -6,7 +6,7 @@ use crate::node::{Node, RemoteRef};
 use crate::service::entity::figures::{self, Figures};
 use crate::service::group::AnyError;
 
-/// Shows the kinds that a node runs or sends to.
+/// Returns a report for each entity kind that the node hosts or sends to.
 pub(super) fn list(node: &Node) -> Vec<EntitiesReport> {
     let report = |it: Figures| EntitiesReport {
         kind: OneLine(it.kind).to_string(),
@@ -19,7 +19,8 @@ pub(super) fn list(node: &Node) -> Vec<EntitiesReport> {
     figures::figures(node).into_iter().map(report).collect()
 }
 
-/// Returns the address of the node that has an entity; none while it has no home.
+/// Returns the address of the node that hosts an entity, or `None` while the entity's shard has no
+/// owner.
 pub(super) fn home(node: &Node, kind: &str, key: &str) -> Result<Option<String>, String> {
     match figures::home(node, kind, key) {
         Ok(home) => Ok(home.map(|home| home.to_string())),
@@ -30,10 +31,11 @@ pub(super) fn home(node: &Node, kind: &str, key: &str) -> Result<Option<String>,
     }
 }
 
-/// Returns the way to the entity with this key, from that to its kind on a host.
+/// Converts a reference to an entity kind on a host into a reference to the entity with the given
+/// key.
 ///
 /// # Errors
-/// [`AnyError::Key`].
+/// Returns [`AnyError::Key`] if the key is invalid.
 pub fn entity_at(kind: RemoteRef, key: &str) -> Result<RemoteRef, AnyError> {
     figures::check_key(key).map(|()| kind.with_key(key.into()))
 }

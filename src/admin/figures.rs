@@ -1,4 +1,5 @@
-//! The figures of a node under stable names: for Prometheus, and for the recorder of the program.
+//! Node metrics with stable names, for the Prometheus endpoint and for the application's metrics
+//! recorder.
 //!
 //! `docs/operations/monitoring.md` lists the metrics. Label values come from closed sets and exist
 //! from startup. The exceptions are entity kinds, which appear on first use, and the names of a few
@@ -20,7 +21,7 @@ use crate::diagnostic::Code;
 use crate::membership::MemberStatus;
 use crate::node::{AssociationSnapshot, Node, RoundTrips, Stats, WeakNode};
 
-/// A figure, with its value for each label.
+/// A metric with its name, help text and current values.
 pub(super) struct Figure {
     pub(super) name: &'static str,
     pub(super) help: &'static str,
@@ -28,13 +29,13 @@ pub(super) struct Figure {
 }
 
 pub(super) enum Value {
-    /// Grows as long as the node runs.
+    /// A counter, which only increases while the node runs.
     Counter(u64),
-    /// The same for each value of a label.
+    /// A label name, and a counter for each value of the label.
     Counters(&'static str, Vec<(String, u64)>),
     Gauge(u64),
     Gauges(&'static str, Vec<(String, u64)>),
-    /// 1 for each of a few names.
+    /// A label name and a short list of label values, each exported as a gauge of 1.
     Names(
         #[cfg_attr(not(feature = "page"), expect(dead_code, reason = "a recorder gets no names"))]
         &'static str,
@@ -43,7 +44,7 @@ pub(super) enum Value {
     Times(RoundTrips),
 }
 
-/// What the figures are taken from.
+/// The data from which the metrics are computed.
 struct Source<'a> {
     node: &'a Node,
     stats: Stats,
@@ -52,14 +53,14 @@ struct Source<'a> {
     codes: Vec<Code>,
 }
 
-/// The codes of the most recent diagnostics. Collecting them queries the stores, and anybody may
-/// request the metrics.
+/// A cache of the latest diagnostic codes. Collecting diagnostics queries the stores, and the
+/// metrics endpoint is open to any client.
 #[derive(Default)]
 struct RecentCodes(Mutex<Option<(Instant, Vec<Code>)>>);
 
 type Take = fn(&Source<'_>) -> Value;
 
-/// Each figure with its name, what it is, and how it is taken.
+/// The table of metrics: the name, the help text, and the function that computes the value.
 #[rustfmt::skip]
 const FIGURES: &[(&str, &str, Take)] = &[
     ("tellwire_tells_sent_total", "Tells and asks sent", |it| Counter(it.stats.tells_sent)),
@@ -103,7 +104,7 @@ const FIGURES: &[(&str, &str, Take)] = &[
     ("tellwire_waiting_asks", "Asks that wait for a reply", |it| it.sum(|link| link.waiting_asks)),
 ];
 
-/// Returns the current metrics of a node; `None` once the node has stopped.
+/// Returns the current metrics of a node, or `None` once the node has stopped.
 pub(super) async fn figures(node: &WeakNode) -> Option<Vec<Figure>> {
     let codes = active_codes(node).await?;
     let node = &node.upgrade()?;
@@ -114,7 +115,7 @@ pub(super) async fn figures(node: &WeakNode) -> Option<Vec<Figure>> {
 }
 
 async fn active_codes(node: &WeakNode) -> Option<Vec<Code>> {
-    // The membership answers only once the node is open.
+    // The membership task answers only after the node has been opened.
     if !node.upgrade()?.is_open() {
         return Some(Vec::new());
     }
@@ -141,7 +142,7 @@ impl Source<'_> {
         Gauges("kind", self.entities.iter().map(|it| (it.kind.clone(), of(it))).collect())
     }
 
-    /// Counts the members of each status.
+    /// Counts the members by status.
     fn members(&self) -> Vec<(String, u64)> {
         let members = members(self.node);
         let statuses = MemberStatus::ALL.into_iter().filter(|it| *it != MemberStatus::Removed);
@@ -152,13 +153,13 @@ impl Source<'_> {
         statuses.map(count).collect()
     }
 
-    /// Counts among the members alone, of which a node that is out has none.
+    /// Returns the number of unreachable members, which is 0 for a node whose membership has ended.
     fn unreachable(&self) -> u64 {
         let lost = self.node.cluster().state().unreachable().len();
         lost.min(members(self.node).len()) as u64
     }
 
-    /// Counts the associations in each state.
+    /// Counts the associations by state.
     fn states(&self) -> Vec<(String, u64)> {
         let count = |state: AssociationState| {
             let count = self.links.iter().filter(|link| link.state == state).count();
@@ -173,7 +174,7 @@ impl Source<'_> {
     }
 }
 
-/// Writes the figures as Prometheus reads them.
+/// Formats the metrics in the Prometheus text exposition format.
 #[cfg(feature = "page")]
 pub(super) fn prometheus(figures: &[Figure]) -> String {
     let mut text = String::new();
@@ -196,7 +197,7 @@ pub(super) fn prometheus(figures: &[Figure]) -> String {
 
 #[cfg(feature = "page")]
 fn labelled(name: &str, label: &str, rows: &[(String, u64)]) -> String {
-    // Kinds of entities may have any name.
+    // Escape label values, because the name of an entity kind is arbitrary.
     let quoted = |of: &str| of.replace('\\', r"\\").replace('"', r#"\""#);
     let line =
         |(of, value): &(String, u64)| format!("{name}{{{label}=\"{}\"}} {value}\n", quoted(of));
@@ -217,7 +218,7 @@ fn histogram(name: &str, times: &RoundTrips) -> String {
 }
 
 const MAX_CODES_AGE: Duration = Duration::from_secs(1);
-/// The number of unresponsive actors that are named.
+/// The maximum number of unresponsive actors named in the metrics.
 const MOST_SILENT: usize = 16;
 const STATES: [AssociationState; 7] = [
     AssociationState::Idle,

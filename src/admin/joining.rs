@@ -1,5 +1,7 @@
-//! The order to join, which is refused where nothing would follow: a member takes other seeds only
-//! if one of them answers, and no node joins that the others would take for a client.
+//! The admin `join` command, with checks that reject a join that cannot succeed.
+//!
+//! A member accepts new seeds only if at least one new seed answers. A node that its peers would
+//! treat as a client cannot join.
 
 use std::sync::Arc;
 
@@ -11,9 +13,9 @@ use crate::membership::machine::Phase;
 use crate::node::core::Core;
 use crate::node::{Node, WeakNode};
 
-/// Has a node join through these seeds, or says why not in words.
+/// Tells the node to join through `seeds`, or returns a message that explains the rejection.
 pub(super) async fn join(node: &WeakNode, seeds: Vec<String>) -> Result<(), String> {
-    // Not held while it waits: a node ends with its last handle.
+    // Never hold the node across a wait, because the node stops when its last handle is dropped.
     let here = || node.upgrade().ok_or("the node has stopped");
     let status = here()?.cluster().self_member().map(|own| own.status());
     let is_leaving = matches!(status, Some(MemberStatus::Leaving | MemberStatus::Exiting));
@@ -32,13 +34,14 @@ pub(super) async fn join(node: &WeakNode, seeds: Vec<String>) -> Result<(), Stri
     cluster.join_by_order(&seeds).await.map_err(|error| error.to_string())
 }
 
-/// Says why a node may become no member through any of these seeds, if so. It may form a cluster
-/// alone.
+/// Returns the reason why the node cannot become a member through any of `seeds`, or `None` if
+/// joining is possible. A node is always allowed to form a cluster by itself.
 fn why_no_member(node: &Node, seeds: &[String]) -> Result<Option<String>, String> {
     let (core, own) = (node.core(), node.address());
     let mut seeds = node.cluster().read_seeds(seeds).map_err(|error| error.to_string())?;
     seeds.retain(|seed| *seed != own);
-    // Its own address says how others dial it, and that of a seed how it dials them.
+    // The node's own address determines how peers dial the node, and a seed's address determines
+    // how the node dials the seed.
     let why = |seed| core.why_no_member(&own).or_else(|| core.why_no_member(seed));
     let reasons = seeds.iter().map(why);
     let reasons: Option<Vec<_>> = reasons.collect();
@@ -46,7 +49,8 @@ fn why_no_member(node: &Node, seeds: &[String]) -> Result<Option<String>, String
     Ok(first.map(|why| format!("{own} may not become a member: {why}")))
 }
 
-/// Returns the seeds that would be new to a member.
+/// Returns the seeds that are not members of the node's cluster. Returns no seeds if the node is
+/// not a member itself.
 fn strangers(node: &Node, seeds: &[String]) -> Result<Vec<Address>, String> {
     let cluster = node.cluster();
     if cluster.phase() != Phase::Member {
@@ -58,7 +62,8 @@ fn strangers(node: &Node, seeds: &[String]) -> Result<Vec<Address>, String> {
     Ok(seeds)
 }
 
-/// Says why none of these nodes answers, if that is so.
+/// Tries a handshake with each of `nodes`, and returns the errors if all handshakes fail. Returns
+/// `None` if any handshake succeeds or the list is empty.
 async fn silence(core: &Arc<Core>, nodes: Vec<Address>) -> Option<String> {
     let mut asked = JoinSet::new();
     for node in nodes {

@@ -1,4 +1,4 @@
-//! A node's journals and stores, for its operator: problems, consumer lag and parked records.
+//! Admin queries and commands for journals and stores: problems, consumer lag and parked records.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub(super) async fn diagnostics(node: &Node) -> Vec<Diagnostic> {
             all.extend(shelf.problem(core).await);
         }
     };
-    // A store that does not answer is reported above.
+    // Ignore a timeout, because an unresponsive store is already reported above.
     drop(timeout(FOR_STORES, parked).await);
     all
 }
@@ -64,7 +64,7 @@ pub(super) fn stores(node: &Node) -> Vec<StoreReport> {
     outflows.open_stores().into_iter().map(report).collect()
 }
 
-/// Returns how many records wait for those who follow, share and sync journals.
+/// Returns the number of pending records for each delivery mode: follow, share and sync.
 #[cfg(any(feature = "metrics", feature = "page"))]
 pub(super) fn waiting(node: &Node) -> Vec<(String, u64)> {
     let all = [Outflows::of(node.core()).list(), unfed(node.core())].concat();
@@ -76,7 +76,7 @@ pub(super) fn waiting(node: &Node) -> Vec<(String, u64)> {
     ways.map(count).into()
 }
 
-/// Returns the records that were set aside for the followers of this node's journals.
+/// Returns the parked records of the followers of this node's journals.
 pub(super) async fn set_aside(node: &Node) -> Result<Vec<AsideReport>, String> {
     let mut reports = Vec::new();
     for shelf in Shelf::all(node.core()) {
@@ -93,7 +93,8 @@ pub(super) async fn set_aside(node: &Node) -> Result<Vec<AsideReport>, String> {
     Ok(reports)
 }
 
-/// Has those of one journal tried again, or one of them, and returns how many.
+/// Retries the parked records of `journal`, or only the record `number` if given. Returns the
+/// number of retried records.
 pub(super) async fn try_again(
     node: &Node,
     journal: &str,
@@ -108,12 +109,14 @@ pub(super) async fn try_again(
     Ok(count)
 }
 
-/// Has a journal forget a follower.
+/// Removes a follower from a journal.
 pub(super) async fn forget(node: &Node, journal: &str, follower: &str) -> Result<(), String> {
     in_time(node, Outflows::of(node.core()).forget(journal, follower), ALL_THE_SAME).await
 }
 
-/// Waits for a store, but says what is wrong with it before the asker gives up on this node.
+/// Awaits a store operation. If the operation takes longer than `FOR_ANSWER` and a store has a
+/// known error, returns the error followed by `besides`, so that the caller learns the cause before
+/// its request times out.
 async fn in_time<T>(
     node: &Node,
     work: impl Future<Output = Result<T, impl ToString>>,
@@ -131,11 +134,11 @@ async fn in_time<T>(
 }
 
 const ALL_THE_SAME: &str = "; the change may be made all the same";
-/// How long stores may take to say what was set aside.
+/// The timeout for reading parked records while collecting diagnostics.
 const FOR_STORES: Duration = Duration::from_secs(1);
-/// How long they may take for what an operator waits for.
+/// How long an operator's request waits for a store before a known store error is reported instead.
 const FOR_ANSWER: Duration = Duration::from_secs(4);
-/// The number of journals that are reported for a store, starting with the largest lag.
+/// The maximum number of journals reported per store, starting with the largest lag.
 const MAX_JOURNALS: usize = 50;
-/// Records that are shown.
+/// The maximum number of parked records in a response.
 const MOST_ASIDE: usize = 1_000;

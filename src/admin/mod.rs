@@ -1,14 +1,16 @@
-//! What an operator asks a running node: who is there, what is wrong, what was lost, and why.
+//! Admin service: lets operators inspect a running node's members, problems and lost messages, and
+//! send commands.
 //!
-//! Floor 6. A node answers at `/system/admin` if its [builder](crate::node::NodeBuilder::admin)
-//! says so; the command line `tellwire`, the page and programs ask there, through [`Admin`].
+//! This module belongs to layer 6. A node serves requests at `/system/admin` if the service is
+//! enabled on its [builder](crate::node::NodeBuilder::admin). The `tellwire` command-line tool, the
+//! dashboard and applications all use the service through [`Admin`].
 //!
 //! ```text
 //!   tellwire members ──▶ /system/admin ──▶ /system/admin of another member, if that one is meant
 //!   browser ─▶ the page of a node ────────────┘
 //! ```
-//! Question and answer are JSON in messages of type `String`, so that nodes of different versions
-//! understand what both know.
+//! Requests and responses are JSON in messages of type `String`, so that nodes of different
+//! versions can exchange the fields that both versions know.
 
 mod answer;
 mod client;
@@ -75,11 +77,14 @@ use crate::node::{
 };
 
 impl NodeBuilder {
-    /// Answers the questions of operators, and takes a few commands, such as to leave the cluster:
-    /// [`Peers::Trusted`] is members, nodes that are authenticated, and programs on this machine.
+    /// Enables the admin service, which answers operators' queries and accepts a few commands, such
+    /// as leaving the cluster.
     ///
-    /// Who may ask one member may ask all of them through it, as long as they take questions of
-    /// members.
+    /// `from` selects the allowed callers. [`Peers::Trusted`] allows members, authenticated nodes,
+    /// and programs on this machine.
+    ///
+    /// A caller that may query one member can also query every other member through it, provided
+    /// that the other member accepts requests from members.
     ///
     /// ```no_run
     /// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
@@ -100,18 +105,19 @@ fn serve(node: &Node, from: Peers) -> Result<(), RegisterError> {
     node.registration(PATH).accept::<String, _>(mailbox).only_from(from).register().map(drop)
 }
 
-/// Takes the questions, each of which is answered by a task of its own.
+/// The mailbox of the admin service, which spawns a task for each request.
 struct Questions {
     node: WeakNode,
     at_once: Arc<Turns>,
-    /// The turns of those that wait for something to happen, which take none of the others.
+    /// The quota for long-running requests, kept separate so that they cannot exhaust the quota of
+    /// immediate requests.
     waiting: Arc<Turns>,
 }
 
 impl Mailbox<String> for Questions {
     fn try_deliver(&self, delivery: Delivery<String>) -> Result<(), Refused<String>> {
         let (Some(asker), Some(node)) = (delivery.envelope.reply, self.node.upgrade()) else {
-            // Without an asker there is nobody to answer.
+            // Ignore a tell, because there is no caller to answer.
             return Ok(());
         };
         match self.admit(&delivery.message, &node.address(), &asker.who()) {
@@ -125,7 +131,7 @@ impl Mailbox<String> for Questions {
 }
 
 impl Questions {
-    /// Reads a question and takes its turn, or says in words why not.
+    /// Parses a request and reserves quota for the request, or returns an error message.
     fn admit(
         &self,
         asked: &str,
@@ -134,20 +140,21 @@ impl Questions {
     ) -> Result<((Option<Address>, Asked), Turn), String> {
         let (of, asked) = Asked::read(asked, own)?;
         let turns = if asked.question.waits() { &self.waiting } else { &self.at_once };
-        // The member that it is passed on to counts it among those of this node, of which one asker
-        // must not have all.
+        // A forwarded request counts double. The target member charges the request to this node's
+        // quota, and a single caller must not be able to exhaust this quota.
         let count = if of.is_some() { 2 } else { 1 };
         let turn = turns.take(by, count).ok_or("too many questions wait already; ask again later");
         Ok(((of, asked), turn?))
     }
 }
 
-/// Answers a question, whose turn ends with that.
+/// Executes or forwards a request, sends the response, and then releases the request's quota.
 async fn work(node: WeakNode, (of, asked): (Option<Address>, Asked), asker: ReplyTo, turn: Turn) {
     let (by, question) = (asked.who(asker.who()), asked.question);
     let is_to_leave = matches!(question, Question::Leave);
     let answered = match of {
-        // Also for one who is gone: that member has it all the same.
+        // Keep waiting even if the caller has gone, because the target member still holds the
+        // request.
         Some(other) => tokio::select! { biased;
             answered = pass_on(&node, &other, &question, &by) => answered,
             () = closing(&node), if question.waits() => match is_to_leave {
@@ -166,7 +173,7 @@ async fn work(node: WeakNode, (of, asked): (Option<Address>, Asked), asker: Repl
         None => answer(&node, question, &by).await,
     };
     match answered {
-        // One who has followed events and is gone needs none.
+        // The caller has disconnected, for example after following events, and needs no response.
         Ok(_) if !asker.is_heard() => drop(asker),
         Ok(answer) => asker.answer(&answer),
         Err(why) => asker.fail_with(why),
@@ -174,14 +181,15 @@ async fn work(node: WeakNode, (of, asked): (Option<Address>, Asked), asker: Repl
     drop(turn);
 }
 
-/// Waits until the node shuts down: from then on, each open question keeps it from leaving.
+/// Waits until the node starts to shut down. From then on, every pending request would delay the
+/// node's departure from the cluster.
 async fn closing(node: &WeakNode) {
     while node.upgrade().is_some_and(|node| !node.core().directory.is_closing()) {
         sleep(LOOK_EVERY).await;
     }
 }
 
-/// Waits until the asker is gone, or has given up.
+/// Waits until the caller has disconnected or its timeout has passed.
 async fn unheard(asker: &ReplyTo) {
     let (asked, patience, mut silent) = (Instant::now(), asker.wait(), 0);
     while silent < GONE && patience.is_none_or(|patience| asked.elapsed() <= patience) {
@@ -190,16 +198,19 @@ async fn unheard(asker: &ReplyTo) {
     }
 }
 
-/// The answer to an order to leave that a shutdown has overtaken.
+/// The response to a `Leave` command that was overtaken by a shutdown.
 const SHUTS_DOWN: &str = "this node shuts down, and leaves with that; its log says how that ends";
-/// The same, where the node has only passed the order on.
+/// The error for a forwarded `Leave` command if the forwarding node shuts down first.
 const UNSEEN: &str = "the node that passed the order on shuts down, and does not see what comes of \
     it: `tellwire members` at another one shows that";
-/// Questions that are answered at a time, and as many that wait.
+/// The maximum number of concurrent requests. The limit applies separately to immediate and
+/// long-running requests.
 const AT_A_TIME: usize = 1_024;
-/// The time between two looks whether an asker is still there.
+/// The interval for polling whether the caller is still connected and whether the node is shutting
+/// down.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Looks in a row that find no link to one who is gone: a link that broke is soon there again.
+/// The number of consecutive polls without a link after which a caller counts as gone. Several
+/// polls are required because a broken link is usually restored quickly.
 const GONE: u32 = 3;
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! What takes the place of [`entities`](super::entities) without the feature `entities`: there are
-//! none.
+//! Stub for [`entities`](super::entities) in builds without the `entities` feature. Reports no
+//! entities.
 
 use super::report::EntitiesReport;
 use crate::node::Node;

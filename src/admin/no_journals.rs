@@ -1,5 +1,5 @@
-//! What takes the place of [`journals`](super::journals) without the feature `store`: there are
-//! none.
+//! Stub for [`journals`](super::journals) in builds without the `store` feature. Reports no
+//! journals.
 
 use super::report::{AsideReport, StoreReport};
 use crate::diagnostic::Diagnostic;

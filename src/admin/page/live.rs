@@ -1,7 +1,7 @@
-//! The stream that keeps an open page up to date, as server-sent events.
+//! Live dashboard updates, streamed as server-sent events.
 //!
-//! The number of open pages is bounded, and the oldest gives way to another one. Its browser then
-//! connects anew, as it does whenever a stream ends.
+//! The number of open streams is bounded, and a new stream evicts the oldest stream. The evicted
+//! browser then reconnects, as it does whenever a stream ends.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -18,20 +18,21 @@ use tokio_util::sync::ReusableBoxFuture;
 use super::overview::Shown;
 use crate::node::seats::{Seat, Seats};
 
-/// The seats of all open pages.
+/// The connection slots for live streams.
 #[derive(Clone)]
 pub(super) struct OpenPages(Arc<Seats>);
 
-/// One open page.
+/// The update stream of an open dashboard.
 pub(super) struct Live {
     shown: Arc<Shown>,
     next: ReusableBoxFuture<'static, Option<Arc<str>>>,
-    /// Its connection ends with it.
+    /// The stream's slot. Losing the slot closes the connection.
     _seat: Seat,
 }
 
 impl OpenPages {
-    /// Takes half of the connections: the others are for who opens the page, and for orchestrators.
+    /// Limits live streams to half of `connections`. The other half stays available for page loads
+    /// and orchestrator probes.
     pub(super) fn new(connections: usize, log_lines: u32) -> Self {
         Self(Seats::new("the page", connections / 2, "open pages", log_lines))
     }

@@ -1,13 +1,13 @@
-//! A page about the cluster, for people with a browser; and what an orchestrator asks a node.
+//! HTTP server for the cluster dashboard, the health probes and the metrics.
 //!
-//! | path | answers | to |
+//! | Path | Response | Access |
 //! |---|---|---|
-//! | `/` | the page, which keeps itself up to date | browsers on this machine |
-//! | `/healthz` | whether the process works | everybody |
-//! | `/readyz` | whether the node takes part, and has the shared states | everybody |
-//! | `/metrics` | its figures for Prometheus | everybody |
+//! | `/` | The dashboard, which updates itself | Browsers on this machine |
+//! | `/healthz` | Liveness: whether the process is working | Any client |
+//! | `/readyz` | Readiness: whether the node is ready and has synchronized its shared state | Any client |
+//! | `/metrics` | The node's metrics for Prometheus | Any client |
 //!
-//! The page only shows; there is nothing that it could change.
+//! The dashboard is read-only.
 
 mod live;
 mod overview;
@@ -41,11 +41,14 @@ use crate::node::seats::{Seat, Seats};
 use crate::node::{Node, NodeBuilder, StartError, WeakNode};
 
 impl NodeBuilder {
-    /// Serves a page about the cluster at an address such as `127.0.0.1:8558`:
-    /// `http://127.0.0.1:8558/`. It is for browsers on this machine, wherever it listens.
-    /// `/healthz`, `/readyz` and `/metrics` are for everybody who reaches it.
+    /// Serves the cluster dashboard at an address such as `127.0.0.1:8558`, giving the URL
+    /// `http://127.0.0.1:8558/`.
     ///
-    /// It shows of other members what they answer, if they have [`admin`](Self::admin) too.
+    /// Only browsers on this machine can open the dashboard, regardless of the listen address.
+    /// `/healthz`, `/readyz` and `/metrics` are open to any client that can connect.
+    ///
+    /// The dashboard includes details from other members if those members have enabled
+    /// [`admin`](Self::admin).
     pub fn page(self, at: impl ToString) -> Self {
         let at = at.to_string();
         self.before_opening(move |node| {
@@ -55,7 +58,8 @@ impl NodeBuilder {
 }
 
 impl Node {
-    /// Returns where the [page](NodeBuilder::page) of this node is, if it has one.
+    /// Returns the listen address of this node's [dashboard](NodeBuilder::page), or `None` if the
+    /// dashboard is disabled.
     #[must_use]
     pub fn page_address(&self) -> Option<SocketAddr> {
         self.core().slots.get::<PageAddress>().map(|page| page.0)
@@ -64,32 +68,34 @@ impl Node {
 
 struct PageAddress(SocketAddr);
 
-/// Who asks for something.
+/// The client of an HTTP connection.
 #[derive(Clone, Copy)]
 struct Visitor {
-    /// Whether that is somebody on this machine.
+    /// Whether the client runs on this machine.
     is_here: bool,
-    /// Where the page listens.
+    /// The server's listen address.
     page: SocketAddr,
 }
 
 impl Visitor {
-    /// Tells who has connected to an address of this machine. Who is on it as well comes from the
-    /// same address, or from a loopback one; the system lets nobody else do that.
+    /// Classifies a client by the connection's source and destination addresses.
+    ///
+    /// A local client connects from a loopback address or from the destination address itself. The
+    /// operating system does not let remote hosts use either source address.
     fn new(from: IpAddr, to: Option<IpAddr>, page: SocketAddr) -> Self {
         let from = from.to_canonical();
         let is_here = from.is_loopback() || to.is_some_and(|to| to.to_canonical() == from);
         Self { is_here, page }
     }
 
-    /// Says how to see the page from elsewhere.
+    /// Returns instructions for reaching the dashboard from another machine.
     fn advice(self) -> String {
         let (ip, port) = (self.page.ip(), self.page.port());
         let at = match ip.is_unspecified() {
             true => SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port),
             false => self.page,
         };
-        // That one leads to the loopback of the pod.
+        // `kubectl port-forward` connects to the pod's loopback interface.
         let is_at_loopback = ip.is_unspecified() || ip.is_loopback();
         let or = if is_at_loopback {
             format!(", or kubectl port-forward POD {port}")
@@ -130,7 +136,7 @@ fn serve(node: &Node, at: &str) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Serves each browser in a task of the node, which ends with it.
+/// Accepts connections, and serves each in a task that ends with the node.
 async fn accept(
     node: &WeakNode,
     listener: &TcpListener,
@@ -173,14 +179,15 @@ async fn accept(
     }
 }
 
-/// Lets a connection give way to others only while it asks for nothing. One that follows the page
-/// gives way to those that do so too.
+/// Protects a connection from eviction while a request is in progress. A live stream stays
+/// protected, and can be evicted only by other live streams.
 async fn keep_seat(
     Extension(seat): Extension<Arc<Seat>>,
     request: Request,
     next: Next,
 ) -> Response {
-    // Requests that come in a row would be answered in a row, while the node's own work waits.
+    // Yield, because pipelined requests would otherwise be served back to back and starve the
+    // node's other tasks.
     tokio::task::yield_now().await;
     seat.keep();
     let response = next.run(request).await;
@@ -200,8 +207,8 @@ fn text(
     move || std::future::ready(([(CONTENT_TYPE, kind)], text))
 }
 
-/// Answers browsers on this machine only, and only under names that are this machine's: another
-/// site may have its own name lead here.
+/// Restricts access to browsers on this machine. The `Host` header must be `localhost` or an IP
+/// address, because another site could point its own name at this machine (DNS rebinding).
 async fn only_here(
     Extension(visitor): Extension<Visitor>,
     headers: HeaderMap,
@@ -212,7 +219,8 @@ async fn only_here(
     if !visitor.is_here || !is_of_this_machine(host) {
         return (StatusCode::FORBIDDEN, visitor.advice()).into_response();
     }
-    // Another site can read nothing, but would take a seat. It may link to the page.
+    // A cross-site request cannot read the response, but would occupy a connection slot. Links to
+    // the dashboard are still allowed.
     let is_foreign = headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site");
     if is_foreign && request.uri().path() != "/" {
         return StatusCode::FORBIDDEN.into_response();
@@ -236,13 +244,13 @@ async fn ready(State(shown): State<Arc<Shown>>) -> (StatusCode, String) {
     let unready = |why: &str| (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
     let Some(node) = shown.node.upgrade() else { return unready("the node has stopped") };
     if !is_ready(&node) {
-        // Everybody gets this answer, so it names no seeds and no reasons of theirs.
+        // This response is public, so the response must not reveal seeds or their errors.
         let is_looking = node.cluster().phase() == Phase::Joining && !node.core().is_stopping();
         let more =
             if is_looking { "; `tellwire explain`, asked of this node, says why" } else { "" };
         return unready(&(why_not_ready(&node) + more));
     }
-    // All states come together, whichever is named here.
+    // All shared states are synchronized together, so any name will do.
     match timeout(STATES_WITHIN, node.state::<()>("any").when_ready()).await {
         Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
         Err(_) => unready("it has not compared its shared states with another member yet"),
@@ -256,16 +264,18 @@ async fn metrics(State(shown): State<Arc<Shown>>) -> Response {
     ([(CONTENT_TYPE, "text/plain; version=0.0.4")], prometheus(&figures)).into_response()
 }
 
-/// The page loads nothing from elsewhere, and is in no frame.
+/// The content security policy: the dashboard loads nothing from other origins and cannot be
+/// framed.
 const POLICY: &str =
     "default-src 'self'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'";
-/// Connections at a time.
+/// The maximum number of concurrent connections.
 const MOST_BROWSERS: usize = 256;
-/// Bytes of the head of a request: all that runs on `localhost` shares its cookies.
+/// The maximum size of a request head, in bytes. The limit is generous because all services on
+/// `localhost` share their cookies.
 const LONGEST_HEAD: usize = 64 * 1024;
-/// How long an answer waits for the shared states: orchestrators expect one within a second.
+/// How long `/readyz` waits for the shared state. Orchestrators expect a response within a second.
 const STATES_WITHIN: Duration = Duration::from_millis(500);
-/// How long a connection may be silent before its next request.
+/// The idle timeout of a connection that is waiting for its next request.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
