@@ -1,7 +1,8 @@
-//! The machine of a host: opens, holds, hands off and releases shards of one kind.
+//! Shard host state machine: opens, hands off and releases the shards of one entity kind.
 //!
-//! Each member has one, host or not, for it has to remember which numbers are void. It opens
-//! nothing by itself, but what it was handing off and nobody else can have.
+//! Every member runs this state machine, even if the member is not a host, because the member must
+//! remember which epochs are obsolete. A host never opens a shard on its own initiative, except to
+//! reopen a shard from a failed handoff that no other host can own.
 //!
 //! ```text
 //!            Take                 Give               all told, or 10 s       entities ended
@@ -11,9 +12,9 @@
 //!     └─────────────────────────── the new home has it, or somebody a later stay ───────────┘
 //! ```
 //!
-//! A host that [pauses first](Host::pausing_first) has one more phase between `open` and `holding`:
-//! it waits until no entity of the shard is handling a message. Senders do not notice that phase,
-//! so a long handler does not block the other entities of its shard.
+//! A host that [pauses first](Host::pausing_first) has an additional phase between `open` and
+//! `holding`, in which the host waits until no entity of the shard is handling a message. Senders
+//! do not notice this phase, so a slow handler does not block the other entities of its shard.
 
 mod alone;
 mod hand_off;
@@ -27,7 +28,7 @@ use super::pdu::{EntityAnswer, Holdings, Order, Shards};
 use super::view::View;
 use crate::address::UniqueAddress;
 
-/// Host of a kind of entities, or a member that may become one.
+/// The state machine of a host of an entity kind, or of a member that may become a host.
 #[derive(Debug)]
 pub struct Host {
     own: UniqueAddress,
@@ -35,60 +36,63 @@ pub struct Host {
     offer: Option<Offer>,
     is_leaving: bool,
     pauses_first: bool,
-    /// The highest run of a coordinator that has asked.
+    /// The highest fencing token of any coordinator whose command was accepted.
     run: u64,
-    /// Nothing is opened with this number or a lower one.
+    /// The epoch floor: this member accepts shards only with a higher epoch.
     floor: u64,
-    /// The highest number with which each shard has been open anywhere.
+    /// For each shard, the highest epoch in which the shard is known to have been open on any host.
     heard: BTreeMap<u16, u64>,
-    /// What is here, also while it is handed off.
+    /// The shards on this host with their epochs, including shards in a handoff.
     stays: BTreeMap<u16, u64>,
     hand_offs: Vec<HandOff>,
-    /// Shards whose entities have not finished in time, and until when they are left alone.
+    /// Shards whose handoff failed, each with the time until which the shard is excluded from
+    /// rebalancing.
     staying: BTreeMap<u16, Instant>,
-    /// Later stays than all that members have told of, as a store says.
+    /// Epochs reported by the store that are higher than any epoch reported by a member.
     overtaken: BTreeMap<u16, u64>,
     alone: Alone,
 }
 
-/// Offer of a host: all hosts of a kind have to make the same.
+/// A host's configuration of an entity kind. All hosts of a kind must make the same offer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offer {
-    /// How many shards the kind has.
+    /// The number of shards of the kind.
     pub of: u16,
-    /// Which store has the kept states.
+    /// The id of the store that contains the persistent states.
     pub store: u128,
 }
 
-/// Step that a [`Host`] wants to be taken.
+/// An action that a [`Host`] asks its caller to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HostStep {
-    /// Shards are open: run their entities, with the states that are here.
+    /// The shards are open: run their entities, with the states that are on this node.
     Open(Shards),
-    /// Shards have gone: end what still runs of them at once, and forget its states.
+    /// This host no longer owns the shards: stop their remaining entities immediately, and discard
+    /// their states.
     End(Vec<u16>),
-    /// Hand-off: let the entities of these shards handle what they have, and end; then say
+    /// Handoff: let the entities of these shards finish their work and stop, then call
     /// [`Host::finished`].
     Finish(Vec<u16>),
-    /// Hand-off: send the states of these shards; the answer goes to [`Host::carried`].
+    /// Handoff: send the states of these shards to the new owner, and pass the answer to
+    /// [`Host::carried`].
     Carry {
-        /// The new home.
+        /// The new owner.
         to: UniqueAddress,
-        /// With their new numbers.
+        /// The shards, with their new epochs.
         shards: Shards,
     },
-    /// Hand-off: tell members to keep what is for these shards; what each says to that goes to
-    /// [`Host::last`].
+    /// Handoff: tell members to buffer their messages for these shards, and pass each confirmation
+    /// to [`Host::last`].
     Hold {
-        /// These members, this node among them.
+        /// The members that have not confirmed yet, which may include this node.
         to: Vec<UniqueAddress>,
-        /// With their new numbers.
+        /// The shards, with their new epochs.
         shards: Shards,
     },
 }
 
 impl Host {
-    /// Makes the machine of a member that is no host yet.
+    /// Creates the state machine of a member that is not yet a host.
     #[must_use]
     pub fn new(own: UniqueAddress) -> Self {
         Self {
@@ -116,47 +120,50 @@ impl Host {
         Self { pauses_first: true, ..self }
     }
 
-    /// Becomes a host.
+    /// Makes this member a host with the given offer, and cancels an earlier call of `leave`.
     pub fn offer(&mut self, offer: Offer) {
         (self.offer, self.is_leaving) = (Some(offer), false);
     }
 
-    /// Returns whether it is a host.
+    /// Returns whether this member is a host.
     #[must_use]
     pub fn is_host(&self) -> bool {
         self.offer.is_some()
     }
 
-    /// Takes no more shards, and is no host any more once it has none.
+    /// Withdraws the offer, so that this member accepts no more shards. The member keeps its
+    /// current shards.
     pub fn withdraw(&mut self) {
         self.offer = None;
     }
 
-    /// Takes no more shards, and wants to give all away.
+    /// Starts draining: this host accepts no more shards, and asks the coordinator to move all of
+    /// its shards.
     pub fn leave(&mut self) {
         self.is_leaving = true;
     }
 
-    /// Returns whether it takes no shards since others may have declared it dead. That can pass.
+    /// Returns whether this host refuses shards because other members may have downed it. The
+    /// condition can be temporary.
     #[must_use]
     pub fn gives_way(&self) -> bool {
         !self.view.members.is_empty() && !self.view.members.contains_key(&self.own)
     }
 
-    /// Returns the open shards and those that are handed off, with the numbers of their stays.
+    /// Returns the shards on this host with their epochs, including shards in a handoff.
     #[must_use]
     pub fn stays(&self) -> &BTreeMap<u16, u64> {
         &self.stays
     }
 
-    /// Returns the shards that are here to stay, with the numbers of their stays.
+    /// Returns the open shards with their epochs, excluding shards in a handoff.
     pub fn open_shards(&self) -> impl Iterator<Item = (u16, u64)> {
         let open = self.stays.iter().filter(|(shard, _)| !self.is_handed_off(**shard));
         open.map(|(shard, number)| (*shard, *number))
     }
 
-    /// Returns the shards to which members may send, with their epochs: the open shards and the
-    /// shards that are still pausing.
+    /// Returns the shards to which members may send, with their epochs. The result includes both
+    /// open and pausing shards.
     pub fn served_shards(&self) -> impl Iterator<Item = (u16, u64)> {
         let served = self.stays.iter().filter(|(shard, _)| !self.is_withheld(**shard));
         served.map(|(shard, epoch)| (*shard, *epoch))
@@ -168,7 +175,8 @@ impl Host {
         self.heard(shard)
     }
 
-    /// Looks at the cluster as it is, and goes on with all hand-offs.
+    /// Updates the view of the cluster and advances all handoffs. Releases all shards if the view
+    /// does not contain this node.
     pub fn look(&mut self, now: Instant, view: View, steps: &mut Vec<HostStep>) {
         self.view = view;
         if !self.view.members.contains_key(&self.own) {
@@ -177,14 +185,17 @@ impl Host {
         self.go_on(now, steps);
     }
 
-    /// Ends all shards at once, without a handoff, because this host may not run them any more.
+    /// Closes all shards immediately, without a handoff, because this host is no longer allowed to
+    /// run them.
     pub fn release(&mut self, steps: &mut Vec<HostStep>) {
         self.hand_offs.clear();
         end(std::mem::take(&mut self.stays).into_keys().collect(), steps);
     }
 
-    /// Carries out an order of a coordinator, and returns the answer. If there is none yet, the
-    /// same order will come again.
+    /// Executes a coordinator's command and returns the answer.
+    ///
+    /// Returns `None` if the answer is not available yet; the coordinator then repeats the command.
+    /// Commands from a non-member or from a superseded coordinator are refused.
     pub fn ordered(
         &mut self,
         now: Instant,
@@ -210,7 +221,8 @@ impl Host {
                 let answer = self.take(&ready, steps);
                 awaited.is_empty().then_some(answer)
             }
-            // Its coordinator does not know where they are, and has to ask again.
+            // This host has handed off shards without a command. The coordinator does not know
+            // their location, and must query the members again.
             Order::Give { shards, .. } if self.alone.has_given() => {
                 Some(self.refuse(shards.iter().map(|(shard, _)| *shard).collect()))
             }
@@ -218,8 +230,11 @@ impl Host {
         }
     }
 
-    /// Takes the states of shards from their old home, all parts of them, and returns the answer.
-    /// They are refused if they come from no member, or from nobody: so says who cannot read them.
+    /// Accepts shards from their old owner once all parts of the cargo have arrived, and returns
+    /// the answer.
+    ///
+    /// The shards are refused if `from` is not a member. A caller that cannot decode the states
+    /// passes `None` to refuse the shards.
     pub fn receive(
         &mut self,
         from: Option<&UniqueAddress>,
@@ -230,7 +245,7 @@ impl Host {
         let (mut refused, mut opened) = (Vec::new(), Vec::new());
         for (shard, number) in shards {
             if self.heard(*shard) >= *number {
-                // It has come before, or has been overtaken.
+                // The cargo is a duplicate, or a higher epoch has superseded it.
             } else if is_member && self.may_open(*shard, *number) {
                 opened.push((*shard, *number));
             } else {
@@ -243,8 +258,8 @@ impl Host {
         self.answer(refused)
     }
 
-    /// Hears from a member with which numbers shards are open there. What is here with a lower one
-    /// ends.
+    /// Records the epochs of the shards that are open on `member`. Local shards with a lower epoch
+    /// are closed.
     pub fn heard_from(
         &mut self,
         member: &UniqueAddress,
@@ -256,8 +271,8 @@ impl Host {
         }
     }
 
-    /// Hears from the store that later stays of these shards have begun somewhere. What is here
-    /// ends.
+    /// Records that the store has rejected writes because it knows higher epochs of these shards.
+    /// The shards are closed on this host.
     pub fn refused(&mut self, shards: &[(u16, u64)], steps: &mut Vec<HostStep>) {
         let unknown = |(shard, number): &&(u16, u64)| self.heard(*shard) < *number;
         let unknown: Shards = shards.iter().filter(unknown).copied().collect();
@@ -265,8 +280,8 @@ impl Host {
         self.overtaken.extend(unknown);
     }
 
-    /// Returns the shards of which a store knows later stays than the members, with their numbers:
-    /// another cluster has them.
+    /// Returns the shards for which the store knows a higher epoch than the members do, with those
+    /// epochs. Another cluster owns these shards.
     #[must_use]
     pub fn overtaken(&self) -> &BTreeMap<u16, u64> {
         &self.overtaken
@@ -293,12 +308,13 @@ impl Host {
         for (shard, number) in shards {
             let next = self.hand_offs.iter().find_map(|it| it.shards.get(shard));
             let may_open = match next {
-                // Its states are here, so this node takes it back even if it leaves.
+                // The shard's states are still here, so this host takes the shard back even while
+                // leaving.
                 Some(next) => next < number && *number > self.floor,
                 None => self.may_open(*shard, *number),
             };
             if self.heard(*shard) >= *number || next.is_none() && self.stays.contains_key(shard) {
-                // The order has come before, or the shard is here again by itself.
+                // The command is a duplicate, or this host has already reopened the shard.
             } else if may_open {
                 opened.push((*shard, *number));
             } else {
@@ -315,7 +331,7 @@ impl Host {
         is_offered && !self.is_leaving && !self.gives_way() && number > self.floor
     }
 
-    /// Opens shards, also those that were about to go.
+    /// Opens shards, and cancels their handoffs if any are in progress.
     fn open(&mut self, shards: Shards, steps: &mut Vec<HostStep>) {
         if shards.is_empty() {
             return;

@@ -1,54 +1,59 @@
-//! Entities: actors known by a key, each running in one place. Here is who decides where.
+//! Entity sharding: the state machines that decide where entities run.
 //!
-//! The keys of a kind fall into *shards*, which move as a whole. The *coordinator*, a singleton,
-//! places them on *hosts*; a *hand-off* brings one from host to host. Each stay of a shard at a
-//! host has a *fencing number*, higher than all before.
+//! An entity is an actor that is identified by a key and runs on one node at a time. The keys of a
+//! kind are divided into *shards*, which move as a unit. The *coordinator*, a singleton, assigns
+//! shards to *hosts*, and a *handoff* moves a shard from one host to another. Each period of
+//! ownership has an *epoch*, a fencing token that is higher than all earlier epochs of the shard.
 //!
-//! | to | look at |
+//! | Topic | See |
 //! |---|---|
-//! | place shards | [`Coordinator`] |
-//! | open, hold, hand off and release them | [`Host`] |
-//! | know what the two say to each other | [`pdu`] |
+//! | Assigning shards to hosts | [`Coordinator`] |
+//! | Opening, handing off and releasing shards | [`Host`] |
+//! | Protocol messages | [`pdu`] |
 //!
-//! # Why no shard is open twice
+//! # Why a shard is never open twice
 //!
-//! 1. A host opens a shard by an order, or with the states of its old home, and only with a number
-//!    above its *floor*.
-//! 2. Each question of a coordinator has a number above all before, and raises the floor of who
-//!    answers. So once all have answered, whatever was on its way before is void, and what nobody
-//!    has, nobody will have but by a new order.
-//! 3. What a host refuses raises its floor as well: it will not take it later, so the old home
-//!    opens it again, with the number that it was to have there.
-//! 4. A member that was removed has the time `margin` to notice, and ends what it has. Nothing is
-//!    opened before.
-//! 5. With a store that refuses what comes with a lower number than the last, a coordinator may
-//!    take over from who is away before that one has noticed: a shard can be open twice then, but
-//!    only one of the two can write.
+//! 1. A host opens a shard only on a command or on receiving the states from the old owner, and
+//!    only with an epoch above the host's *floor*.
+//! 2. Each query of a coordinator has a higher number than all earlier queries, and raises the
+//!    floor of every member that answers. Once all members have answered, earlier commands and
+//!    transfers still in transit are obsolete, so a shard without an owner can be opened only by a
+//!    new command.
+//! 3. Refusing a shard also raises the host's floor, so the host cannot accept the same transfer
+//!    later. The old owner then reopens the shard with the epoch that was intended for the new
+//!    owner.
+//! 4. A removed member has the duration `margin` to notice its removal and close its shards. No
+//!    shard is reassigned during this time.
+//! 5. If the store rejects writes with outdated epochs, the coordinator may reassign the shards of
+//!    an unreachable host before the host has noticed. This is the exception: a shard can be open
+//!    twice, but only one of the two owners can write.
 //!
-//! Both machines have no IO, no clock and no randomness. They are told what a node knows of the
-//! cluster ([`View`]), the time, and what has come in; they say what is to be done, and take it
-//! that messages may be late, lost or doubled.
+//! Neither state machine performs I/O, reads a clock or uses randomness. The inputs are the node's
+//! view of the cluster ([`View`]), the current time and incoming messages, and the outputs are
+//! actions for the caller to perform. Both state machines tolerate delayed, lost and duplicated
+//! messages.
 
+//! # Epochs
 //!
-//! Numbers begin with the time of day. They grow even if all who knew the last ones are lost at
-//! once, as long as clocks differ by less than `margin`.
+//! Epochs are derived from the wall clock. They keep increasing even if all nodes that knew the
+//! latest epochs fail at once, provided that the clocks differ by less than `margin`.
 //!
-//! # Why it is done so
+//! # Design notes
 //!
-//! - A coordinator keeps no table of its own over time. Whenever something has gone otherwise than
-//!   planned, it asks all members again: one way to learn is enough, and a question makes void what
-//!   was under way.
-//! - An order to give is answered when the hand-off has ended. Until then it comes again, so nobody
-//!   has to ask how it goes.
-//! - Members say how many entities are active in each shard, since those with the fewest move
-//!   first, and which shards cannot move for now: where an entity has not finished in time, or a
-//!   state is too large.
-//! - A refusal names its shards, as some of an order or of some cargo may have been carried out.
-//! - A store hears of a stay with the first entity there, and not when the shard opens: so it need
-//!   not be there for a start, which costs it nothing. A home that it refuses says so to all, and
-//!   the coordinator leaves the shard to the other cluster for a while.
-//! - Every member has a [`Host`], host or not, for it has to remember its floor from before it
-//!   became one.
+//! - The coordinator keeps no long-lived assignment table. Whenever the plan fails, the coordinator
+//!   queries all members again. A single recovery mechanism is enough, and a query invalidates all
+//!   commands in transit.
+//! - A command to hand off shards is answered when the handoff has ended. The coordinator repeats
+//!   the command until then, so no separate progress query is needed.
+//! - Members report the number of active entities in each shard, because rebalancing limits how
+//!   many active shards move per round. Members also report the shards that temporarily cannot
+//!   move, because an entity did not finish in time or a state is too large.
+//! - A refusal lists its shards, because a command or a cargo may have been applied in part.
+//! - The store learns an epoch when the shard's first entity starts, not when the shard opens.
+//!   Startup therefore needs no store access. An owner whose write is rejected informs all members,
+//!   and the coordinator leaves the shard to the other cluster for a while.
+//! - Every member has a [`Host`], even if the member is not a host, because the member must
+//!   remember its floor from before it became a host.
 
 pub mod pdu;
 

@@ -1,65 +1,69 @@
-//! What coordinators and hosts say to each other: orders and their answers, hand-offs and cargo.
+//! Sharding protocol messages: coordinator commands, their answers, and handoff messages.
 
 use serde::{Deserialize, Serialize};
 
 use crate::address::UniqueAddress;
 use crate::codec::{Bincode, Bytes, RemoteMessage};
 
-/// Shards, each with the fencing number of a stay.
+/// A list of shards, each with an epoch.
 pub type Shards = Vec<(u16, u64)>;
 
-/// What members say to each other about a kind of entities. `Order` and `Cargo` are answered with
-/// an [`EntityAnswer`].
+/// A message between members about an entity kind. `Order` and `Cargo` are answered with an
+/// [`EntityAnswer`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntityPdu {
-    /// The kind of entities.
+    /// The name of the entity kind.
     pub kind: String,
-    /// What is said about it.
+    /// The content of the message.
     pub body: Body,
 }
 
-/// What is said about a kind of entities.
+/// The content of an `EntityPdu`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// A coordinator wants something. It asks again until it is answered, or the member is removed.
+    /// A command from the coordinator. The coordinator repeats the command until the member answers
+    /// or is removed.
     Order {
-        /// The fencing number of the coordinator's run: members refuse orders of a lower one.
+        /// The fencing token of the coordinator instance. Members refuse commands with a lower
+        /// token than the highest that they have accepted.
         run: u64,
-        /// What is to be done.
+        /// The command.
         order: Order,
     },
-    /// States of shards that move, from the old home to the new one.
+    /// The states of moving shards, sent from the old owner to the new owner.
     Cargo(Cargo),
-    /// These shards are about to move: keep what is for them, and say `Last`.
+    /// Announces that these shards are about to move. The receiver buffers its messages for the
+    /// shards, and responds with `Last`.
     Hold(Shards),
-    /// That was the last message for these shards from this member.
+    /// Confirms that the sender has sent its last message for these shards.
     Last(Shards),
-    /// The sender wants to know when the entity with this key ends there. Answered with `Done`
-    /// then, and refused if there is none.
+    /// Watches the entity with this key on the receiving node. The receiver answers `Done` when the
+    /// entity terminates, and refuses the request if the entity does not exist there.
     Watch(String),
-    /// The sender has stood still for long, and wants to know whether it still is a member. Whoever
-    /// answers, with `Done`, says yes.
+    /// Asks whether the sender is still a member, after a long process pause. The answer `Done`
+    /// confirms the membership.
     Member,
 }
 
-/// What a coordinator wants of a member.
+/// A command from the coordinator to a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
-    /// Say what you have. From then on, open nothing with this number or a lower one.
+    /// Queries the member's shards. From then on, the member accepts only epochs above `number`.
     Report {
-        /// Higher than all that the coordinator has heard of.
+        /// The query number, which is higher than every epoch known to the coordinator.
         number: u64,
     },
-    /// Open these shards.
+    /// Opens the shards.
     Take {
-        /// With their new numbers.
+        /// The shards, with their new epochs.
         shards: Shards,
     },
-    /// Hand these shards off. Answered when all of them are there, or here again.
+    /// Hands off the shards. The member answers once every shard has reached the new owner or has
+    /// reopened locally.
     Give {
-        /// With their new numbers.
+        /// The shards, with their new epochs.
         shards: Shards,
-        /// Their new home.
+        /// The new owner.
         to: UniqueAddress,
     },
 }
@@ -73,58 +77,62 @@ impl Order {
     }
 }
 
-/// Answer to an [`Order`], or to [`Cargo`].
+/// The answer to an [`Order`] or to a [`Cargo`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EntityAnswer {
-    /// What a member has, in answer to `Report`.
+    /// The member's shards, in answer to `Report`.
+    ///
+    /// In answer to `Give`, an empty value means that the handoff is only waiting for slow
+    /// entities, so the next batch may start.
     Has(Holdings),
-    /// It is done, or has been overtaken by a later stay.
+    /// The request was carried out, or a higher epoch has superseded the request.
     Done,
-    /// Some of it is not done, and will not be.
+    /// The request was refused in whole or in part. The refusal is final.
     Refused {
-        /// The highest number that this member has heard of.
+        /// The highest epoch or query number known to the member.
         highest: u64,
-        /// The shards of which that is true; the others are done.
+        /// The refused shards. The request succeeded for all other shards.
         shards: Vec<u16>,
     },
 }
 
-/// Holdings of a member: which shards are there, and whether more may come.
+/// A member's report of its shards, and of whether the member accepts more.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holdings {
-    /// The shards that stay.
+    /// The open shards with their epochs, excluding shards in a handoff.
     pub shards: Shards,
-    /// How many entities are active in these shards, where there are any. Filled in by who runs
-    /// them. [`Holdings::BUSY`] replaces the count of a shard with a long-running handler.
+    /// The number of active entities in each shard that has any. The code that runs the entities
+    /// fills in this field. [`Holdings::BUSY`] replaces the count of a shard with a long-running
+    /// handler.
     pub active: Vec<(u16, u32)>,
-    /// Hand-offs under way, each with the number at the new home, and that home.
+    /// The handoffs in progress: the shard, its new epoch and its new owner.
     pub giving: Vec<(u16, u64, UniqueAddress)>,
-    /// Which shards cannot move for now.
+    /// The shards that temporarily cannot move.
     pub staying: Vec<u16>,
-    /// Whether it gives all of them away.
+    /// Whether the member wants to hand off all of its shards, and accepts no new shards.
     pub leaving: bool,
-    /// How many shards the kind has there; 0 if this member is no host.
+    /// The kind's shard count on the member, or 0 if the member is not a host.
     pub of: u16,
-    /// Which store has the kept states.
+    /// The id of the store that contains the persistent states.
     pub store: u128,
 }
 
 impl Holdings {
-    /// Marks a shard in [`active`](Self::active) that should be rebalanced last. Coordinators that
-    /// do not know the marker only compare the count with zero.
+    /// The marker in [`active`](Self::active) for a shard to rebalance last. Older coordinators do
+    /// not know the marker, and only compare the count with zero.
     pub const BUSY: u32 = u32::MAX;
 }
 
-/// Cargo of a hand-off: the states of whole shards.
+/// The payload of a handoff: the entity states of whole shards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cargo {
-    /// The shards, with the numbers of their next stay.
+    /// The shards, with their epochs at the new owner.
     pub shards: Shards,
-    /// Which part this is, from 0 on.
+    /// The zero-based index of this part.
     pub part: u32,
-    /// How many parts these shards take.
+    /// The total number of parts for these shards.
     pub parts: u32,
-    /// Key, wire name and state of each entity.
+    /// The key, wire name and encoded state of each entity.
     pub states: Vec<(String, String, Bytes)>,
 }
 

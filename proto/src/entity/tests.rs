@@ -1,4 +1,5 @@
-//! Tests of the two machines: a random world for both, and a table of cases for each.
+//! Tests of the coordinator and host state machines: a randomized simulation, and deterministic
+//! cases.
 
 mod cases;
 mod chance;
@@ -21,15 +22,15 @@ fn no_shard_is_open_twice_and_in_the_end_all_are_where_they_belong() {
         let mut world = World::new(seed);
         world.live_through(Duration::from_secs(60));
         world.calm_down();
-        // A shard whose entities did not finish is left alone for a minute; one that another
-        // cluster has taken, for as long as that has happened often.
+        // A shard whose entities did not finish is excluded from rebalancing for a minute. A shard
+        // taken by another cluster is subject to a backoff that grows with each occurrence.
         world.run_for(Duration::from_secs(if world.store.is_some() { 200 } else { 100 }));
         world.check_rest();
     }
 }
 
-/// Returns the seeds to run, as simulated clusters have them, and for how long: without a wish, as
-/// many as fit.
+/// Returns the seeds to run and an optional time limit. The environment variables are the same as
+/// for simulated clusters. By default, as many seeds run as fit into 5 s.
 fn seeds() -> (Range<u64>, Option<Duration>) {
     let value = |name| std::env::var(name).ok().filter(|text: &String| !text.is_empty());
     let parse = |text: &str| text.parse::<u64>().unwrap();

@@ -1,4 +1,5 @@
-//! What a node knows of the cluster, as both machines are told it.
+//! Cluster view: the membership information that the coordinator and host state machines take as
+//! input.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,48 +7,49 @@ use std::time::{Duration, Instant};
 
 use crate::address::UniqueAddress;
 
-/// View of the cluster from one node, which may be behind.
+/// A node's view of the cluster, which may be outdated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View {
-    /// All members, this node among them unless it has been removed, or has to fear that.
+    /// All members. This node is included, unless it has been removed or may have been removed.
     pub members: BTreeMap<UniqueAddress, Standing>,
-    /// Those of them that have only just joined, so that others may not know of them.
+    /// The members in the status `Joining`, which may still be unknown to other members.
     pub newcomers: BTreeSet<UniqueAddress>,
-    /// When this node last learned that a member was removed.
+    /// When this node last learned of a member's removal.
     pub removed_at: Option<Instant>,
-    /// Shards of which another cluster has begun a later stay, as a store says that both use; with
-    /// its numbers.
+    /// The shards that another cluster has opened with a higher epoch, according to a store used by
+    /// both clusters. The values are the other cluster's epochs.
     pub overtaken: BTreeMap<u16, u64>,
-    /// The highest number of a cluster that has given itself up for this one, and had later stays.
+    /// The highest conflicting epoch of a cluster that has merged into this cluster, or 0. Shards
+    /// with a lower epoch are moved so that they get a higher epoch.
     pub former_highest: u64,
 }
 
-/// Standing of a member.
+/// The properties of a member that affect shard placement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Standing {
-    /// Its place by age: the oldest has the lowest.
+    /// The member's rank by age. The oldest member has the lowest value.
     pub age: u32,
-    /// Whether it can be reached, as far as members know.
+    /// Whether the member is reachable, according to the membership state.
     pub is_reachable: bool,
-    /// What it has written of itself into the shared states.
+    /// The duty that the member has published in the shared state.
     pub duty: Duty,
-    /// The version of its program.
+    /// The version of the member's program.
     pub version: Arc<str>,
 }
 
-/// Duty of a member towards a kind of entities.
+/// A member's hosting status for an entity kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Duty {
-    /// It has said nothing.
+    /// The member has not announced itself as a host.
     None,
-    /// It is a host.
+    /// The member is a host.
     Host,
-    /// It is a host that gives its shards away.
+    /// The member is a host that is handing off all of its shards.
     Leaving,
 }
 
 impl View {
-    /// Returns whether a member that was removed may not have noticed yet.
+    /// Returns whether a removed member may not have noticed its removal yet.
     pub(super) fn is_early(&self, now: Instant, margin: Duration) -> bool {
         self.removed_at.is_some_and(|at| now < at + margin)
     }
@@ -58,7 +60,7 @@ impl View {
         duties.filter(|(_, duty)| *duty != Duty::None)
     }
 
-    /// Returns the members that can be reached.
+    /// Returns the reachable members.
     pub(super) fn reachable(&self) -> impl Iterator<Item = UniqueAddress> {
         self.members.iter().filter(|(_, it)| it.is_reachable).map(|(member, _)| member.clone())
     }

@@ -1,4 +1,4 @@
-//! Members that a coordinator does not wait for.
+//! Early takeover: tracks the unreachable members for which the coordinator has stopped waiting.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -6,18 +6,23 @@ use std::time::{Duration, Instant};
 use crate::address::UniqueAddress;
 use crate::entity::view::View;
 
-/// Members that cannot be reached, and those of them whose shards others may have.
+/// The unreachable members, and whether their shards may be reassigned.
 #[derive(Debug, Default)]
 pub(super) struct Absent {
-    /// After which time that is. None: never, before they are removed.
+    /// How long a member must be unreachable before its shards are reassigned. With `None`, the
+    /// coordinator waits until the member is removed.
     pub(super) patience: Option<Duration>,
-    /// Since when each is away, and whether it was given up.
+    /// For each member, the time at which it was first seen unreachable, and whether the
+    /// coordinator has given up on the member.
     members: BTreeMap<UniqueAddress, (Instant, bool)>,
 }
 
 impl Absent {
-    /// Looks who can be reached; returns those that are given up from now on. A side of a partition
-    /// that has half of the members or fewer gives up nobody: the other one may.
+    /// Updates the unreachable members, and returns the members that the coordinator has newly
+    /// given up on.
+    ///
+    /// A coordinator that reaches half of the members or fewer gives up on no member, because the
+    /// other side of the partition may be taking over.
     pub(super) fn look(&mut self, now: Instant, view: &View) -> Vec<UniqueAddress> {
         let Some(patience) = self.patience else { return Vec::new() };
         let away = view.members.iter().filter(|(_, it)| !it.is_reachable);

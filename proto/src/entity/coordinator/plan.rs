@@ -1,4 +1,4 @@
-//! The plan of a coordinator: which shards go where.
+//! Shard placement and rebalancing: the coordinator's decisions about which host owns each shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -9,9 +9,9 @@ use crate::entity::host::Offer;
 use crate::entity::pdu::{Holdings, Order, Shards};
 use crate::entity::view::Duty;
 
-/// How many shards each host has that may get more.
+/// The shard count of each host that is eligible for more shards.
 type Loads = BTreeMap<UniqueAddress, usize>;
-/// Shards of one host, each with its next home.
+/// Shards of a single host, each with its next owner.
 type Moves = Vec<(u16, UniqueAddress)>;
 
 impl Coordinator {
@@ -25,7 +25,8 @@ impl Coordinator {
         }
     }
 
-    /// Returns the offer that counts: that of the oldest host with shards, or of the oldest one.
+    /// Returns the authoritative offer: the offer of the oldest host with shards, or of the oldest
+    /// host if no host has shards.
     fn offer(&self) -> Option<Offer> {
         let hosts = self.answers().filter(|(_, it)| it.offer.of > 0);
         let rank =
@@ -33,10 +34,10 @@ impl Coordinator {
         Some(hosts.min_by_key(rank)?.1.offer)
     }
 
-    /// Gives away what leaving hosts have, one batch for each at a time.
+    /// Drains leaving hosts, one batch per host at a time.
     fn empty_those_that_leave(&mut self, now: Instant) {
-        // Who has come to take their place may not have answered yet. Who is stuck is not waited
-        // for.
+        // A replacement host may not have answered yet, so wait briefly for reachable members. The
+        // wait is bounded, because a member may be stuck.
         let is_awaited = |member| self.view.members.get(member).is_some_and(|it| it.is_reachable);
         if now < self.asked_at + AGAIN_AFTER && self.waits_for().any(is_awaited) {
             return;
@@ -63,15 +64,19 @@ impl Coordinator {
         }
     }
 
-    /// Returns the loads without newcomers. If this node crashes, the next coordinator would open
-    /// again what one has that it has not heard of. Only who leaves cannot wait for that.
+    /// Returns the loads of the eligible hosts, excluding members that are still joining.
+    ///
+    /// If this node crashes, the next coordinator may not know a joining member yet, and would open
+    /// the member's shards a second time. Only a leaving host, which cannot wait, hands shards to
+    /// joining members.
     fn known_loads(&self, offer: Offer) -> Loads {
         let mut loads = self.loads(offer);
         loads.retain(|host, _| !self.view.newcomers.contains(host));
         loads
     }
 
-    /// Opens what has no home; where one has been trying to hand a shard off, there.
+    /// Assigns the shards without an owner. A shard with an unfinished handoff returns to the host
+    /// that was handing it off.
     fn place(&mut self, now: Instant, offer: Offer) {
         let homes: BTreeSet<u16> =
             self.answers().flat_map(|(_, it)| it.shards.keys()).copied().collect();
@@ -103,7 +108,8 @@ impl Coordinator {
         }
     }
 
-    /// Moves shards to hosts that have less, in rounds, while nothing else goes on.
+    /// Rebalances shards in rounds, provided that all members are reachable, no host is draining
+    /// and no command is pending.
     fn even_out(&mut self, now: Instant, offer: Offer) {
         let is_leaving = |it: &Answer| it.is_leaving && !it.shards.is_empty();
         let is_quiet = self.view.members.values().all(|it| it.is_reachable)
@@ -112,7 +118,8 @@ impl Coordinator {
             return;
         }
         if let Some(at) = self.moved_at {
-            // By now others may be active.
+            // Query the members again before the next round, because other entities may be active
+            // by now.
             self.ask_by(at + AGAIN_AFTER);
             return;
         }
@@ -147,8 +154,11 @@ impl Coordinator {
         groups.into_values().collect()
     }
 
-    /// Moves some shards of which another cluster may have had later stays: users' stores refuse
-    /// their numbers. Returns whether there are any that can move.
+    /// Moves a batch of the shards whose epochs are below the highest epoch of a merged cluster, so
+    /// that the shards get higher epochs. Until then, user stores that check fencing tokens reject
+    /// their writes.
+    ///
+    /// Returns whether any move was ordered.
     fn renumber(&mut self, now: Instant, loads: &Loads, offer: Offer) -> bool {
         let former_highest = self.view.former_highest;
         for from in loads.keys() {
@@ -171,7 +181,7 @@ impl Coordinator {
         !self.orders.is_empty()
     }
 
-    /// Returns what each host is to give to others in one round.
+    /// Returns the shards that each host hands off in one rebalancing round.
     fn round(&self, loads: &mut Loads, offer: Offer) -> BTreeMap<UniqueAddress, Moves> {
         let mut allowed = usize::from(offer.of / ROUND).max(1);
         let (mut moves, mut done) = (BTreeMap::<_, Moves>::new(), BTreeSet::new());
@@ -182,7 +192,8 @@ impl Coordinator {
                 done.insert(from);
                 continue;
             };
-            // One that has to wait for a later round counts too, or an empty one took its place.
+            // A move that is deferred to a later round also counts toward the loads. Otherwise an
+            // empty shard would move in its place.
             if active == 0 || allowed > 0 {
                 allowed -= usize::from(active > 0);
                 moves.entry(from.clone()).or_default().push((shard, to.clone()));
@@ -193,9 +204,12 @@ impl Coordinator {
         moves
     }
 
-    /// Returns how many entities are active in each shard of a host that can move. They go by their
-    /// numbers, whatever they have: if the emptiest went first, a new host would get no entities
-    /// where these are few. The last shard of the list moves first, and busy shards move last.
+    /// Returns the movable shards of a host, each preceded by its number of active entities. The
+    /// last shard of the list moves first.
+    ///
+    /// Busy shards move last. The other shards move in order of shard number, regardless of their
+    /// activity: if the emptiest shards moved first, a new host would receive no entities when the
+    /// kind has few.
     fn movable(&self, host: &UniqueAddress) -> Vec<(u32, u16)> {
         let Some(answer) = self.seats.get(host).and_then(|seat| seat.answer.as_ref()) else {
             return Vec::new();
@@ -207,7 +221,7 @@ impl Coordinator {
         movable
     }
 
-    /// Orders a host to give shards to others.
+    /// Orders the host `from` to hand off shards, and assigns their new epochs.
     fn give(&mut self, now: Instant, from: &UniqueAddress, moves: Moves) {
         let mut given: BTreeMap<UniqueAddress, Shards> = BTreeMap::new();
         for (shard, to) in moves {
@@ -235,9 +249,11 @@ impl Coordinator {
         hosts.map(|(member, it)| (member.clone(), it.shards.len())).collect()
     }
 
-    /// Returns the host that gets the next shard, and counts it there: the one with the fewest,
-    /// first of those with the newest program. So a shard moves once while all programs are
-    /// replaced.
+    /// Selects the host for the next shard, and increments the host's load.
+    ///
+    /// The least loaded host wins. Hosts with the same program version as the youngest host are
+    /// preferred until they own twice their even share, so that a shard moves only once during a
+    /// rolling update.
     fn least(&self, loads: &mut Loads, offer: Offer) -> Option<UniqueAddress> {
         let newest = self.version(loads.keys().max_by_key(|member| self.age(member))?);
         let share = usize::from(offer.of).div_ceil(loads.len());
@@ -266,8 +282,8 @@ impl Coordinator {
     }
 }
 
-/// Returns the hosts with the most and the fewest shards, if one has two more than the other. Some
-/// can give no more.
+/// Returns the hosts with the most and the fewest shards, if their counts differ by at least two.
+/// The hosts in `done` have no movable shards left, and are skipped as sources.
 fn uneven(loads: &Loads, done: &BTreeSet<UniqueAddress>) -> Option<(UniqueAddress, UniqueAddress)> {
     let givers = loads.iter().filter(|(host, _)| !done.contains(host));
     let (most, high) = givers.max_by_key(|(_, load)| **load)?;
@@ -275,11 +291,11 @@ fn uneven(loads: &Loads, done: &BTreeSet<UniqueAddress>) -> Option<(UniqueAddres
     (*high >= low + 2).then(|| (most.clone(), fewest.clone()))
 }
 
-/// How many shards a host gives away at a time, if all have to move.
+/// The maximum number of shards per batch when a host is drained or its shards are renumbered.
 const BATCH: usize = 64;
-/// One in so many shards may move in a round although it has active entities.
+/// At most one in this many of a kind's shards may move with active entities in each round.
 const ROUND: u16 = 10;
-/// The time before it is tried again to move what could not.
+/// The delay before retrying shards that could not move.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// How long hosts with different versions must be unchanged before they are rebalanced.
 const MIXED_VERSIONS_DELAY: Duration = Duration::from_secs(20);

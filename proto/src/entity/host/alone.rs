@@ -1,8 +1,9 @@
-//! A host that leaves while no coordinator says where its shards are to go: the node of that one
-//! has crashed, and the next one begins later than a deadline lasts. It chooses their homes itself.
+//! Handoff without a coordinator: a leaving host chooses the new owners of its shards itself.
 //!
-//! That is as safe as an order of the last coordinator that comes late. The numbers are below those
-//! of the next question, so a member that has answered that one refuses the shards.
+//! This is necessary when the coordinator's node has crashed, and the next coordinator would start
+//! after the shutdown deadline. Such a handoff is as safe as a delayed command from the previous
+//! coordinator. The new epochs are below the number of the next query, so a member that has
+//! answered that query refuses the shards.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,14 +11,15 @@ use std::time::{Duration, Instant};
 use super::{Host, HostStep};
 use crate::address::UniqueAddress;
 
-/// What a host knows of its coordinator, and has done without it.
+/// The state of handoffs without a coordinator.
 #[derive(Debug, Default)]
 pub(super) struct Alone {
-    /// Since when it has wanted orders in vain.
+    /// The time since which this leaving host has been waiting for a command.
     since: Option<Instant>,
-    /// Whether it has given some away since it last said what it has.
+    /// Whether this host has handed off shards without a command since its last report.
     has_given: bool,
-    /// So that what one heir refuses goes to the next one.
+    /// The round-robin offset, which ensures that a shard refused by one host is offered to the
+    /// next.
     turn: usize,
 }
 
@@ -36,8 +38,9 @@ impl Alone {
 }
 
 impl Host {
-    /// Gives shards to some of `heirs`, hosts with the same offer, if this one leaves and has had
-    /// no order for a while.
+    /// Hands off a batch of shards if this host is leaving and has received no command for 3 s.
+    ///
+    /// `heirs` are the candidates for ownership: the hosts with the same offer.
     pub fn give_unasked(
         &mut self,
         now: Instant,
@@ -67,7 +70,8 @@ impl Host {
     }
 }
 
-/// A coordinator that runs repeats its orders each second.
+/// How long a leaving host waits for a command. A running coordinator repeats its commands every
+/// second.
 const SILENCE: Duration = Duration::from_secs(3);
-/// How many shards are given away at a time.
+/// The maximum number of shards per batch.
 const BATCH: usize = 256;

@@ -1,4 +1,4 @@
-//! Hand-offs: how shards leave a host.
+//! Shard handoff: the old owner's side of moving shards to another host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -7,17 +7,17 @@ use super::{Host, HostStep};
 use crate::address::UniqueAddress;
 use crate::entity::pdu::{EntityAnswer, Holdings, Shards};
 
-/// Hand-off of some shards to a new home. No shard is in two of them, so there are no more than
-/// shards.
+/// A handoff of shards to a new owner. A shard is in at most one handoff, so the number of shards
+/// bounds the number of handoffs.
 #[derive(Debug)]
 pub(super) struct HandOff {
     pub(super) to: UniqueAddress,
-    /// With the numbers that they are to have there.
+    /// The shards, with their epochs at the new owner.
     pub(super) shards: BTreeMap<u16, u64>,
     phase: Phase,
-    /// When what was said last is said again.
+    /// When to resend the most recent request.
     again_at: Instant,
-    /// When this phase ends, whoever is missing.
+    /// The deadline of the current phase.
     until: Instant,
 }
 
@@ -25,11 +25,12 @@ pub(super) struct HandOff {
 enum Phase {
     /// The entities finish their current messages. Members still send to these shards.
     Pausing { is_requested: bool },
-    /// Members are told to keep what is for these shards. Some have not answered.
+    /// The members have been told to buffer their messages for these shards. The members in
+    /// `missing` have not confirmed yet.
     Holding { missing: BTreeSet<UniqueAddress> },
-    /// The entities handle what they have.
+    /// The entities are finishing their work.
     Finishing,
-    /// The states are on their way. The new home may have them.
+    /// The states are in transit, and the new owner may already have them.
     Carrying,
 }
 
@@ -52,7 +53,7 @@ impl Host {
                 Some(_) | None => refused.push(*shard),
             }
         }
-        // Who is not known yet will be when the order comes again.
+        // If the new owner is not in the view yet, wait for the coordinator to repeat the command.
         let is_known = self.view.members.contains_key(to);
         if !given.is_empty() && is_known {
             self.begin(now, given, to, steps);
@@ -64,7 +65,8 @@ impl Host {
         None
     }
 
-    /// Returns whether all that has not gone of these shards has waited a while for its entities.
+    /// Returns whether every unfinished handoff of these shards has been waiting for its entities
+    /// for at least `SLOW`.
     fn waits_for_entities(&self, now: Instant, shards: &[(u16, u64)]) -> bool {
         let has_some =
             |it: &&HandOff| shards.iter().any(|(shard, _)| it.shards.contains_key(shard));
@@ -95,8 +97,8 @@ impl Host {
 
     fn holding(&self, now: Instant, shards: BTreeMap<u16, u64>, to: UniqueAddress) -> HandOff {
         let timeout = if self.is_leaving { PATIENCE_LEAVING } else { PATIENCE };
-        // The next owner has to answer even if it seems unreachable: nothing is sent to it
-        // otherwise.
+        // The next owner must confirm even if it appears unreachable. Without a confirmation, the
+        // states are not sent.
         let phase = Phase::Holding { missing: self.view.reachable().chain([to.clone()]).collect() };
         HandOff { to, shards, phase, again_at: now, until: now + timeout }
     }
@@ -114,7 +116,8 @@ impl Host {
         shards
     }
 
-    /// Notes that no entity of these shards is handling a message, or will start to.
+    /// Records that no entity of these shards is handling a message, or will start to handle a
+    /// message.
     pub fn paused(&mut self, now: Instant, shards: &[u16], steps: &mut Vec<HostStep>) {
         let mut ready = Vec::new();
         for hand_off in self.hand_offs.iter_mut().filter(|hand_off| hand_off.is_pausing()) {
@@ -134,7 +137,7 @@ impl Host {
         hand_off.map(|hand_off| &hand_off.to)
     }
 
-    /// Takes the word of a member that it has sent its last message for these shards.
+    /// Records a member's confirmation that it has sent its last message for these shards.
     pub fn last(
         &mut self,
         now: Instant,
@@ -152,7 +155,8 @@ impl Host {
         self.go_on(now, steps);
     }
 
-    /// Notes that all entities of these shards have ended, as [`HostStep::Finish`] wanted.
+    /// Records that all entities of these shards have stopped, as requested by
+    /// [`HostStep::Finish`].
     pub fn finished(&mut self, now: Instant, shards: &[u16], steps: &mut Vec<HostStep>) {
         let mut ready = Vec::new();
         for it in self.hand_offs.iter_mut().filter(|it| matches!(it.phase, Phase::Finishing)) {
@@ -165,8 +169,8 @@ impl Host {
         self.go_on(now, steps);
     }
 
-    /// Notes that shards cannot go, since a state of theirs fits into no message: they stay open
-    /// here, and are left alone for a while.
+    /// Aborts the handoff of shards that contain a state too large for a message. The shards reopen
+    /// on this host, and are excluded from rebalancing for a minute.
     pub fn cannot_go(&mut self, now: Instant, shards: &[u16], steps: &mut Vec<HostStep>) {
         let next = |shard: &u16| self.hand_offs.iter().find_map(|it| it.shards.get(shard).copied());
         let back: Shards = shards.iter().filter_map(|it| Some((*it, next(it)?))).collect();
@@ -174,7 +178,8 @@ impl Host {
         self.open(back, steps);
     }
 
-    /// Takes the answer to some cargo.
+    /// Handles the new owner's answer to a cargo. Accepted shards are closed on this host, and
+    /// refused shards are reopened.
     pub fn carried(
         &mut self,
         to: &UniqueAddress,
@@ -194,7 +199,7 @@ impl Host {
         let sent = shards.iter().filter(is_sent).copied();
         let (back, gone): (Shards, Shards) = sent.partition(|(shard, _)| refused.contains(shard));
         self.hear(&gone, steps);
-        // Nobody else will have them with these numbers.
+        // No other host will open the refused shards with these epochs.
         self.open(back, steps);
     }
 
@@ -204,11 +209,13 @@ impl Host {
             let heir = self.view.members.get(&it.to);
             let (is_there, is_reachable) = (heir.is_some(), heir.is_some_and(|it| it.is_reachable));
             match &mut it.phase {
-                // Nothing has been sent, so nobody has it.
+                // The next owner is no longer a member. No states have been sent, so reopening is
+                // safe.
                 Phase::Pausing { .. } | Phase::Holding { .. } | Phase::Finishing if !is_there => {
                     back.extend(std::mem::take(&mut it.shards));
                 }
-                // States that are sent to it could go nowhere else until it is removed.
+                // Do not continue without the next owner's confirmation: once the states are sent,
+                // the shards cannot move elsewhere until that host is removed.
                 Phase::Holding { missing } if missing.contains(&it.to) => {
                     if is_reachable && now < it.until + HEIR {
                         it.ask_to_hold(now, steps);
@@ -221,7 +228,8 @@ impl Host {
                     missing.retain(|it| members.get(it).is_some_and(|it| it.is_reachable));
                     it.hold(now, steps);
                 }
-                // The shard keeps answering, and a leaving host has no reason to keep it.
+                // The shard still serves messages while pausing, and a leaving host has no reason
+                // to abort the handoff.
                 Phase::Pausing { .. } if self.is_leaving => {}
                 Phase::Pausing { .. } | Phase::Finishing if it.until <= now => {
                     let left_alone = it.shards.keys().map(|shard| (*shard, now + REST));
@@ -243,8 +251,8 @@ impl Host {
         self.hand_offs.iter().any(|it| it.shards.contains_key(&shard))
     }
 
-    /// Returns whether the next owner of a shard can be expected to answer its cargo shortly. Only
-    /// that answer tells whether the queued messages in the cargo have been taken.
+    /// Returns whether the next owner of a shard can be expected to answer the shard's cargo
+    /// shortly. Only the answer shows whether the queued messages in the cargo were accepted.
     pub(super) fn awaits_confirmation(&self, now: Instant, shard: u16) -> bool {
         self.pauses_first
             && self.hand_offs.iter().any(|hand_off| {
@@ -274,12 +282,14 @@ impl HandOff {
         matches!(self.phase, Phase::Pausing { .. })
     }
 
-    /// Removes the given shards from this handoff, and returns the ones that it contained.
+    /// Removes the given shards from this handoff, and returns the removed shards with their new
+    /// epochs.
     fn split_off(&mut self, shards: &[u16]) -> BTreeMap<u16, u64> {
         shards.iter().filter_map(|shard| self.shards.remove_entry(shard)).collect()
     }
 
-    /// Waits for those that have not answered, and goes on without them when it is time.
+    /// Enters the `Finishing` phase once all members have confirmed or the deadline has passed.
+    /// Until then, repeats the request to the missing members.
     fn hold(&mut self, now: Instant, steps: &mut Vec<HostStep>) {
         let Phase::Holding { missing } = &self.phase else { return };
         if missing.is_empty() || self.until <= now {
@@ -304,17 +314,19 @@ impl HandOff {
     }
 }
 
-/// The time before something is said again that was not answered.
+/// The retry interval for unanswered requests.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// How long a hand-off waits for members, and then for entities.
+/// The timeout of each handoff phase that waits for members or for entities.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long a shard is left alone whose entities have not finished in time.
+/// How long a shard is excluded from rebalancing after its entities failed to finish in time, or a
+/// state was too large.
 const REST: Duration = Duration::from_secs(60);
-/// How long it waits for members if the host leaves.
+/// The timeout for the members' confirmations while this host is leaving.
 const PATIENCE_LEAVING: Duration = Duration::from_secs(1);
-/// How long it waits for entities then, before the next shards may begin to go.
+/// How long a leaving host waits for the entities of a batch before the next batch may start.
 const SLOW: Duration = Duration::from_millis(100);
-/// How much longer than for other members it waits for the new home; then the shards stay.
+/// How much longer a handoff waits for the new owner's confirmation than for other members. After
+/// this time, the handoff is aborted.
 const HEIR: Duration = Duration::from_secs(1);
-/// How long an order to take a shard back waits for the answer to the shard's cargo.
+/// How long a command to take a shard back waits for the answer to the shard's cargo.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,4 +1,5 @@
-//! Cases of the two machines in a cluster where nothing gets lost but by order.
+//! Deterministic tests of the coordinator and host state machines. Messages are lost only when a
+//! test requests it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -7,21 +8,22 @@ use crate::address::UniqueAddress;
 use crate::entity::pdu::{Body, Cargo, EntityAnswer, EntityPdu, Holdings, Order, Shards};
 use crate::entity::{Ask, Coordinator, Duty, Host, HostStep, Offer, Standing, View};
 
-/// Some hosts and their coordinator; what one says, the others hear at once.
+/// A coordinator and its hosts, with immediate message delivery.
 struct Cluster {
     now: Instant,
     coordinator: Coordinator,
     hosts: BTreeMap<UniqueAddress, Host>,
     view: View,
-    /// Active entities in each shard.
+    /// The number of active entities in each shard.
     active: u32,
-    /// Shards whose entities do not finish.
+    /// The shards whose entities never finish.
     stuck: BTreeSet<u16>,
-    /// Who hears nothing.
+    /// The members that receive no messages.
     deaf: BTreeSet<UniqueAddress>,
-    /// How many shards were opened by cargo, in the order in which that was.
+    /// The time and shard of each accepted transfer, in chronological order.
     moved: Vec<(Duration, u16)>,
-    /// How many orders there were, and how often a host had something new to say to all.
+    /// The number of commands sent. `news` counts the ownership changes that a host would publish
+    /// to all members.
     orders: usize,
     news: usize,
     begun: Instant,
@@ -98,7 +100,7 @@ impl Cluster {
         self.coordinator.answered(self.now, (&to, &order), answer);
     }
 
-    /// Lets a host do something, and carries out what it wants.
+    /// Runs `act` on a host, and performs the resulting steps.
     fn act<T>(
         &mut self,
         name: &UniqueAddress,
@@ -141,7 +143,8 @@ impl Cluster {
         self.hosts.values().map(|host| host.stays().len()).collect()
     }
 
-    /// Returns how many shards have moved since the last call, and checks that none did twice.
+    /// Returns the number of shards moved since the last call, and asserts that no shard moved
+    /// twice.
     fn moved_once(&mut self) -> usize {
         let moved = std::mem::take(&mut self.moved);
         let shards: BTreeSet<u16> = moved.iter().map(|(_, shard)| *shard).collect();
@@ -222,7 +225,7 @@ fn an_entity_that_does_not_finish_keeps_only_its_own_shard() {
     cluster.join(1, "1", Some(64));
     cluster.run_for(2_000);
     assert_eq!(cluster.moved_once(), 31);
-    // It is left alone where it is; another one goes in its place.
+    // The stuck shard stays on its host, and another shard moves instead.
     cluster.run_for(15_000);
     assert_eq!((cluster.counts(), cluster.moved_once()), (vec![32, 32], 1));
     assert!(cluster.hosts[&name(0)].stays().contains_key(&0));
@@ -294,11 +297,12 @@ fn what_another_cluster_takes_is_left_to_it_for_longer_each_time() {
     }
 }
 
-/// Lets one of so many hosts crash, and holds the messages to what that has to cost: a question to
-/// each host and an order to each new home, with their answers, and news of each new home to all.
+/// Crashes one of `hosts` hosts, and asserts that recovery uses only the necessary messages: a
+/// query to each host and a command to each new owner, their answers, and a broadcast from each new
+/// owner.
 fn crash_among(hosts: u32, of: u16) {
     let mut cluster = Cluster::of(hosts, of);
-    // At first no host knows the others.
+    // Initially, no host knows the other hosts.
     cluster.run_for(100);
     cluster.now += Duration::from_secs(1);
     cluster.run_for(200);
@@ -359,7 +363,7 @@ fn a_shard_moves_once_while_all_programs_are_replaced() {
     assert_eq!(cluster.moved_once(), 64);
 }
 
-/// A host of 64 shards, and another member.
+/// Returns a host of a kind with 64 shards, in a cluster of two members.
 fn host() -> (Host, Instant) {
     let (now, mut cluster) = (Instant::now(), Cluster::new(2));
     let mut host = cluster.hosts.remove(&name(0)).unwrap();
@@ -367,7 +371,7 @@ fn host() -> (Host, Instant) {
     (host, now)
 }
 
-/// A host that pauses first, and has been ordered to give shard 1 to member 1.
+/// Returns a host that pauses first, and has been ordered to hand off shard 1 to member 1.
 fn pausing_host() -> (Host, Instant) {
     let (host, now) = host();
     let mut host = host.pausing_first();
@@ -410,7 +414,8 @@ fn order_to_take_a_shard_back_waits_a_while_for_the_answer_to_its_cargo() {
 fn orders_of_an_earlier_run_of_strangers_and_from_before_a_question_are_refused() {
     let (take, report) =
         (|number| Order::Take { shards: vec![(1, number)] }, |number| Order::Report { number });
-    // Who orders, in which run, and whether that is obeyed, after a question with 10 in run 2.
+    // Each row has the sender, the coordinator's fencing token, the command, and whether the host
+    // obeys. The host has already answered query 10 from the coordinator with token 2.
     for (from, run, order, is_obeyed) in [
         (1, 2, take(11), true),
         (1, 3, take(11), true),

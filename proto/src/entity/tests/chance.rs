@@ -1,4 +1,5 @@
-//! What happens to the members of a random world.
+//! Fault injection for the sharding simulation: random joins, departures, crashes, partitions and
+//! process pauses.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ impl World {
         }
     }
 
-    /// Heals what can be healed, and lets all others be removed.
+    /// Ends fault injection, after every affected member has either recovered or been removed.
     pub(super) fn calm_down(&mut self) {
         while (0..self.members.len()).any(|it| self.has_fate(it)) {
             self.step();
@@ -28,7 +29,7 @@ impl World {
         if !up.iter().any(|it| self.duty(*it) == Duty::Host) {
             self.join();
         }
-        // All are Up after two rounds of news.
+        // All members are `Up` after two rounds of gossip.
         self.run_for(ms(1_000));
         for it in 0..self.members.len() {
             if self.is_up(it) && self.duty(it) == Duty::None {
@@ -37,7 +38,7 @@ impl World {
         }
     }
 
-    /// Lets something happen to one of the members.
+    /// Applies a random event to a healthy member.
     fn disturb(&mut self) {
         let all = 0..self.members.len();
         let well: Vec<_> = all.filter(|it| self.is_up(*it) && !self.has_fate(*it)).collect();
@@ -66,7 +67,7 @@ impl World {
                 (self.members[it].is_dazed, self.members[it].was_away) = (true, true);
             }
             11 => {
-                // The singleton moves for a reason of its own.
+                // The singleton moves for an unrelated reason.
                 if let Some(old) = self.runs_at {
                     self.end_coordinator(old);
                 }
@@ -76,7 +77,7 @@ impl World {
         }
     }
 
-    /// Returns whether something is still to come for a member: to be removed, or to come back.
+    /// Returns whether a member is still due to recover, to be removed, or to notice its removal.
     fn has_fate(&self, member: usize) -> bool {
         let it = &self.members[member];
         let is_away = !it.is_alive || it.side != 0 || it.paused_until.is_some();
@@ -85,7 +86,7 @@ impl World {
             || it.is_alive && self.is_removed(member)
     }
 
-    /// Removes some of those that are away, or have left, and mends some cuts.
+    /// Randomly removes members that are unreachable or leaving, and heals partitions.
     fn settle_fates(&mut self) {
         for it in 0..self.members.len() {
             if self.is_removed(it) || !self.has_fate(it) || self.random.u8(..15) > 0 {
@@ -96,7 +97,7 @@ impl World {
                 self.members[it].side = 0;
                 self.note(|| format!("{it} is back"));
             } else if is_away || self.members[it].paused_until.is_some() {
-                // Either side may be the first to decide.
+                // Either side of the partition may decide first.
                 let time = self.random.u64(..5_000);
                 self.members[it].notices_at = Some(self.now + ms(time));
                 self.remove(it);
@@ -108,7 +109,7 @@ impl World {
         }
     }
 
-    /// Lets the coordinator run on the oldest member that can, as singletons do.
+    /// Simulates singleton placement by running the coordinator on the oldest eligible member.
     pub(super) fn rule_singleton(&mut self) {
         if self.runs_at.is_some_and(|it| self.is_removed(it)) {
             self.runs_at = None;

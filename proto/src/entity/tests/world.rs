@@ -1,5 +1,5 @@
-//! A cluster in virtual time: what members send each other, what each knows, and which shards run
-//! where.
+//! Sharding simulation in virtual time: the messages in transit, each member's view, and the
+//! location of each shard.
 
 mod post;
 
@@ -12,7 +12,7 @@ use crate::address::UniqueAddress;
 use crate::entity::pdu::{Order, Shards};
 use crate::entity::{Ask, Coordinator, Duty, Host, Offer, Standing, View};
 
-/// What happens to members, in the order in which all learn of it, each in its own time.
+/// A membership event. All members learn the events in the same order, but at different times.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Event {
     Joined(usize),
@@ -24,24 +24,26 @@ pub(super) enum Event {
 pub(super) struct Member {
     host: Host,
     coordinator: Option<(u64, Coordinator)>,
-    /// What runs here, and with which numbers.
+    /// The shards running on this member, with their epochs.
     pub(super) open: BTreeMap<u16, u64>,
     finishing: BTreeSet<u16>,
-    /// How much of the log it has seen, and when it last saw a removal.
+    /// The number of log entries that the member has seen. `removed_at` is when the member last saw
+    /// a removal.
     seen: usize,
     removed_at: Option<Instant>,
     unreachable: BTreeSet<usize>,
     pub(super) is_alive: bool,
-    /// Nodes hear only those on the same side.
+    /// The member's side of a partition. Messages are delivered only within a side.
     pub(super) side: u8,
     pub(super) paused_until: Option<Instant>,
-    /// It has stood still, and may not know yet what has happened since.
+    /// Whether the member has had a process pause, and may not have caught up with the log yet.
     pub(super) is_dazed: bool,
-    /// Others have not reached it at some time, and may have taken over what it had.
+    /// Whether the member has ever been unreachable, so that other hosts may have taken over its
+    /// shards.
     pub(super) was_away: bool,
-    /// When it notices that it was removed.
+    /// When the member notices its own removal.
     pub(super) notices_at: Option<Instant>,
-    /// How far its clock is ahead.
+    /// How far the member's clock is ahead, in milliseconds.
     skew: u64,
     version: Arc<str>,
 }
@@ -53,20 +55,21 @@ pub(super) struct World {
     pub(super) random: fastrand::Rng,
     pub(super) log: Vec<Event>,
     pub(super) members: Vec<Member>,
-    /// By the time of arrival, and a number of their own.
+    /// The messages in transit, keyed by arrival time and sequence number.
     messages: BTreeMap<(Instant, u64), (usize, usize, Message)>,
     sent: u64,
     pub(super) is_calm: bool,
-    /// Who coordinates, as the singleton has it, and the number of that run.
+    /// The member on which the singleton runs the coordinator. `run` is the coordinator's fencing
+    /// token.
     pub(super) runs_at: Option<usize>,
     run: u64,
     pub(super) removed_at: Option<Instant>,
-    /// The highest number that each shard has been open with.
+    /// The highest epoch in which each shard has been open.
     numbers: BTreeMap<u16, u64>,
-    /// The last stay of each shard that has written its states, if members share a store. Then they
-    /// take over from each other.
+    /// The latest epoch in which each shard has written its states, if the members share a store. A
+    /// store also enables early takeover.
     pub(super) store: Option<BTreeMap<u16, u64>>,
-    /// The highest run that each member has obeyed.
+    /// The highest coordinator fencing token that each member has obeyed.
     obeyed: BTreeMap<usize, u64>,
     last_change: Instant,
     trace: VecDeque<String>,
@@ -102,7 +105,7 @@ impl World {
     pub(super) fn join(&mut self) {
         let index = self.members.len();
         self.log.push(Event::Joined(index));
-        // Released nodes do not pause first.
+        // Some hosts simulate an older release, which does not pause first.
         let host = Host::new(name(index));
         self.members.push(Member {
             host: if index % 3 == 2 { host } else { host.pausing_first() },
@@ -162,7 +165,8 @@ impl World {
         !self.members[member].host.stays().is_empty()
     }
 
-    /// Lets a run of the coordinator begin; the one before has ended, or is where nobody listens.
+    /// Starts a new coordinator instance. The previous instance has stopped, or runs on a removed
+    /// member.
     pub(super) fn coordinate(&mut self, member: usize) {
         self.run += 1;
         let mut coordinator = Coordinator::new(self.now, MARGIN);
@@ -207,7 +211,7 @@ impl World {
         }
     }
 
-    /// Returns whether a member does anything at this time.
+    /// Ends a member's process pause if it is due, and returns whether the member is running.
     fn wakes(&mut self, member: usize) -> bool {
         let it = &mut self.members[member];
         if it.paused_until.is_some_and(|until| until <= self.now) {
@@ -216,7 +220,7 @@ impl World {
         it.is_alive && it.paused_until.is_none()
     }
 
-    /// Moves members to Up that all have seen, as a leader does.
+    /// Simulates the leader by promoting a member to `Up` once all members have seen it join.
     fn promote(&mut self) {
         for place in 0..self.log.len() {
             let Event::Joined(member) = self.log[place] else { continue };
@@ -228,7 +232,8 @@ impl World {
         }
     }
 
-    /// Lets a member hear some of the news.
+    /// Updates a member's reachability information, and shows the member a random number of new log
+    /// entries.
     fn learn(&mut self, member: usize) {
         let (before, all) = (self.members[member].seen, self.log.len());
         if !self.is_calm && self.random.u8(..3) > 0 {
@@ -282,7 +287,8 @@ impl World {
         View { members, removed_at: it.removed_at, overtaken, ..View::default() }
     }
 
-    /// Returns what another cluster has taken, as those on one side say.
+    /// Returns the shards taken by another cluster, as reported by the members on one side of a
+    /// partition.
     fn overtaken(&self, side: u8) -> BTreeMap<u16, u64> {
         let there = || self.members.iter().filter(|it| it.is_alive && it.side == side);
         let mut overtaken = BTreeMap::new();
@@ -295,7 +301,7 @@ impl World {
         overtaken
     }
 
-    /// Writes the states of what is open at a member, if there is a store.
+    /// Writes the states of a member's open shards, if there is a store.
     fn write(&mut self, member: usize) {
         let Some(store) = &mut self.store else { return };
         let (mut refused, mut steps) = (Shards::new(), Vec::new());
@@ -311,7 +317,7 @@ impl World {
         self.carry_out(member, steps);
     }
 
-    /// Has another cluster take a shard by the same store.
+    /// Simulates another cluster that takes a random shard through the same store.
     pub(super) fn rob(&mut self) {
         let (shard, ahead) = (self.random.u16(..SHARDS), self.random.u64(..20_000));
         let number = u64::try_from((self.now - self.begun).as_millis()).unwrap() + ahead;
@@ -360,7 +366,8 @@ impl World {
         }
     }
 
-    /// Checks what has to be so once nothing has happened for a minute.
+    /// Asserts the steady state: every shard has exactly one owner, the hosts are balanced, and no
+    /// shard has moved for 20 s.
     pub(super) fn check_rest(&self) {
         let hosts =
             (0..self.members.len()).filter(|it| self.is_up(*it) && self.duty(*it) == Duty::Host);
@@ -384,7 +391,7 @@ impl World {
 }
 
 impl Drop for World {
-    /// Says how to repeat a failure.
+    /// Prints the command that reproduces a failure.
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.trace.iter().for_each(|line| eprintln!("{line}"));
@@ -413,7 +420,7 @@ thread_local! {
 
 const SHARDS: u16 = 16;
 const TICK: Duration = Duration::from_millis(200);
-/// The time that a removed node may need to notice it.
+/// The time that a removed node may need to notice its removal.
 pub(super) const MARGIN: Duration = Duration::from_millis(5_500);
-/// How long members wait for who is away, if they share a store.
+/// The early takeover timeout, which applies if the members share a store.
 const PATIENCE: Duration = Duration::from_secs(4);

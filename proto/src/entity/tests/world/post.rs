@@ -1,4 +1,4 @@
-//! What members of a random world send each other, and what comes of it.
+//! Simulated network of the sharding simulation: delays, loses, duplicates and delivers messages.
 
 use std::time::Duration;
 
@@ -25,11 +25,11 @@ pub(super) enum Message {
     },
     Hold(Shards),
     Last(Shards),
-    /// What a node has written into the shared states.
+    /// The shards that a node has published in the shared state.
     Entry(Shards),
-    /// To itself: no entity of these shards is handling a message.
+    /// A local notification that no entity of these shards is handling a message.
     Paused(Vec<u16>),
-    /// To itself: the entities of these shards have ended.
+    /// A local notification that the entities of these shards have stopped.
     Finished(Vec<u16>),
 }
 
@@ -70,7 +70,7 @@ impl World {
         self.carry_out(to, steps);
     }
 
-    /// Lets a member take a message, and returns what it replies.
+    /// Passes a message to a member, and returns the member's reply.
     fn receive(
         &mut self,
         (from, sender): (usize, &UniqueAddress),
@@ -181,7 +181,7 @@ impl World {
         it.finishing.remove(&shard);
         it.open.insert(shard, number);
         self.last_change = self.now;
-        // Who has stood still may go on with what is void.
+        // After a process pause, a member may still act on obsolete epochs.
         if it.is_dazed {
             return;
         }
