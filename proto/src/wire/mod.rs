@@ -25,7 +25,7 @@
 //!
 //! | kind | name    | body                                         | sent             |
 //! |-----:|---------|----------------------------------------------|------------------|
-//! |    1 | HELLO   | magic and versions, then opaque              | first, both ways |
+//! |    1 | HELLO   | magic and versions, then opaque              | dialler, first   |
 //! |    2 | CONTROL | opaque                                       | any time         |
 //! |    3 | GOSSIP  | opaque                                       | any time         |
 //! |    4 | TELL    | header, then payload                         | any time         |
