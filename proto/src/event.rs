@@ -1,6 +1,7 @@
-//! What happened on a node: reasons, dead letters and events.
+//! Node events and dead letters.
 //!
-//! Floor 0: words only. `node/observers.rs` counts and publishes them.
+//! This module contains only plain values (layer 0). `node/observers.rs` counts and publishes the
+//! events.
 
 mod one_line;
 
@@ -18,59 +19,60 @@ pub use crate::compat::{CALLED_FROM, CHECKED_AT, cause};
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::path::ActorPath;
 
-/// Why a message became a dead letter.
+/// The reason why a message became a dead letter.
 ///
-/// The reasons travel on the wire when a peer refuses an ask; their order is frozen, new ones go to
-/// the end.
+/// A reason is sent on the wire when a peer refuses an ask. The order of the variants is therefore
+/// fixed, and new variants must be appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Reason {
     /// No actor is registered at the path.
     UnknownPath,
-    /// No codec is registered for the `codec:manifest` name: the program of the node that gets the
-    /// message needs a line for it in [`remote_messages!`](crate::remote_messages).
+    /// No codec is registered for the `codec:manifest` name. The receiving program must list the
+    /// message type in [`remote_messages!`](crate::remote_messages).
     UnknownManifest,
-    /// The actor at the path does not take messages of this type.
+    /// The actor at the path does not accept messages of this type.
     NotAccepted,
-    /// The payload is not what its manifest promises.
+    /// The payload cannot be decoded as the type that its manifest names.
     Undecodable,
-    /// The actor's mailbox has no room.
+    /// The actor's mailbox is full.
     MailboxFull,
-    /// The actor's mailbox is closed: its receiver was dropped.
+    /// The actor's mailbox is closed, because its receiver was dropped.
     MailboxGone,
-    /// The mailbox, sink or decoder panicked on it.
+    /// The mailbox, sink or decoder panicked while processing the message.
     Panicked,
-    /// A custom sink refused it.
+    /// A custom sink refused the message.
     SinkRefused,
-    /// The actor dropped an ask without a reply.
+    /// The actor dropped an ask without replying.
     NoReply,
-    /// The actor stopped while the message waited in its mailbox.
+    /// The actor stopped while the message was in its mailbox.
     ActorStopped,
-    /// The peer could not be reached until the give-up time was over.
+    /// The peer remained unreachable for `give_up_after`.
     Unreachable,
     /// The peer refused the handshake.
     HandshakeRefused,
-    /// The link broke after the frame was written: the peer has not received it, or this node does
-    /// not know whether it has.
+    /// The link broke after the frame was written. Either the peer did not receive the frame, or
+    /// the outcome is unknown.
     LinkLost,
-    /// The peer came back as a new incarnation; what the old one held is gone.
+    /// The peer restarted as a new incarnation, and the messages held by the previous incarnation
+    /// are lost.
     NewIncarnation,
-    /// The peer said goodbye while the message waited here.
+    /// The peer shut down gracefully while the message was queued on this node.
     PeerStopped,
-    /// This node stopped while the message waited here.
+    /// This node stopped while the message was still queued.
     NodeStopped,
-    /// The frame breaks the rules of the wire or of the paths.
+    /// The frame violates the wire format or the rules for actor paths.
     Malformed,
-    /// The reply has no room in the outbox towards the asker.
+    /// The reply does not fit into the outbox for the asking node.
     OutboxFull,
     /// This node has quarantined the peer's incarnation.
     Quarantined,
     /// The message is larger than the peer accepts.
     TooLarge,
-    /// Sender and receiver know the manifest with different schemas.
+    /// The sender and the receiver have different schemas for the manifest.
     SchemaMismatch,
-    /// The timeout of an ask passed while the ask was queued, so the actor skipped it. Only the
-    /// actor's node reports this reason; the asker gets its timeout.
+    /// The timeout of an ask expired while the ask was queued, so the actor skipped the ask. Only
+    /// the actor's node reports this reason; the caller sees a timeout.
     Expired,
 }
 
@@ -132,7 +134,7 @@ impl Reason {
         }
     }
 
-    /// Returns whether an actor may have processed the ask that failed for it.
+    /// Returns whether an ask that failed for this reason may have been processed by the actor.
     #[must_use]
     pub const fn may_have_run(self) -> bool {
         match self {
@@ -140,7 +142,7 @@ impl Reason {
             | Self::NewIncarnation
             | Self::NoReply
             | Self::Panicked
-            // These two may be about the reply.
+            // The next two reasons may refer to the reply instead of the request.
             | Self::TooLarge
             | Self::OutboxFull => true,
             Self::UnknownPath
@@ -162,8 +164,8 @@ impl Reason {
         }
     }
 
-    /// Returns the reason to report to a peer in place of this one. Older nodes cannot decode a
-    /// reason that they do not know, so such a reason travels as the closest one that they know.
+    /// Returns the reason to report to a peer. Older nodes cannot decode newer reasons, so a newer
+    /// reason is replaced with the closest older reason.
     #[must_use]
     pub const fn for_peer(self) -> Self {
         match self {
@@ -179,29 +181,30 @@ impl fmt::Display for Reason {
     }
 }
 
-/// A dead letter: one or more tells that were not delivered, and why.
+/// A dead letter: the record of one or more undelivered tells, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadLetter {
-    /// Why they were not delivered.
+    /// The reason why the tells were not delivered.
     pub reason: Reason,
-    /// The actor they were for; none if a broken link lost several at once.
+    /// The target actor, or `None` if a broken link lost several tells at once.
     pub target: Option<ActorPath>,
-    /// Their `codec:manifest` name; none if a broken link lost several at once.
+    /// The `codec:manifest` name of the tells, or `None` if a broken link lost several tells at
+    /// once.
     pub manifest: Option<String>,
-    /// The node at the other end: the sender's on the receiving side, the target's on the sending
-    /// side.
+    /// The remote node: the sending node on the receiving side, and the target's node on the
+    /// sending side.
     pub peer: Option<Address>,
-    /// How many tells this stands for, at least 1.
+    /// The number of tells that this record represents, at least 1.
     pub count: u64,
-    /// What went wrong in words, for example the codec's error.
+    /// A human-readable description of the failure, such as the codec's error.
     pub detail: Option<String>,
-    /// The peer that refused them and said so; none for what ended on this node.
+    /// The peer that reported refusing the tells, or `None` if the failure occurred on this node.
     pub refused_by: Option<Address>,
 }
 
 impl DeadLetter {
-    /// Creates the dead letter of one tell, with nothing known but the reason.
+    /// Creates a dead letter for a single tell, with only the reason set.
     #[must_use]
     pub fn new(reason: Reason) -> Self {
         Self {
@@ -228,106 +231,110 @@ impl DeadLetter {
     }
 }
 
-/// On one line, whatever its sender wrote.
+/// Formats the dead letter on a single line, escaping control characters in the sender's text.
 impl fmt::Display for DeadLetter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         OneLine(Words(|f| self.write(f))).fmt(f)
     }
 }
 
-/// A change in a node's associations or membership that an operator may want to see.
+/// A change in a node's associations or membership that is relevant to operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeEvent {
-    /// A link to the peer is up: tells flow.
+    /// A link to the peer is established, and messages can flow.
     AssociationUp {
         /// The peer's incarnation.
         peer: UniqueAddress,
     },
-    /// The link to the peer is gone; it is dialled again while something waits for it.
+    /// The link to the peer was lost. The node redials as long as it has pending work for the peer.
     AssociationDown {
         /// The peer's address.
         peer: Address,
-        /// What ended the link, in words.
+        /// A human-readable reason why the link ended.
         why: String,
     },
-    /// Another incarnation answers at the peer's address.
+    /// A new incarnation has answered at the peer's address.
     NewIncarnation {
-        /// The incarnation that is gone.
+        /// The previous incarnation.
         previous: UniqueAddress,
-        /// The one that answers.
+        /// The incarnation that now answers.
         current: UniqueAddress,
     },
-    /// Frames were written to a link that broke. The peer has not received them, or this node does
-    /// not know whether it has.
+    /// A link broke after frames were written to it. Either the peer did not receive the frames, or
+    /// the outcome is unknown.
     PossiblyLost {
         /// The peer's address.
         peer: Address,
-        /// How many tells and replies.
+        /// The number of affected tells and replies.
         count: u64,
     },
-    /// The peer was unreachable for `give_up_after`: what waited for it became dead letters.
+    /// The peer was unreachable for `give_up_after`, so the messages queued for the peer became
+    /// dead letters.
     GaveUp {
         /// The peer's address.
         peer: Address,
-        /// What the last attempt failed with, in words.
+        /// A human-readable error from the last connection attempt.
         why: String,
     },
-    /// This node never talks to the incarnation again.
+    /// This node has quarantined an incarnation, and refuses all further contact with the
+    /// incarnation.
     Quarantined {
-        /// The incarnation.
+        /// The quarantined incarnation.
         peer: UniqueAddress,
     },
-    /// The peer never talks to this node's incarnation again; if it is a member of its cluster,
-    /// this node has been removed there, and ends its membership.
+    /// The peer has quarantined this node's incarnation. If the peer is a member of the same
+    /// cluster, the cluster has removed this node, and this node ends its membership.
     QuarantinedBy {
         /// The peer's address.
         peer: Address,
     },
     /// A handshake was refused, by this node or by the peer.
     HandshakeRefused {
-        /// The peer, as far as it is known.
+        /// The peer's address, if known.
         peer: Option<Address>,
-        /// The incarnation that asked, where this node refused.
+        /// The UID of the dialling incarnation, if this node refused the handshake.
         uid: Option<Uid>,
-        /// The reason, in words.
+        /// A human-readable reason for the refusal.
         why: String,
     },
-    /// Another node than the one asked for has answered and said who it is, as behind another
-    /// spelling of its address. A seed is known by the address of the answer from then on.
+    /// The answering node advertises a different address than the dialled address, for example
+    /// because the same host has several names. From then on, a seed is identified by its
+    /// advertised address.
     Introduced {
         /// The address that was dialled.
         asked: Address,
-        /// The address that the node which answered advertises; this node's own if it has dialled
-        /// itself.
+        /// The address that the answering node advertises. If this node has dialled itself, the
+        /// value is its own address.
         answered: Address,
     },
-    /// An actor of this node panicked, and is stopped.
+    /// A local actor panicked and was stopped.
     ActorPanicked {
-        /// Its path.
+        /// The actor's path.
         path: ActorPath,
     },
-    /// This node is no longer in a cluster. Unless it has left by itself, it shuts down if
-    /// [`when_downed`](crate::settings::ClusterTaskSettings::when_downed) says so.
+    /// This node is no longer in a cluster. Unless the node left voluntarily,
+    /// [`when_downed`](crate::settings::ClusterTaskSettings::when_downed) determines whether the
+    /// node shuts down.
     MembershipEnded {
-        /// What ended it, in words.
+        /// A human-readable reason why the membership ended.
         why: String,
     },
-    /// The certificate of this node has expired or soon will, or does not name the node's address.
+    /// This node's certificate has expired, expires soon, or does not name the node's address.
     Certificate {
-        /// What is wrong with it, in words.
+        /// A human-readable description of the problem.
         why: String,
     },
     /// The peer's codec registry differs from this node's.
     RegistryDiffers {
         /// The peer's incarnation.
         peer: UniqueAddress,
-        /// What differs.
+        /// The differences between the registries.
         difference: RegistryDifference,
     },
 }
 
-/// On one line, whatever a peer wrote.
+/// Formats the event on a single line, escaping control characters in the peer's text.
 impl fmt::Display for NodeEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         OneLine(Words(|f| self.write(f))).fmt(f)
@@ -367,23 +374,24 @@ impl NodeEvent {
     }
 }
 
-/// How a peer's codec registry differs from this node's. Each list is cut off at
-/// [`MAX_LISTED`](Self::MAX_LISTED).
+/// The differences between a peer's codec registry and this node's. Each list is truncated to
+/// [`MAX_LISTED`](Self::MAX_LISTED) entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RegistryDifference {
-    /// Names, as `codec:manifest`, that only the peer accepts.
+    /// The `codec:manifest` names that only the peer accepts.
     pub unknown_here: Vec<String>,
-    /// Names that only this node accepts.
+    /// The names that only this node accepts.
     pub unknown_there: Vec<String>,
-    /// Names that both know with different schemas: tells of them are refused on either side.
+    /// The names for which the nodes have different schemas. Both nodes refuse tells of these
+    /// types.
     pub mismatches: Vec<SchemaMismatch>,
-    /// How many names the three lists left out.
+    /// The number of names omitted from the three lists.
     pub more: usize,
 }
 
 impl RegistryDifference {
-    /// The most names in each list.
+    /// The maximum number of names in each list.
     pub const MAX_LISTED: usize = 32;
 }
 
@@ -401,7 +409,7 @@ impl fmt::Display for RegistryDifference {
     }
 }
 
-/// A manifest that two nodes know with different schemas.
+/// A manifest for which two nodes have different schemas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SchemaMismatch {

@@ -1,24 +1,24 @@
-//! The frame kinds and what each one carries.
+//! Frame dispatch: parses and encodes each kind of frame.
 //!
-//! Floor 3: the only place where a frame kind meets its meaning. Gossip and tells share one
-//! association through this table.
+//! This module (layer 3) is the only place that maps frame kinds to their meanings. The mapping
+//! allows gossip and tells to share an association.
 //!
-//! | kind | case | goes to |
+//! | Kind | Variant | Consumer |
 //! |---|---|---|
-//! | 1 HELLO | [`ClusterFrame::Hello`] | the acceptor's handshake |
-//! | 2 CONTROL | [`ClusterFrame::Control`] | the association |
-//! | 3 GOSSIP | [`ClusterFrame::Gossip`] | the gossip sink |
-//! | 4 TELL | [`ClusterFrame::Tell`] | the remote message sink |
-//! | 5 REPLY | [`ClusterFrame::Reply`] | the ask that waits for it |
-//! | 6 DEFINE | [`ClusterFrame::Define`] | the link's dictionary |
-//! | 7 CHUNK | [`ClusterFrame::Chunk`] | the link's reassembly, and on as a tell or reply |
-//! | 8 FAILURE | [`ClusterFrame::Failure`] | the ask that waits for a reply |
-//! | 9 LAST | [`ClusterFrame::Last`] | the acknowledgements |
-//! | 10 PROOF | [`ClusterFrame::Proof`] | the exchange of proofs in a handshake |
-//! | 11 PACKS | [`ClusterFrame::Packs`] | the link's writer |
-//! | 12 PACKED | [`ClusterFrame::Packed`] | the link, which dispatches what is in it |
-//! | 13 BULK | [`ClusterFrame::Bulk`] | the link, which reads its second stream |
-//! | any other | [`ClusterFrame::Unknown`] | counted and skipped |
+//! | 1 HELLO | [`ClusterFrame::Hello`] | The acceptor's handshake |
+//! | 2 CONTROL | [`ClusterFrame::Control`] | The association |
+//! | 3 GOSSIP | [`ClusterFrame::Gossip`] | The gossip sink |
+//! | 4 TELL | [`ClusterFrame::Tell`] | The remote message sink |
+//! | 5 REPLY | [`ClusterFrame::Reply`] | The pending ask |
+//! | 6 DEFINE | [`ClusterFrame::Define`] | The link's dictionary |
+//! | 7 CHUNK | [`ClusterFrame::Chunk`] | The link's reassembly, which yields a tell or reply |
+//! | 8 FAILURE | [`ClusterFrame::Failure`] | The pending ask |
+//! | 9 LAST | [`ClusterFrame::Last`] | Acknowledgement tracking |
+//! | 10 PROOF | [`ClusterFrame::Proof`] | The shared secret exchange of the handshake |
+//! | 11 PACKS | [`ClusterFrame::Packs`] | The link's writer |
+//! | 12 PACKED | [`ClusterFrame::Packed`] | The link, which dispatches the contained frames |
+//! | 13 BULK | [`ClusterFrame::Bulk`] | The link, which reads its second stream |
+//! | Other | [`ClusterFrame::Unknown`] | None; the frame is counted and skipped |
 
 use std::time::Duration;
 
@@ -33,42 +33,45 @@ use crate::wire::{
     ReplyHeader, TellHeader, is_tls_record,
 };
 
-/// A frame, parsed; payloads are slices of the link's buffer.
+/// A parsed frame. Payloads borrow from the link's buffer.
 #[derive(Debug)]
 pub enum ClusterFrame<'a> {
-    /// The first frame of a link; its body is parsed once the version is known to fit.
+    /// The first frame on a link. The body is parsed only after the version has been found
+    /// compatible.
     Hello(HelloPrefix, &'a [u8]),
-    /// A PDU that keeps the association.
+    /// A control message of the association.
     Control(ControlPdu),
-    /// A PDU of the cluster's gossip.
+    /// An encoded membership message.
     Gossip(&'a [u8]),
     /// A message to an actor.
     Tell(TellHeader<'a>, &'a [u8]),
     /// The reply to an ask.
     Reply(ReplyHeader<'a>, &'a [u8]),
-    /// The definition of a text's id on this link.
+    /// A dictionary entry, which assigns an id to a text on this link.
     Define(Define<'a>),
-    /// A piece of a tell or reply.
+    /// A chunk of a large tell or reply.
     Chunk(ChunkHeader, &'a [u8]),
-    /// Why an ask has no reply, in words.
+    /// The actor's error text for a failed ask.
     Failure(Failure<'a>),
-    /// The peer's last receipt: what is not in there was refused, and each ask in there was
-    /// answered.
+    /// The final receive count of a stopping peer. The peer has answered every ask within the
+    /// count, and refused all later messages.
     Last(u64),
-    /// A proof that the peer knows the shared secret, or the demand for one.
+    /// A step of the shared secret exchange: a challenge, or a proof that the peer knows the
+    /// secret.
     Proof(ProofPdu),
-    /// The peer takes packs.
+    /// Announces that the peer accepts compressed frames.
     Packs,
-    /// Frames that are compressed together.
+    /// A compressed block of frames.
     Packed(&'a [u8]),
-    /// The place of so many bytes of the link's second stream; 0 if the peer reads it.
+    /// The number of bytes from the link's second stream that take effect at this position. The
+    /// value 0 announces that the peer reads the second stream.
     Bulk(u32),
     /// A frame of a kind that this version does not know.
     Unknown,
 }
 
 impl<'a> ClusterFrame<'a> {
-    /// Parses a frame; an error is a violation of the protocol by the peer.
+    /// Parses a frame. An error means that the peer has violated the protocol.
     // Inlined so that the caller's `match` on the result merges with the `match` on the kind.
     #[inline(always)]
     pub fn parse(raw: RawFrame<'a>) -> Result<Self, FrameFault> {
@@ -109,8 +112,9 @@ impl<'a> ClusterFrame<'a> {
     }
 }
 
-/// Returns whether a frame may take effect before tells and replies that were sent earlier. A
-/// goodbye may not, since nothing after it does.
+/// Returns whether a frame may take effect before tells and replies that were sent earlier.
+///
+/// A `Goodbye` must not overtake, because all frames after a `Goodbye` are ignored.
 pub fn may_overtake(raw: RawFrame<'_>) -> bool {
     match raw.kind {
         FrameKind::GOSSIP | FrameKind::FAILURE => true,
@@ -119,22 +123,22 @@ pub fn may_overtake(raw: RawFrame<'_>) -> bool {
     }
 }
 
-/// How a peer broke the rules of the wire; its link is closed.
+/// A violation of the wire protocol by a peer. The node closes the link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameFault {
-    /// A malformed frame, or a malformed header in it.
+    /// A malformed frame or message header.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// A malformed control PDU or Hello.
+    /// A malformed control message or `Hello`.
     #[error(transparent)]
     Pdu(#[from] ControlPduError),
     /// A malformed list of accepted codecs.
     #[error(transparent)]
     List(#[from] ListFault),
-    /// A frame that may not come at this point.
+    /// A frame that is not allowed in the link's current state.
     #[error("a frame out of turn")]
     OutOfTurn,
-    /// A chunk that does not continue the message that its link is transferring.
+    /// A chunk that does not continue the message currently being transferred on the link.
     #[error(transparent)]
     Chunk(#[from] ChunkFault),
 }
@@ -151,26 +155,26 @@ impl From<FrameFault> for LinkError {
     }
 }
 
-/// Which rule a chunk breaks.
+/// A violation of the chunking rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the fields are named after what they hold")]
 pub enum ChunkFault {
-    /// The start of a message while another one is incomplete.
+    /// A message starts while another message is incomplete.
     #[error("a chunk begins message {message} inside another")]
     Nested { message: u32 },
-    /// The continuation of a message that has not begun.
+    /// A chunk continues a message that has not started.
     #[error("a chunk continues message {message}, which has not begun")]
     Unbegun { message: u32 },
-    /// The start of a frame that may not be cut into chunks.
+    /// The first chunk names a frame kind that must not be chunked.
     #[error("a chunk of a frame of kind {0}")]
     Kind(u8),
-    /// More announced bytes than this node takes.
+    /// The announced size exceeds this node's limit.
     #[error("chunks of {total} bytes in all, allowed are {limit}")]
     TooLarge { total: usize, limit: usize },
-    /// No byte of the message.
+    /// The chunk contains no message bytes.
     #[error("an empty chunk")]
     Empty,
-    /// More bytes than were announced, or an end before that.
+    /// The chunks contain more bytes than announced, or end too early.
     #[error("chunks with {bytes} bytes of {total} that were announced")]
     Total { bytes: usize, total: usize },
 }
@@ -183,7 +187,7 @@ pub fn encode_control(pdu: &ControlPdu, out: &mut Vec<u8>) -> Result<(), FrameFa
     Ok(())
 }
 
-/// Appends a Hello frame.
+/// Appends a `HELLO` frame.
 pub fn encode_hello(
     hello: &Hello,
     versions: HelloPrefix,
@@ -196,7 +200,8 @@ pub fn encode_hello(
     Ok(())
 }
 
-/// Returns the versions in the Hello of a node with or without a shared secret.
+/// Returns the protocol versions that a node announces in its `Hello`. The range depends on whether
+/// the node has a shared secret.
 pub fn versions(has_secret: bool) -> HelloPrefix {
     let min_version = wire::PROTOCOL_VERSION;
     HelloPrefix {
@@ -205,7 +210,7 @@ pub fn versions(has_secret: bool) -> HelloPrefix {
     }
 }
 
-/// Appends a frame of the exchange of proofs.
+/// Appends a `PROOF` frame, a step of the shared secret exchange.
 pub fn encode_proof(pdu: &ProofPdu, out: &mut Vec<u8>) -> Result<(), FrameFault> {
     let mark = wire::begin(out, FrameKind::PROOF);
     encode_pdu(pdu, out).inspect_err(|_| wire::abandon(out, mark))?;
@@ -213,8 +218,8 @@ pub fn encode_proof(pdu: &ProofPdu, out: &mut Vec<u8>) -> Result<(), FrameFault>
     Ok(())
 }
 
-/// Appends the end of an ask in the words of its actor, and again as nodes know it that skip the
-/// words.
+/// Appends a `FAILURE` frame with the actor's error text, followed by an `AskFailed` for nodes that
+/// skip `FAILURE` frames.
 pub fn encode_failure(failure: Failure<'_>, out: &mut Vec<u8>) -> Result<(), FrameFault> {
     let mark = wire::begin(out, FrameKind::FAILURE);
     failure.encode(out);
@@ -223,7 +228,7 @@ pub fn encode_failure(failure: Failure<'_>, out: &mut Vec<u8>) -> Result<(), Fra
     encode_control(&ControlPdu::AskFailed { correlation, reason: Reason::NoReply }, out)
 }
 
-/// Appends the last receipt of a node that stops.
+/// Appends a `LAST` frame with the final receive count of a stopping node.
 pub fn encode_last(received: u64, out: &mut Vec<u8>) -> Result<(), FrameFault> {
     let mark = wire::begin(out, FrameKind::LAST);
     out.extend_from_slice(&received.to_be_bytes());
@@ -231,7 +236,8 @@ pub fn encode_last(received: u64, out: &mut Vec<u8>) -> Result<(), FrameFault> {
     Ok(())
 }
 
-/// Appends the place of so many bytes of the second stream; 0 says that this node reads it.
+/// Appends a `BULK` frame, which marks the position at which `bytes` bytes of the second stream
+/// take effect. The value 0 announces that this node reads the second stream.
 pub fn encode_bulk(bytes: usize, out: &mut Vec<u8>) -> Result<(), FrameFault> {
     let mark = wire::begin(out, FrameKind::BULK);
     out.extend_from_slice(&u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes());
@@ -239,7 +245,7 @@ pub fn encode_bulk(bytes: usize, out: &mut Vec<u8>) -> Result<(), FrameFault> {
     Ok(())
 }
 
-/// Appends the frame that says that this node takes packs.
+/// Appends a `PACKS` frame, which announces that this node accepts compressed frames.
 pub fn encode_packs(out: &mut Vec<u8>) -> Result<(), FrameFault> {
     let mark = wire::begin(out, FrameKind::PACKS);
     wire::finish(out, mark, wire::DEFAULT_LIMIT)?;
@@ -254,7 +260,7 @@ pub fn encode_gossip(pdu: &[u8], out: &mut Vec<u8>) -> Result<(), FrameFault> {
     Ok(())
 }
 
-/// Appends a Define frame.
+/// Appends a `DEFINE` frame.
 pub fn encode_define(define: Define<'_>, out: &mut Vec<u8>) -> Result<(), FrameFault> {
     let mark = wire::begin(out, FrameKind::DEFINE);
     define.encode(out).inspect_err(|_| wire::abandon(out, mark))?;
@@ -262,20 +268,21 @@ pub fn encode_define(define: Define<'_>, out: &mut Vec<u8>) -> Result<(), FrameF
     Ok(())
 }
 
-/// Returns how long the asker still waits, if the header says so.
+/// Returns the remaining timeout of an ask, if the header contains the extension.
 pub fn deadline(extensions: Extensions<'_>) -> Option<Duration> {
     let millis = extensions.get(EXT_DEADLINE)?.first_chunk::<4>()?;
     Some(Duration::from_millis(u64::from(u32::from_be_bytes(*millis))))
 }
 
-/// Returns the header extension that says how long the asker still waits.
+/// Encodes the remaining timeout of an ask as a header extension.
 pub fn deadline_record(wait: Duration) -> [u8; 7] {
     let millis = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX).to_be_bytes();
     let [a, b, c, d] = millis;
     [EXT_DEADLINE, 0, 4, a, b, c, d]
 }
 
-/// Returns the trace that the message belongs to.
+/// Returns the message's trace context. The context is empty if the header has none, or if the
+/// `otel` feature is disabled.
 pub fn trace(extensions: Extensions<'_>) -> Trace {
     if !cfg!(feature = "otel") {
         return Trace::default();
@@ -286,7 +293,7 @@ pub fn trace(extensions: Extensions<'_>) -> Trace {
     Trace::read(bytes, extensions.get(EXT_TRACE_STATE).unwrap_or_default())
 }
 
-/// Appends the header extensions that name the trace to those that a message has already.
+/// Appends the trace context to a message's header extensions.
 pub fn append_trace(
     trace: &TraceBytes,
     state: &str,
@@ -299,47 +306,46 @@ pub fn append_trace(
     Extensions::append(records, EXT_TRACE_STATE, state.as_bytes())
 }
 
-/// Returns the key of the entity that the message is for.
+/// Returns the key of the message's target entity.
 pub fn key(extensions: Extensions<'_>) -> Option<&str> {
     std::str::from_utf8(extensions.get(EXT_KEY)?).ok()
 }
 
-/// Appends the header extension that says for which entity the message is.
+/// Appends the header extension with the key of the target entity.
 ///
 /// # Errors
-/// [`FrameError::ExtensionsLength`] if all records together are too long.
+/// Returns [`FrameError::ExtensionsLength`] if the extensions together exceed the size limit.
 pub fn append_key(key: &str, records: &mut Vec<u8>) -> Result<(), FrameError> {
     Extensions::append(records, EXT_KEY, key.as_bytes())
 }
 
-/// Returns the formats in which the reply is wanted, with blanks between them.
+/// Returns the reply formats that the original caller accepts, separated by spaces.
 pub fn reply_formats(extensions: Extensions<'_>) -> Option<&str> {
     let formats = extensions.get(EXT_REPLY_FORMATS)?;
     std::str::from_utf8(formats).ok().filter(|it| it.len() <= LONGEST_REPLY_FORMATS)
 }
 
-/// Appends the header extension that says in which formats the reply is wanted.
+/// Appends the header extension with the accepted reply formats.
 ///
 /// # Errors
-/// [`FrameError::ExtensionsLength`] if all records together are too long.
+/// Returns [`FrameError::ExtensionsLength`] if the extensions together exceed the size limit.
 pub fn append_reply_formats(formats: &str, records: &mut Vec<u8>) -> Result<(), FrameError> {
     Extensions::append(records, EXT_REPLY_FORMATS, formats.as_bytes())
 }
 
-/// The bytes that the names of those formats take at most.
+/// The maximum length of the list of reply formats, in bytes.
 pub const LONGEST_REPLY_FORMATS: usize = 128;
 
-/// Header extension of an ask: how many milliseconds the asker still waits, as u32 big-endian.
+/// Header extension of an ask: the remaining timeout in milliseconds, as a big-endian u32.
 const EXT_DEADLINE: u8 = 1;
-/// Header extension of a tell or ask: the trace that it belongs to.
+/// Header extension of a tell or ask: the W3C trace context.
 const EXT_TRACE: u8 = 2;
-/// Header extension of a tell or ask in a trace: what other systems have added to it, as text.
+/// Header extension of a traced tell or ask: the W3C `tracestate`, as text.
 const EXT_TRACE_STATE: u8 = 3;
-/// Header extension of a tell or ask to a kind of entities: the key of the one that it is for, as
-/// text.
+/// Header extension of a tell or ask to an entity: the entity's key, as text.
 const EXT_KEY: u8 = 4;
-/// Header extension of an ask that a node hands on: the formats in which its first asker reads
-/// replies of any type, as text.
+/// Header extension of a forwarded ask: the formats in which the original caller can read replies
+/// of any type, as text.
 const EXT_REPLY_FORMATS: u8 = 5;
 
 #[cfg(test)]

@@ -1,18 +1,18 @@
-//! The FNV-1a hash, for numbers that must be the same on every machine and in every version.
+//! FNV-1a hashing, for values that must be identical on every machine and in every release.
 
-/// Computes the 64-bit hash of some bytes.
+/// Computes the 64-bit FNV-1a hash of `bytes`.
 ///
-/// Its last bytes reach only the lower bits: apply [`spread`] if the upper bits matter.
+/// The last input bytes mainly affect the lower bits, so apply [`spread`] if the upper bits matter.
 pub fn fnv1a(bytes: impl Iterator<Item = u8>) -> u64 {
     bytes.fold(EMPTY, step)
 }
 
-/// Computes the 32-bit hash of some bytes.
+/// Computes the 32-bit FNV-1a hash of `bytes`.
 pub fn fnv1a_32(bytes: impl Iterator<Item = u8>) -> u32 {
     bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
-/// Returns the 64-bit hash of all bytes so far and some more; the first ones follow [`EMPTY`].
+/// Extends a 64-bit hash with more bytes. Start with [`EMPTY`].
 pub const fn add(mut hash: u64, bytes: &[u8]) -> u64 {
     let mut at = 0;
     while at < bytes.len() {
@@ -30,7 +30,7 @@ pub fn spread(hash: u64) -> u64 {
     hash ^ (hash >> 32)
 }
 
-/// The 64-bit hash of no bytes.
+/// The 64-bit hash of the empty input.
 pub const EMPTY: u64 = 0xcbf2_9ce4_8422_2325;
 
 const fn step(hash: u64, byte: u8) -> u64 {

@@ -1,8 +1,10 @@
-//! Settings as people write them, in files and in variables: times as `5s`, sizes as `16MiB`, and a
-//! name that is wrong with the one that was meant.
+//! Settings serialization: human-readable values for configuration files and environment variables.
 //!
-//! Floor 0. `knobs!` gives a struct of settings both directions of serde. What a text leaves out
-//! keeps its default.
+//! Durations are written as `5s` and sizes as `16MiB`. The error for an unknown setting suggests
+//! the closest known name.
+//!
+//! The `knobs!` macro implements `Serialize` and `Deserialize` for a settings struct. Settings that
+//! the input omits keep their defaults. This module belongs to layer 0.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -10,77 +12,78 @@ use std::time::Duration;
 
 use serde::de::{DeserializeSeed, Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-/// The edit distance between two names, in which swapping adjacent characters is one edit.
+/// The edit distance between two names. Swapping adjacent characters counts as a single edit.
 pub use strsim::osa_distance as distance;
 
-/// How the values of a setting are written.
+/// The serialized format of a setting's values.
 pub trait Spelling<T> {
-    /// Writes a value.
+    /// Serializes a value.
     fn write<S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error>;
-    /// Reads a value in place of the one that was there.
+    /// Deserializes a value that replaces or updates `before`.
     fn read<'de, D: Deserializer<'de>>(before: T, deserializer: D) -> Result<T, D::Error>;
 
-    /// Adds the paths of all settings under this name.
+    /// Appends the paths of all settings under `name` to `all`.
     fn add_names(name: String, all: &mut Vec<String>) {
         all.push(name);
     }
 }
 
-/// A time: `250ms`, `5s`, `1m 30s`, `2h`, `1d`, or `forever`.
+/// The format of a duration: `250ms`, `5s`, `1m 30s`, `2h`, `1d`, or `forever`.
 #[derive(Debug)]
 pub struct Time;
 
-/// A time or `never`.
+/// The format of an optional duration: a duration, or `never`.
 #[derive(Debug)]
 pub struct TimeOrNever;
 
-/// A size: a number of bytes, or `64KiB`, `16MiB`, `1GiB`.
+/// The format of a size: a number of bytes, or a value such as `64KiB`, `16MiB` or `1GiB`.
 #[derive(Debug)]
 pub struct Size;
 
-/// Whatever serde makes of the type.
+/// The type's own serde format.
 #[derive(Debug)]
 pub struct Plain;
 
-/// Settings within settings.
+/// The format of a nested settings struct.
 #[derive(Debug)]
 pub struct Nested;
 
-/// Settings that a text can change.
+/// A settings struct that can be partially updated from serialized input.
 pub trait Knobs: Sized {
-    /// Returns the settings with those that the text names.
+    /// Returns these settings, updated with the values in the input.
     fn change<'de, D: Deserializer<'de>>(self, deserializer: D) -> Result<Self, D::Error>;
 
-    /// Adds the path of each setting, such as `outbox.max_bytes`, behind a prefix.
+    /// Appends the path of each setting, such as `outbox.max_bytes`, to `all`. Each path starts
+    /// with `prefix`.
     fn add_names(prefix: &str, all: &mut Vec<String>);
 }
 
-/// A value with its spelling.
+/// Serializes a value in the format `P`.
 #[derive(Debug)]
 pub struct Written<'a, T, P>(&'a T, PhantomData<P>);
 
-/// A value that is to be read, with the one that was there.
+/// Deserializes a value in the format `P`, starting from the previous value.
 #[derive(Debug)]
 pub struct Read<T, P>(T, PhantomData<P>);
 
-/// Takes a text or a number.
+/// A visitor that accepts a string or a number. The field describes the expected value.
 struct TextOrNumber(&'static str);
 
-/// What one of the two was.
+/// The value produced by `TextOrNumber`.
 enum Given {
     Text(String),
     Number(u64),
 }
 
 impl<'a, T, P> Written<'a, T, P> {
-    /// Spells a value.
+    /// Wraps a value for serialization.
     pub fn new(value: &'a T) -> Self {
         Self(value, PhantomData)
     }
 }
 
 impl<T, P> Read<T, P> {
-    /// Reads in place of the value that was there.
+    /// Creates a deserialization seed from the previous value.
     pub fn new(before: T) -> Self {
         Self(before, PhantomData)
     }
@@ -207,7 +210,7 @@ impl Visitor<'_> for TextOrNumber {
     }
 
     fn visit_str<E>(self, text: &str) -> Result<Given, E> {
-        // Variables have nothing but texts.
+        // Environment variables supply numbers as strings.
         Ok(text.trim().parse().map_or_else(|_| Given::Text(text.to_owned()), Given::Number))
     }
 
@@ -221,7 +224,7 @@ impl Visitor<'_> for TextOrNumber {
     }
 }
 
-/// Reads numbers with their units, which are summed up.
+/// Parses a duration as the sum of numbers with units, such as `1m 30s`.
 fn time(text: &str) -> Option<Duration> {
     if text.trim().eq_ignore_ascii_case("forever") {
         return Some(Duration::MAX);
@@ -241,7 +244,7 @@ fn time(text: &str) -> Option<Duration> {
 fn size(text: &str) -> Option<usize> {
     let (number, unit) = number(text.trim())?;
     let named = |(name, _): &&(&str, usize)| {
-        // 16M, 16MB and 16MiB are the same here.
+        // `16M`, `16MB` and `16MiB` are equivalent.
         let short = name.trim_end_matches("iB");
         let unit = unit.trim_end_matches(['B', 'b']).trim_end_matches('i');
         unit.eq_ignore_ascii_case(short.trim_end_matches('B'))
@@ -253,14 +256,15 @@ fn size(text: &str) -> Option<usize> {
     is_whole.then_some(size as usize)
 }
 
-/// Splits a number from what follows.
+/// Parses a leading number, and returns the number and the remaining text.
 fn number(text: &str) -> Option<(f64, &str)> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, rest) = text.split_at(end);
     Some((number.parse().ok()?, rest.trim_start()))
 }
 
-/// Says that there is no such setting, and which one may be meant.
+/// Creates the error for an unknown setting. The message suggests the closest known name, or lists
+/// all known names if none is close.
 pub fn unknown<E: Error>(name: &str, known: &[&str]) -> E {
     let nearest = known.iter().min_by_key(|known| distance(name, known));
     match nearest.filter(|known| distance(name, known) <= 1 + known.len() / 3) {
@@ -271,8 +275,8 @@ pub fn unknown<E: Error>(name: &str, known: &[&str]) -> E {
     }
 }
 
-/// Writes a struct of settings as a map, and reads what a map has of it. Each field says its
-/// [`Spelling`].
+/// Serializes a settings struct as a map, and deserializes the struct from a partial map. Each
+/// field names its [`Spelling`].
 macro_rules! knobs {
     ($($settings:ident { $($field:ident: $spelling:ident),* $(,)? })*) => {$(
         impl serde::Serialize for $settings {
@@ -320,7 +324,8 @@ macro_rules! knobs {
             }
 
             fn add_names(prefix: &str, all: &mut Vec<String>) {
-                // The type of a field is known from its default alone.
+                // The macro does not know the field types, so the types are inferred from the
+                // default value.
                 fn add<T, P: crate::knob::Spelling<T>>(_: &T, name: String, all: &mut Vec<String>) {
                     P::add_names(name, all);
                 }
@@ -336,7 +341,7 @@ macro_rules! knobs {
         }
     )*};
 }
-/// A time in a variant of an enum.
+/// Serde helpers for a duration inside an enum variant.
 pub mod time_within {
     use std::time::Duration;
 
@@ -344,12 +349,12 @@ pub mod time_within {
 
     use super::{Spelling, Time};
 
-    /// Writes the time.
+    /// Serializes a duration.
     pub fn serialize<S: Serializer>(value: &Duration, to: S) -> Result<S::Ok, S::Error> {
         Time::write(value, to)
     }
 
-    /// Reads a time.
+    /// Deserializes a duration.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
         Time::read(Duration::ZERO, from)
     }
@@ -364,7 +369,7 @@ const TIMES: &[(&[&str], f64)] = &[
     (&["h"], 3_600.0),
     (&["d"], 86_400.0),
 ];
-/// The largest first.
+/// The size units, from largest to smallest.
 const SIZES: &[(&str, usize)] = &[("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
 #[cfg(test)]
@@ -491,7 +496,7 @@ mod tests {
         ] {
             assert_eq!(time(text), expected, "{text}");
         }
-        // As they are written.
+        // The serialized form must parse back to the same duration.
         for time_of in [ms(1), ms(1_500), Duration::from_nanos(1), Duration::from_micros(2_500)] {
             assert_eq!(time(&format!("{time_of:?}")), Some(time_of));
         }

@@ -1,29 +1,29 @@
-//! The ordered queues inside an association.
+//! Outbox lanes: the ordered queues of an association.
 //!
-//! Floor 0: words only; `node/outbox/` keeps the queues.
+//! This module only names the lanes (layer 0). `node/outbox/` implements the queues.
 //!
-//! | lane | carries | before the next look at Control |
+//! | Lane | Contents | Written before `Control` is checked again |
 //! |---|---|---|
-//! | Control | handshake, pings, acknowledgements, refusals, gossip | everything that waits |
-//! | Ordinary | tells and replies up to 64 KiB | 64 KiB, ending with a whole frame |
-//! | Bulk | larger ones, in chunks, and what must not overtake them | 64 KiB |
+//! | `Control` | Handshake, pings, acknowledgements, refusals, gossip | All queued frames |
+//! | `Ordinary` | Tells and replies up to 68 KiB | About 68 KiB, ending with a whole frame |
+//! | `Bulk` | Larger messages in chunks, and messages that must not overtake them | 68 KiB |
 //!
-//! Ordinary and Bulk take turns. Tells to one path keep their order across both: while a large one
-//! waits, later ones to the same path follow it in Bulk, and it is not completed before the earlier
-//! ones in Ordinary were written.
+//! `Ordinary` and `Bulk` alternate. Tells to the same path keep their order across both lanes.
+//! While a large tell is queued, later tells to the same path follow it in `Bulk`, and the large
+//! tell does not complete until the earlier tells in `Ordinary` have been written.
 
-/// An ordered queue inside an association.
+/// An ordered queue of an association's outbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Lane {
-    /// What keeps associations and membership alive; it always goes first.
+    /// Frames that maintain associations and membership. This lane is always sent first.
     Control,
-    /// Tells and replies up to 64 KiB.
+    /// Tells and replies up to 68 KiB.
     Ordinary,
-    /// Large messages in chunks, so that they hold up nothing else.
+    /// Large messages, which are split into chunks so that they do not block other traffic.
     Bulk,
 }
 
 impl Lane {
-    /// All lanes, the most urgent one first.
+    /// All lanes, from highest to lowest priority.
     pub const ALL: [Self; 3] = [Self::Control, Self::Ordinary, Self::Bulk];
 }

@@ -1,20 +1,21 @@
-//! The protocol of [tellwire](https://docs.rs/tellwire), without a runtime: what nodes say to each
-//! other, and the rules by which they do.
+//! The protocol of [tellwire](https://docs.rs/tellwire): wire formats and state machines, without
+//! I/O or a runtime.
 //!
-//! Programs use the crate `tellwire`, which offers all that they need from here under its own name.
-//! This one is for wire formats and tools that need no node.
+//! Applications should depend on the `tellwire` crate, which re-exports everything they need from
+//! this crate. Use this crate directly for wire formats, and for tools that do not run a node.
 //!
-//! | floor | modules | |
+//! | Layer | Modules | Purpose |
 //! |---|---|---|
-//! | words | [`address`], [`backoff`], [`path`], [`lane`], [`settings`], [`event`], [`diagnostic`], [`knob`] | what all others speak of |
-//! | bytes | [`wire`], [`codec`], [`secret`], [`trace`] | what travels |
-//! | machines | [`association`], [`membership`], `entity` | what a link, a cluster and the homes of entities do; they have no IO and no clock, and are told the time |
-//! | links | [`frame`] | what one association carries |
+//! | Values | [`address`], [`backoff`], [`path`], [`lane`], [`settings`], [`event`], [`diagnostic`], [`knob`] | Plain types shared by all other modules |
+//! | Encoding | [`wire`], [`codec`], [`secret`], [`trace`] | The formats of data on the wire |
+//! | State machines | [`association`], [`membership`], `entity` | The logic of links, cluster membership and shard placement. The state machines perform no I/O, and receive the current time as an argument. |
+//! | Frames | [`frame`] | The frame kinds that an association carries |
 //!
-//! A module imports only from lower floors.
+//! A module imports only from lower layers, which come first in the table.
 #![forbid(unsafe_code)]
 
-/// Lets `Debug` of errors show their words: what `main` prints of the one that it returns.
+/// Implements `Debug` for error types by delegating to `Display`, so that an error returned from
+/// `main` prints a readable message.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! debug_in_words {

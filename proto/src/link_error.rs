@@ -4,11 +4,11 @@ use std::{fmt, io};
 
 use crate::diagnostic::Code;
 
-/// Why a link to a peer could not be opened, or has ended.
+/// The reason why a link to a peer could not be opened, or has ended.
 ///
-/// The [kind](Self::kind) tells the node how to react, and the message is for people. For example,
-/// the first seed does not form a new cluster while the other seeds reject its credentials, because
-/// those seeds may be in a cluster already.
+/// The [kind](Self::kind) determines how the node reacts, and the message is human-readable. For
+/// example, the first seed does not form a new cluster while the other seeds reject its
+/// credentials, because those seeds may be in a cluster already.
 ///
 /// A custom transport classifies a failure by converting a `LinkError` into the [`io::Error`] that
 /// a dial, read or write returns:
@@ -74,8 +74,8 @@ impl LinkError {
         Self { code, ..self }
     }
 
-    /// Sets the [summary](Self::summary), and the rest of the reason. Use this method if the
-    /// message contains a time or an address, so that repeated failures are recognized as one.
+    /// Sets the [summary](Self::summary) and the remaining detail. Use this method if the message
+    /// contains a time or an address, so that repeated failures can be deduplicated.
     #[must_use]
     pub fn with_summary(self, summary: impl Into<String>, detail: Option<String>) -> Self {
         Self { summary: summary.into(), detail, ..self }
@@ -120,7 +120,7 @@ impl LinkError {
         self.kind
     }
 
-    /// Returns the message for people. Its wording may change in any release.
+    /// Returns the human-readable message. The wording may change in any release.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message
@@ -149,8 +149,8 @@ impl LinkErrorKind {
         }
     }
 
-    /// Returns whether one side has rejected the other side's credentials. Such a failure shows
-    /// that the peer is running, and persists until an operator resolves it.
+    /// Returns whether either side has rejected the other side's credentials. Such a failure shows
+    /// that the peer is running, and persists until an operator intervenes.
     #[must_use]
     pub fn is_authentication(self) -> bool {
         matches!(self, Self::PeerCertificate | Self::OwnCertificate | Self::Authentication)

@@ -1,12 +1,13 @@
-//! What others wrote, as text on one line.
+//! Log sanitization: escapes and truncates untrusted text so that the text fits on a single line.
 
 use std::fmt::{self, Write};
 
-/// Shows a text of somebody else on one line: names, reasons and errors of peers, users and files.
+/// Displays untrusted text on a single line. Use this wrapper for names, reasons and errors that
+/// come from peers, users or files.
 ///
-/// What would begin another line, steer a terminal, or turn the direction of what follows is
-/// escaped, and what exceeds 1 KiB is cut off, unless it is shown by `{:#}`. To show a line in
-/// another one changes nothing.
+/// Line breaks, terminal control characters, invisible characters and bidirectional overrides are
+/// escaped. Text beyond 1 KiB is truncated, unless the alternate format `{:#}` is used. Escaping is
+/// idempotent, so the wrapper can be nested.
 ///
 /// ```
 /// use tellwire::event::OneLine;
@@ -23,7 +24,7 @@ impl<T: fmt::Display> fmt::Display for OneLine<T> {
     }
 }
 
-/// A text that is written where it is shown.
+/// Implements `Display` by calling a closure.
 #[expect(missing_debug_implementations, reason = "a closure")]
 pub struct Words<F: Fn(&mut fmt::Formatter<'_>) -> fmt::Result>(pub F);
 
@@ -33,7 +34,8 @@ impl<F: Fn(&mut fmt::Formatter<'_>) -> fmt::Result> fmt::Display for Words<F> {
     }
 }
 
-/// Returns a text as a line of so many bytes at most.
+/// Escapes `text` to a single line, and truncates the line to `most` bytes. A truncated line is
+/// followed by an ellipsis.
 pub fn brief(text: impl fmt::Display, most: usize) -> String {
     let mut line = String::new();
     if write_line(&mut line, text, most).is_err() {
@@ -45,12 +47,13 @@ pub fn brief(text: impl fmt::Display, most: usize) -> String {
 fn write_line(to: &mut dyn Write, text: impl fmt::Display, room: usize) -> fmt::Result {
     match write!(Line { to, room }, "{text}") {
         Ok(()) => Ok(()),
-        // There is no room, or the text itself has failed.
+        // The size limit was reached, or the text's own `Display` implementation failed.
         Err(fmt::Error) => to.write_char('…'),
     }
 }
 
-/// Escapes what it passes on, and refuses what exceeds its room, so that formatting ends early.
+/// A writer that escapes its input. The writer fails after `room` bytes, so that formatting stops
+/// early.
 struct Line<'a> {
     to: &'a mut dyn Write,
     room: usize,
@@ -71,7 +74,8 @@ impl Write for Line<'_> {
     }
 }
 
-/// Returns whether a character shows itself, and nothing else changes by it.
+/// Returns whether a character is safe to print unescaped, because it does not affect the display
+/// of other text.
 fn is_plain(character: char) -> bool {
     let is_hidden = matches!(
         character,
@@ -87,7 +91,7 @@ fn is_plain(character: char) -> bool {
     !character.is_control() && !is_hidden
 }
 
-/// Bytes of a text that are shown.
+/// The maximum number of bytes of text to display.
 const LONGEST: usize = 1024;
 
 #[cfg(test)]
