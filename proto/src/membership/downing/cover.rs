@@ -1,21 +1,26 @@
-//! The fewest that have to go so that all that are left reach each other: [`smallest`].
+//! Minimum vertex cover: [`smallest`] finds the fewest members to down so that the remaining
+//! members are fully connected.
 //!
-//! A hole is a pair of members of which one cannot reach the other. Of each hole one has to go, so
-//! this is the smallest vertex cover of the graph of holes. Finding it can take for ever, so the
-//! search has a number of steps, after which it takes who has the most holes. It counts steps and
-//! no time, and knows no chance: every node that asks the same gets the same answer.
+//! A *hole* is a broken link: a pair of members in which at least one cannot reach the other. At
+//! least one end of each hole must be downed, so the result is a minimum vertex cover of the graph
+//! of holes. An exact search can take exponential time, so the search has a step limit, after which
+//! a greedy algorithm picks the members with the most holes.
+//!
+//! The search is deterministic, because it counts steps instead of time and uses no randomness.
+//! Every node computes the same result from the same input.
 
 use litemap::LiteMap;
 
-/// The rows of the table, each once, from an observer to its subject. A member is named by its
-/// place in the order in which members are to be kept, the first one rather than all others.
+/// Distinct rows of the reachability table, as pairs of observer and subject. A member is
+/// identified by its rank, and a lower rank has a higher priority for survival.
 pub(super) type Rows = [(usize, usize)];
 
-/// Returns the members that have to go so that no row is left between two that stay: as few as
-/// possible, and of equal choices the one that keeps the first member, then the second, and so on.
+/// Returns the smallest set of members to down so that no row remains between two survivors. Ties
+/// favor keeping the first member, then the second, and so on.
 ///
-/// Who is alone in accusing a member that accuses nobody goes in any case: it is deaf, or lies, and
-/// must not outlive its victim. That never costs one more, because the victim has no other hole.
+/// An observer is always chosen if it is the only member to report a subject, and the subject
+/// reports no member. Such an observer cannot receive or is lying, and must not survive in place of
+/// its subject. This rule never enlarges the cover, because the subject has no other hole.
 pub(super) fn smallest(rows: &Rows) -> Vec<usize> {
     let mut chosen = lone_accusers(rows);
     let mut holes = Holes::default();
@@ -31,7 +36,7 @@ pub(super) fn smallest(rows: &Rows) -> Vec<usize> {
     chosen.keys().copied().collect()
 }
 
-/// Returns the observers of members of whom, and from whom, there is no other row.
+/// Returns the observers of the subjects that appear in no other row.
 fn lone_accusers(rows: &Rows) -> Places {
     let last = rows.iter().map(|(observer, subject)| *observer.max(subject)).max();
     let mut mentions = vec![0_usize; last.map_or(0, |last| last + 1)];
@@ -52,24 +57,25 @@ fn add(places: &mut Places, more: &Places) {
     }
 }
 
-/// Some members.
+/// A set of members, identified by rank.
 type Places = LiteMap<usize, ()>;
-/// The members with holes, each with those at the other ends.
+/// The graph of broken links, as adjacency lists. Members without a broken link are absent.
 type Holes = LiteMap<usize, Places>;
 
 struct Search {
-    /// The steps that are left.
+    /// The remaining step budget.
     steps: u32,
 }
 
 impl Search {
-    /// Returns the best cover of at most `most` members, each connected group by itself.
+    /// Returns the best cover with at most `most` members. Each connected component is solved
+    /// separately.
     fn cover(&mut self, holes: Holes, most: usize) -> Option<Places> {
         let mut chosen = Places::new();
         let groups = groups(holes);
         let mut waiting = groups.len();
         for group in groups {
-            // Each of the groups after this one takes one member at least.
+            // Each remaining component needs at least one member.
             waiting -= 1;
             let left = most.checked_sub(chosen.len() + waiting)?;
             add(&mut chosen, &self.cover_group(group, left)?);
@@ -77,7 +83,8 @@ impl Search {
         Some(chosen)
     }
 
-    /// Either the member with the most holes goes, or all at their other ends do.
+    /// Covers a connected component by branching: the cover contains either the member with the
+    /// most holes, or all of that member's neighbours.
     fn cover_group(&mut self, group: Holes, most: usize) -> Option<Places> {
         let (member, ends) = worst(&group)?;
         let count: usize = group.values().map(Places::len).sum();
@@ -93,11 +100,12 @@ impl Search {
         let with = self.cover_without(&group, alone, most);
         let most = with.as_ref().map_or(most, Places::len);
         let without = self.cover_without(&group, ends.clone(), most);
-        // Of equal ones, the greater one keeps those that are first in the order.
+        // Among covers of equal size, the lexicographically greater cover keeps the members with
+        // higher priority.
         with.into_iter().chain(without).min_by(|a, b| a.len().cmp(&b.len()).then(b.cmp(a)))
     }
 
-    /// Returns the best cover that has `gone` in it.
+    /// Returns the best cover that includes `gone`.
     fn cover_without(&mut self, group: &Holes, mut gone: Places, most: usize) -> Option<Places> {
         let left = most.checked_sub(gone.len())?;
         let mut rest = group.clone();
@@ -107,7 +115,7 @@ impl Search {
     }
 }
 
-/// Takes who has the most holes, again and again.
+/// Builds a cover by repeatedly picking the member with the most holes.
 fn greedy(mut holes: Holes) -> Places {
     let mut chosen = Places::new();
     while let Some((member, _)) = worst(&holes) {
@@ -117,12 +125,13 @@ fn greedy(mut holes: Holes) -> Places {
     chosen
 }
 
-/// Returns the member with the most holes, the last in the order if there are several.
+/// Returns the member with the most holes, and its neighbours. On a tie, returns the member with
+/// the lowest priority.
 fn worst(holes: &Holes) -> Option<(usize, &Places)> {
     holes.iter().max_by_key(|(member, ends)| (ends.len(), **member)).map(|(it, ends)| (*it, ends))
 }
 
-/// Removes a member, and those that have no hole without it.
+/// Removes a member from the graph, along with neighbours that have no other hole.
 fn remove(holes: &mut Holes, member: usize) {
     for (end, ()) in holes.remove(&member).unwrap_or_default() {
         if let Some(ends) = holes.get_mut(&end) {
@@ -134,7 +143,7 @@ fn remove(holes: &mut Holes, member: usize) {
     }
 }
 
-/// Parts the members into those that are connected by holes.
+/// Splits the graph into connected components.
 fn groups(mut holes: Holes) -> Vec<Holes> {
     let mut groups = Vec::new();
     while let Some((first, _)) = holes.first() {
@@ -150,10 +159,11 @@ fn groups(mut holes: Holes) -> Vec<Holes> {
     groups
 }
 
-/// Steps of one search, some tens of milliseconds at worst. 40 random holes among 50 members take
-/// far fewer.
+/// The step limit of a search, which corresponds to tens of milliseconds at worst. 40 random holes
+/// among 50 members need far fewer steps.
 const MOST_STEPS: u32 = 20_000;
-/// Members of a group that is searched; each of them may take a level of the stack.
+/// The size of the largest component that is searched exactly. Each member may add a level of
+/// recursion.
 const MOST_SEARCHED: usize = 256;
 
 #[cfg(test)]
@@ -164,26 +174,26 @@ mod tests {
 
     use super::*;
 
-    /// Rows, and who goes.
+    /// The rows, and the expected cover.
     type CoverCase = (&'static [(usize, usize)], &'static [usize]);
 
     #[test]
     fn the_fewest_go_and_the_first_stay() {
         let table: [CoverCase; 9] = [
             (&[], &[]),
-            // One hole, of which both ends tell.
+            // A single broken link, reported by both ends.
             (&[(1, 2), (2, 1)], &[2]),
-            // One that tells alone goes, whatever its place.
+            // A lone observer is downed, regardless of its rank.
             (&[(1, 2)], &[1]),
             (&[(1, 2), (1, 3), (1, 4)], &[1]),
-            // Two that tell of a third.
+            // Two observers report a third member.
             (&[(1, 3), (2, 3)], &[3]),
-            // Two and two, and one between them that has no hole.
+            // Two pairs cannot reach each other, and a fifth member reaches both pairs.
             (&[(0, 3), (3, 0), (0, 4), (4, 0), (1, 3), (3, 1), (1, 4), (4, 1)], &[3, 4]),
             // A chain, and a ring.
             (&[(0, 1), (1, 0), (1, 2), (2, 1), (2, 3), (3, 2)], &[1, 3]),
             (&[(0, 1), (1, 2), (2, 3), (3, 0)], &[1, 3]),
-            // Nobody reaches anybody.
+            // All links are broken.
             (&[(0, 1), (1, 2), (2, 0)], &[1, 2]),
         ];
         for (rows, golden) in table {

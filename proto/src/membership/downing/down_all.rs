@@ -1,10 +1,11 @@
-//! The strategy that keeps nobody: [`DownAll`].
+//! The [`DownAll`] downing strategy.
 
 use super::{Decision, DowningStrategy, View};
 
-/// The strategy that downs every member as soon as one stays unreachable.
+/// A downing strategy that downs all members if any member remains unreachable.
 ///
-/// For clusters that are restarted as a whole, where half a cluster is worth less than none.
+/// Use this strategy for clusters that are restarted as a whole, where a partial cluster is worse
+/// than none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DownAll;
 

@@ -1,12 +1,13 @@
-//! Halves of which neither is the larger one: a lease says which goes on, where the members have
-//! one.
+//! Lease tie-breaking: if a partition splits the cluster into equal halves and a lease is
+//! configured, the half that acquires the lease survives.
 //!
 //! ```text
 //! the same halves for half of the wait ─▶ the side of the oldest asks ─┬─ it has the lease: it stays
 //!                  for most of the wait ─▶ the other side asks ────────┴─ it has not: it goes
 //! ```
-//! Without an answer, nothing is decided. A strategy looks at nothing but its view: that has the
-//! answer.
+//!
+//! No decision is made until the lease request has been answered. A strategy depends only on its
+//! view, so the answer is passed to the strategy as part of the view.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -16,8 +17,8 @@ use crate::address::UniqueAddress;
 use crate::hash;
 use crate::membership::sets::set_of;
 
-/// The strategy that another one is where a lease decides between halves; with the id of the
-/// lease's engine, if that has one.
+/// Wraps a strategy to indicate that a lease breaks ties between equal halves. The second field is
+/// the id of the lease backend, if the backend has an id.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct ByLease(pub Box<dyn DowningStrategy>, pub Option<String>);
@@ -52,23 +53,25 @@ impl DowningStrategy for ByLease {
     }
 }
 
-/// What a side of a cluster in halves asks for.
+/// The lease request of one half of an evenly split cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct Halves {
-    /// The names of the leases, which the other side asks for as well: it has to have all of them.
+    /// The names of the leases that both halves request. A half must acquire all of the leases to
+    /// survive.
     ///
-    /// One is that of all who count. The other side may not know the last change of these; so there
-    /// is a second one, for those who counted before.
+    /// The first name is derived from the set of counted members. The other half may have missed
+    /// the latest change to this set, so a second name is derived from the previous set.
     pub names: Vec<String>,
-    /// The holder: the same on all members of a side.
+    /// The name of the lease holder, which is the same on all members of a half.
     pub side: String,
     members: BTreeSet<UniqueAddress>,
     has_oldest: bool,
 }
 
 impl Halves {
-    /// Returns the halves in a view of which the strategy would decide otherwise if this side lost.
+    /// Returns the lease request for `view`, or `None` if the strategy's decision does not depend
+    /// on the tie-break.
     pub(super) fn of(strategy: &dyn DowningStrategy, view: &View) -> Option<Self> {
         let before = view.agreed().filter(|_| view.awaits_decision())?;
         let [won, lost] = [true, false].map(|is_won| {
@@ -86,13 +89,14 @@ impl Halves {
         Some(Self { names, side, has_oldest: view.has_oldest(None), members })
     }
 
-    /// Returns when to ask, if nothing has changed since `last`, and it is decided after `wait`.
+    /// Returns when to request the lease, given the time of the `last` change and the `wait` before
+    /// the decision. The half with the oldest member asks first.
     pub(super) fn ask_at(&self, last: Instant, wait: Duration) -> Instant {
         last + if self.has_oldest { wait / 2 } else { wait * 3 / 4 }
     }
 
-    /// Returns whether all are there again, and nobody was declared dead: the next halves may be
-    /// others.
+    /// Returns whether the partition has healed without any member being downed. The lease is then
+    /// no longer needed, because the next partition may have different halves.
     pub(super) fn are_whole_in(&self, view: &View) -> bool {
         let is_here = |member: &UniqueAddress| {
             let status = view.status(member);

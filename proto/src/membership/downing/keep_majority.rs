@@ -1,51 +1,54 @@
-//! The strategy that keeps the larger side: [`KeepMajority`].
+//! The [`KeepMajority`] downing strategy.
 
 use super::{Decision, DowningStrategy, View, ViewMember, ViewStatus};
 
-/// The strategy that keeps the side with more members, or with the oldest one if both have as many.
-/// The default.
+/// A downing strategy that keeps the side with more members, or the side with the oldest member on
+/// a tie. This is the default strategy.
 ///
-/// Follows a cluster whose size changes. If more than half of the members crash at the same time,
-/// the rest goes too.
+/// The strategy adapts to changes in the cluster size. If more than half of the members crash at
+/// the same time, the remaining members are downed too.
 ///
-/// | condition, in this order | decision |
+/// | Condition (the first match applies) | Decision |
 /// |---|---|
-/// | some are indirectly connected | [`Decision::DownIndirectlyConnected`] |
-/// | none are counted | [`Decision::DownAll`] |
-/// | more reachable than unreachable, or as many and the oldest among them | [`Decision::DownUnreachable`], if confirmed; else [`Decision::DownAll`] |
-/// | otherwise | [`Decision::DownReachable`] |
+/// | Some members are indirectly connected | [`Decision::DownIndirectlyConnected`] |
+/// | No member is counted | [`Decision::DownAll`] |
+/// | More members are reachable than unreachable, or equally many including the oldest | [`Decision::DownUnreachable`] if the majority is confirmed, otherwise [`Decision::DownAll`] |
+/// | Otherwise | [`Decision::DownReachable`] |
 ///
-/// Just before a partition a change of status may have reached one side only, and both sides must
-/// never stay. So the side whose leader has made the last changes stays only if it had the majority
-/// before them as well.
+/// # Confirming the majority
 ///
-/// Members of a version without that rule, and a [`View`] of your own, do not say what was before.
-/// Then this side stays only if it still has the majority in the worst case: its Leaving members
-/// are Exiting over there, and the Joining and WeaklyUp members over there are Up. That is left out
-/// where the member that makes those changes, the leader of all, is on this side.
+/// A status change just before a partition may have reached only one side, and the two sides must
+/// never both survive. The side whose leader made the latest changes therefore survives only if the
+/// side also had the majority before those changes.
 ///
-/// Beside members of a version that knows no better, and in a [`View`] of your own, the lowest
-/// address decides between equal sides instead of the oldest member.
+/// The previous membership is unknown if some members run a release without this rule, or in a
+/// manually constructed [`View`]. This side then survives only if it has the majority in the worst
+/// case: the other side sees this side's `Leaving` members as `Exiting`, and its own `Joining` and
+/// `WeaklyUp` members as `Up`. The check is skipped if the cluster's leader, which makes these
+/// changes, is on this side.
+///
+/// If some members run the first release, or in a manually constructed [`View`], the lowest address
+/// breaks ties instead of the oldest member.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeepMajority {
     role: Option<String>,
 }
 
 impl KeepMajority {
-    /// Makes the strategy that counts all members.
+    /// Creates a strategy that counts all members.
     #[must_use]
     pub const fn new() -> Self {
         Self { role: None }
     }
 
-    /// Counts only members that have `role`; the others go with the side they are on.
+    /// Counts only the members with `role`. The other members share the fate of their side.
     #[must_use]
     pub fn with_role(self, role: impl Into<String>) -> Self {
         Self { role: Some(role.into()) }
     }
 
-    /// Returns whether this side has the majority even if its Leaving members are Exiting over
-    /// there, and the Joining and WeaklyUp members over there are Up.
+    /// Returns whether this side has the majority even if the other side sees this side's `Leaving`
+    /// members as `Exiting`, and its own `Joining` and `WeaklyUp` members as `Up`.
     fn has_majority_at_worst(&self, view: &View) -> bool {
         let counts = |member: &&ViewMember| match view.is_reachable(&member.address) {
             true => member.status == ViewStatus::Up,
@@ -56,7 +59,7 @@ impl KeepMajority {
     }
 }
 
-/// Returns whether this side has the majority of these members.
+/// Returns whether this side has the majority of the `counted` members, or wins the tie.
 fn has_majority(view: &View, counted: &[&ViewMember]) -> bool {
     let here = counted.iter().filter(|it| view.is_reachable(&it.address)).count();
     let there = counted.len() - here;
@@ -143,16 +146,16 @@ mod tests {
     #[test]
     fn a_majority_that_the_other_side_may_not_know_is_not_enough() {
         let table = [
-            // Here both might be Exiting over there.
+            // The other side may see both `Leaving` members as `Exiting`.
             ("a b:leaving c:leaving | d e", "", DownAll, "bcdea"),
             ("a b c:leaving | d e", "", DownUnreachable, "de"),
             ("b c:leaving | a d", "", DownReachable, "cb"),
             ("a:leaving b | c d", "", DownAll, "bcda"),
-            // Over there both might be Up.
+            // The other side may see both of its new members as `Up`.
             ("a b c | d e:joining f:weakly", "", DownUnreachable, "def"),
             ("b c d | e a:joining f:weakly", "", DownAll, "acdefb"),
             ("b c d | e f a:joining g:weakly", "", DownAll, "acdefgb"),
-            // Leaving members over there may still count there.
+            // The other side may still count its own `Leaving` members.
             ("a b c | d:leaving e:leaving", "", DownUnreachable, "de"),
         ];
         assert_decisions(&KeepMajority::new(), &table);

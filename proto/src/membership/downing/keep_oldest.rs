@@ -1,31 +1,40 @@
-//! The strategy that keeps the side of the oldest member: [`KeepOldest`].
+//! The [`KeepOldest`] downing strategy.
 
 use super::{Decision, DowningStrategy, View, ViewMember, ViewStatus};
 
-/// What happens when the oldest member is cut off from all the others.
+/// The policy for a partition that isolates the oldest member from all other members.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Alone {
-    /// It goes, and the others stay, if those are at least two.
+    /// The oldest member is downed and the other members survive, provided that there are at least
+    /// two other members.
     #[default]
     Down,
-    /// It stays, and all the others go.
+    /// The oldest member survives, and all other members are downed.
     Keep,
 }
 
-/// The strategy that keeps the side of the oldest member, so that what runs there need not move.
+/// A downing strategy that keeps the side with the oldest member, so that the work on that member
+/// does not need to move.
 ///
-/// With [`Alone::Down`], the default, a crash of the oldest does not take all the others with it.
+/// With [`Alone::Down`], the default, a crash of the oldest member does not down the rest of the
+/// cluster.
 ///
-/// | condition, in this order | decision |
+/// | Condition (the first match applies) | Decision |
 /// |---|---|
-/// | some are indirectly connected | [`Decision::DownIndirectlyConnected`] |
-/// | none are counted | [`Decision::DownAll`] |
-/// | the oldest is here, and not alone against two or more | [`Decision::DownUnreachable`], if confirmed; else [`Decision::DownAll`] |
-/// | the oldest is there, alone against two or more here | the same |
-/// | otherwise | [`Decision::DownReachable`] |
+/// | Some members are indirectly connected | [`Decision::DownIndirectlyConnected`] |
+/// | No member is counted | [`Decision::DownAll`] |
+/// | The oldest member is on this side, and is not alone against two or more members | [`Decision::DownUnreachable`] if confirmed, otherwise [`Decision::DownAll`] |
+/// | The oldest member is on the other side, alone against two or more members | The same as in the previous row |
+/// | Otherwise | [`Decision::DownReachable`] |
 ///
-/// To confirm, the same is asked once more without Leaving members, which may be Exiting over
-/// there, and as to who is alone with the Joining and WeaklyUp members, which may be Up over there.
+/// With `Alone::Keep`, it is irrelevant whether the oldest member is alone.
+///
+/// The confirmation guards against status changes that reached only one side. If this side's leader
+/// made the latest changes, this side must also win with the membership from before the changes. If
+/// the previous membership is unknown, the rule is evaluated again for the worst case. `Leaving`
+/// members are excluded, because the other side may see them as `Exiting`. `Joining` and `WeaklyUp`
+/// members count when deciding whether the oldest member is alone, because the other side may see
+/// them as `Up`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeepOldest {
     alone: Alone,
@@ -33,21 +42,20 @@ pub struct KeepOldest {
 }
 
 impl KeepOldest {
-    /// Makes the strategy over all members.
+    /// Creates a strategy that considers all members.
     #[must_use]
     pub const fn new(alone: Alone) -> Self {
         Self { alone, role: None }
     }
 
-    /// Looks for the oldest among the members that have `role`; the others go with the side they
-    /// are on.
+    /// Considers only the members with `role`. The other members share the fate of their side.
     #[must_use]
     pub fn with_role(self, role: impl Into<String>) -> Self {
         Self { role: Some(role.into()), ..self }
     }
 
-    /// Returns whether this side stays even if Leaving members are Exiting over there, and Joining
-    /// and WeaklyUp ones are Up.
+    /// Returns whether this side survives even if the other side sees `Leaving` members as
+    /// `Exiting`, and `Joining` and `WeaklyUp` members as `Up`.
     fn stays_at_worst(&self, view: &View) -> bool {
         let with_role = || view.members().iter().filter(|it| it.has_role(self.role.as_deref()));
         let is_up = |member: &&ViewMember| member.status == ViewStatus::Up;
@@ -55,8 +63,8 @@ impl KeepOldest {
         self.stays(view, with_role().filter(is_up), with_role().filter(may_be_up))
     }
 
-    /// Returns whether this side stays, if the oldest is one of these, and the sides have so many
-    /// of that company.
+    /// Returns whether this side survives. The oldest member is chosen from `candidates`, and the
+    /// size of each side is counted in `company`.
     fn stays<'a>(
         &self,
         view: &View,
@@ -73,7 +81,8 @@ impl KeepOldest {
         is_here(&oldest) != self.is_given_up(with_oldest, others)
     }
 
-    /// Returns whether the side of the oldest goes although the oldest is there.
+    /// Returns whether the side with the oldest member is downed because the oldest member is
+    /// alone.
     fn is_given_up(&self, with_oldest: usize, others: usize) -> bool {
         match self.alone {
             Alone::Down => with_oldest == 1 && others >= 2,
@@ -167,16 +176,16 @@ mod tests {
     #[test]
     fn an_oldest_that_may_be_alone_over_there_makes_nobody_sure() {
         let table = [
-            // Here b may be Exiting over there, which leaves a alone.
+            // The other side may see b as `Exiting`, which leaves a alone.
             ("a b:leaving | c d", "", DownAll, "bcda"),
             ("a b c:leaving | d e", "", DownUnreachable, "de"),
-            // Over there c may be Up, so that a is alone against two.
+            // The other side may see c as `Up`, so that a is alone against two members.
             ("a | b c:joining", "", DownAll, "bca"),
             ("a | b c:weakly", "", DownAll, "bca"),
-            // Over there b may be Up, so that a is not alone.
+            // The other side may see b as `Up`, so that a is not alone.
             ("c d | a b:joining", "", DownAll, "abdc"),
             ("c d | a b:weakly", "", DownAll, "abdc"),
-            // Here d may be Exiting over there, so that they are not two.
+            // The other side may see d as `Exiting`, which leaves only one member on this side.
             ("c d:leaving | a", "", DownAll, "adc"),
             ("c d:leaving e | a", "", DownUnreachable, "a"),
         ];

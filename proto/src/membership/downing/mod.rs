@@ -1,9 +1,9 @@
-//! Downing, or split-brain resolution: the decision that unreachable members are gone, so that at
-//! most one side of a partition goes on.
+//! Downing (split brain resolution): declares unreachable members dead, so that at most one side of
+//! a partition survives.
 //!
-//! Every node watches the members of its own data centre; the leader of those that are reachable
-//! acts. Nothing is agreed upon with the other side, which cannot be asked: both sides compute from
-//! what both knew before they were parted, and each decides whether *it* is the side that stays.
+//! Every node tracks the members of its own data centre, and the leader of the reachable members
+//! acts. The sides of a partition cannot communicate, so each side decides independently whether it
+//! survives, based on the state that both sides had before the partition.
 //!
 //! ```text
 //!            some reachability or membership change
@@ -16,18 +16,20 @@
 //!  any ──────┴──── quarantined by a member ───────▶ DownSelf              (that node, at once)
 //! ```
 //!
-//! | strategy | keeps | for |
+//! | Strategy | Surviving side | Use case |
 //! |---|---|---|
-//! | [`KeepMajority`] | the larger side, or that of the oldest member | clusters whose size changes; the default |
-//! | [`StaticQuorum`] | a side of a fixed least size | clusters of fixed size |
-//! | [`KeepOldest`] | the side of the oldest member | singletons that should not move |
-//! | [`DownAll`] | nobody | all or nothing |
+//! | [`KeepMajority`] | The larger side, or the side with the oldest member on a tie | Clusters whose size changes; the default |
+//! | [`StaticQuorum`] | A side with a fixed minimum size | Clusters of fixed size |
+//! | [`KeepOldest`] | The side with the oldest member | Singletons that should not move |
+//! | [`DownAll`] | None | Clusters that must run completely or not at all |
 //!
-//! A decision is turned into nodes by [`Decision::nodes`]. Where some cannot reach each other
-//! although they are alive and talk through others, the fewest are downed with which all others
-//! reach each other. What then still is unreachable is decided by the same strategy. Nodes that
-//! cannot be sure to have the same table of who reaches whom down both ends of each hole in it,
-//! since they could choose differently.
+//! [`Decision::nodes`] translates a decision into the members to down.
+//!
+//! In a partial partition, some running members cannot reach each other, but are connected through
+//! other members. The smallest set of members is then downed that leaves the remaining members
+//! fully connected, and the same strategy decides about any members that are still unreachable.
+//! Nodes that cannot be sure that they have the same reachability table could choose different
+//! sets, so such nodes down both ends of each broken link.
 
 mod cover;
 mod down_all;
@@ -57,10 +59,12 @@ pub use self::view::Marks;
 pub use self::view::{Unreachability, View, ViewMember, ViewStatus};
 use crate::address::UniqueAddress;
 
-/// A strategy that decides which side of a partition stays; it looks at nothing but the view.
+/// A strategy that decides which side of a partition survives. The decision must depend only on the
+/// view.
 ///
-/// It is asked when some member is unreachable. Both sides ask with mirrored views, so for safety
-/// it may only use what both can know; [`View`] says of each set what that is.
+/// The strategy is consulted when a member is unreachable. Both sides of a partition run the
+/// strategy with mirrored views, so a safe strategy uses only information that both sides have. The
+/// documentation of [`View`] describes each set of members.
 ///
 /// ```
 /// use tellwire::membership::downing::{Decision, DowningStrategy, View};
@@ -76,62 +80,65 @@ use crate::address::UniqueAddress;
 /// }
 /// ```
 pub trait DowningStrategy: fmt::Debug + Send {
-    /// Returns what is to be done with the members of `view`.
+    /// Decides which members of `view` to down.
     fn decide(&self, view: &View) -> Decision;
 
-    /// Returns which strategy this is and how it is set; nodes of which these differ do not join
-    /// each other.
+    /// Returns a string that identifies the strategy and its configuration. Nodes with different
+    /// identities refuse to join each other.
     ///
-    /// By default the `Debug` text, which therefore must not change while old and new nodes run
-    /// together.
+    /// The default is the `Debug` output, which therefore must not change while old and new nodes
+    /// run together.
     fn identity(&self) -> String {
         format!("{self:?}")
     }
 
-    /// Returns the role that members need to count, if any.
+    /// Returns the role that a member must have to be counted, if any.
     #[doc(hidden)]
     fn counted_role(&self) -> Option<&str> {
         None
     }
 
-    /// Returns how many members have to count, and may count, if any side is to be kept.
+    /// Returns the minimum and maximum number of counted members with which any side can survive.
     #[doc(hidden)]
     fn counted_between(&self) -> (usize, usize) {
         (0, usize::MAX)
     }
 
-    /// Returns whether the strategy downs all members only when it cannot tell which side to keep.
+    /// Returns whether the strategy normally keeps a side, and downs all members only if no side
+    /// can safely be chosen.
     #[doc(hidden)]
     fn keeps_one_side(&self) -> bool {
         false
     }
 
-    /// Returns whether a lease decides between equal sides: nodes set that themselves.
+    /// Returns whether a lease breaks ties between equal sides. The node sets this property itself,
+    /// by wrapping the strategy.
     #[doc(hidden)]
     fn has_lease(&self) -> bool {
         false
     }
 
-    /// Returns what tells the engine of that lease from others.
+    /// Returns the id of the lease backend.
     #[doc(hidden)]
     fn lease_id(&self) -> Option<&str> {
         None
     }
 }
 
-/// What is to be done; exhaustive on purpose, because a decision that somebody ignores splits the
-/// cluster.
+/// The decision of a downing strategy.
+///
+/// The enum is deliberately exhaustive, because ignoring a decision would cause a split brain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[must_use]
 pub enum Decision {
-    /// This side stays: down what it cannot reach.
+    /// This side survives: down the unreachable members.
     DownUnreachable,
-    /// This side goes: down all of it.
+    /// This side loses: down all reachable members, including this node.
     DownReachable,
-    /// Neither side can be sure: down everybody.
+    /// Neither side can safely survive: down all members.
     DownAll,
-    /// Down the [indirectly connected](View::indirectly_connected) nodes, so that all that are left
-    /// reach each other, and decide the rest once more.
+    /// Down the [indirectly connected](View::indirectly_connected) members, so that the remaining
+    /// members can reach each other, then apply the strategy again to the rest.
     DownIndirectlyConnected,
     /// Down this node only.
     DownSelf,
@@ -150,10 +157,10 @@ impl fmt::Display for Decision {
 }
 
 impl Decision {
-    /// Returns the members that the decision of `strategy` means in `view`: others in address
-    /// order, the own node last.
+    /// Returns the members to down for this decision of `strategy` in `view`.
     ///
-    /// The own node is last so that it has told the others before it goes.
+    /// The other members come first, in address order. This node comes last, so that it can inform
+    /// the other members before it stops.
     #[must_use]
     pub fn nodes(self, strategy: &dyn DowningStrategy, view: &View) -> Vec<UniqueAddress> {
         let chosen = match self {
@@ -168,7 +175,8 @@ impl Decision {
         others.into_iter().cloned().collect()
     }
 
-    /// Returns the downable members that the decision means by itself.
+    /// Returns the downable members that the decision selects directly, without consulting the
+    /// strategy again.
     fn plain_nodes(self, view: &View) -> BTreeSet<&UniqueAddress> {
         let is_meant = |node: &&UniqueAddress| match self {
             Self::DownUnreachable => !view.is_reachable(node),
@@ -181,8 +189,8 @@ impl Decision {
     }
 }
 
-/// Returns the indirectly connected members, and what the strategy downs when their rows are left
-/// out.
+/// Returns the indirectly connected members, plus the members that the strategy downs once the rows
+/// of the indirectly connected members are excluded.
 fn indirect_nodes<'a>(
     strategy: &dyn DowningStrategy,
     view: &'a View,
@@ -196,8 +204,8 @@ fn indirect_nodes<'a>(
         return nodes;
     }
     let decision = match strategy.decide(&rest) {
-        // Nobody is indirectly connected in the rest: a strategy that says so again knows no way
-        // out.
+        // The remaining view has no indirectly connected members, so a strategy that repeats this
+        // decision cannot resolve the partition.
         Decision::DownIndirectlyConnected => Decision::DownAll,
         plain => plain,
     };

@@ -1,24 +1,25 @@
-//! The strategy that keeps a side of a fixed least size: [`StaticQuorum`].
+//! The [`StaticQuorum`] downing strategy.
 
 use std::num::NonZeroUsize;
 
 use super::{Decision, DowningStrategy, View};
 
-/// The strategy that keeps the side that has at least a fixed number of members, which must be more
-/// than half of all there will ever be.
+/// A downing strategy that keeps the side with at least a fixed number of members. The quorum must
+/// be more than half of the maximum cluster size.
 ///
-/// For clusters of fixed size. Unlike the majority of those present, the quorum does not shrink
-/// when members leave: a cluster that has become smaller than the quorum does not survive the next
+/// Use this strategy for clusters of fixed size. Unlike a majority, the quorum does not shrink when
+/// members leave, so a cluster that has become smaller than the quorum does not survive the next
 /// crash.
 ///
-/// It counts what it sees, without a margin for a change of status that has reached one side only.
+/// The strategy counts the members in the current view, with no safety margin for a status change
+/// that has reached only one side.
 ///
-/// | condition, in this order | decision |
+/// | Condition (the first match applies) | Decision |
 /// |---|---|
-/// | more than twice the quorum less one are counted, so both sides could have it | [`Decision::DownAll`] |
-/// | some are indirectly connected | [`Decision::DownIndirectlyConnected`] |
-/// | the reachable ones have the quorum | [`Decision::DownUnreachable`] |
-/// | otherwise | [`Decision::DownReachable`] |
+/// | More than `2 * size - 1` members are counted, so both sides could have a quorum | [`Decision::DownAll`] |
+/// | Some members are indirectly connected | [`Decision::DownIndirectlyConnected`] |
+/// | The reachable members form a quorum | [`Decision::DownUnreachable`] |
+/// | Otherwise | [`Decision::DownReachable`] |
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StaticQuorum {
     size: NonZeroUsize,
@@ -26,13 +27,13 @@ pub struct StaticQuorum {
 }
 
 impl StaticQuorum {
-    /// Makes the strategy for at most `2 · size - 1` members.
+    /// Creates a strategy with a quorum of `size`, for a cluster of at most `2 * size - 1` members.
     #[must_use]
     pub const fn new(size: NonZeroUsize) -> Self {
         Self { size, role: None }
     }
 
-    /// Counts only members that have `role`; the others go with the side they are on.
+    /// Counts only the members with `role`. The other members share the fate of their side.
     #[must_use]
     pub fn with_role(self, role: impl Into<String>) -> Self {
         Self { role: Some(role.into()), ..self }

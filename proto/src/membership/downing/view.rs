@@ -1,15 +1,15 @@
-//! The facts that a downing decision is made from: [`View`], one node's knowledge at one moment.
+//! Downing input: a [`View`] is a snapshot of one node's knowledge, from which a strategy decides.
 //!
-//! It needs nothing of gossip: the membership machine fills it with the members, the rows of the
-//! reachability table and the nodes that have seen the current version. All questions that more
-//! than one strategy asks are answered here.
+//! The view is independent of the gossip types. The membership state machine supplies the members,
+//! the rows of the reachability table, and the nodes that have seen the current version. This
+//! module implements all queries that several strategies share.
 //!
-//! | set | members in it |
+//! | Set | Members |
 //! |---|---|
-//! | counted | Up or Leaving, and with the strategy's role if it has one |
-//! | downable | Joining, WeaklyUp, Up or Leaving |
-//! | unreachable | subjects of any row, never the own node |
-//! | indirectly connected | see [`View::indirectly_connected`] |
+//! | Counted | `Up` or `Leaving`, and with the strategy's role if a role is configured |
+//! | Downable | `Joining`, `WeaklyUp`, `Up` or `Leaving` |
+//! | Unreachable | The subjects of any row, except the local node |
+//! | Indirectly connected | See [`View::indirectly_connected`] |
 
 mod table;
 
@@ -21,120 +21,125 @@ use self::table::Table;
 use crate::address::UniqueAddress;
 use crate::membership::sets::set_of;
 
-/// Where a member is in its life, as far as downing cares.
+/// A member's lifecycle status, as relevant to downing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ViewStatus {
-    /// Known, not yet accepted.
+    /// The member is known, but has not been promoted yet.
     Joining,
-    /// Accepted while the members do not all agree.
+    /// The member was accepted while the cluster had not converged.
     WeaklyUp,
-    /// A full member.
+    /// The member is a full member.
     Up,
-    /// On its way out by its own wish.
+    /// The member is leaving voluntarily.
     Leaving,
-    /// Leaving, and everybody knows; it goes without being downed.
+    /// All members know that the member is leaving. The member departs without being downed.
     Exiting,
-    /// Downed before.
+    /// The member has already been downed.
     Down,
 }
 
 impl ViewStatus {
-    /// Returns whether such a member counts for a majority, a quorum or the age: Up or Leaving.
+    /// Returns whether a member with this status counts toward a majority or a quorum, and can be
+    /// the oldest member. This is true for `Up` and `Leaving`.
     #[must_use]
     pub const fn is_counted(self) -> bool {
         matches!(self, Self::Up | Self::Leaving)
     }
 
-    /// Returns whether the other side of a partition may know such a member as Up: Joining or
-    /// WeaklyUp.
+    /// Returns whether the other side of a partition may already see the member as `Up`. This is
+    /// true for `Joining` and `WeaklyUp`.
     #[must_use]
     pub const fn is_arriving(self) -> bool {
         matches!(self, Self::Joining | Self::WeaklyUp)
     }
 
-    /// Returns whether downing such a member changes anything: not if it is Down or goes anyway.
+    /// Returns whether downing a member with this status has any effect. This is false for
+    /// `Exiting` and `Down`.
     #[must_use]
     pub const fn is_downable(self) -> bool {
         self.is_counted() || self.is_arriving()
     }
 }
 
-/// One member of the own data centre.
+/// A member of the local data centre.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ViewMember {
-    /// Which incarnation of which node.
+    /// The member's address and UID.
     pub address: UniqueAddress,
-    /// Where it is in its life.
+    /// The member's status.
     pub status: ViewStatus,
-    /// What it is for.
+    /// The member's roles.
     pub roles: BTreeSet<String>,
-    /// Its number in the order of coming up, lowest is oldest; meaningless before it is Up.
+    /// The member's position in the order of promotion to `Up`; the oldest member has the lowest
+    /// number. The value is meaningless until the member is `Up`.
     pub up_number: u64,
 }
 
 impl ViewMember {
-    /// Returns whether the member has `role`; no role is had by all.
+    /// Returns whether the member has `role`. Every member matches `None`.
     #[must_use]
     pub fn has_role(&self, role: Option<&str>) -> bool {
         role.is_none_or(|role| self.roles.contains(role))
     }
 }
 
-/// The statement that `observer` cannot reach `subject`: a row of the table that says Unreachable
-/// or Terminated.
+/// A report that `observer` cannot reach `subject`: a row of the reachability table with the status
+/// `Unreachable` or `Terminated`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Unreachability {
-    /// Who says so.
+    /// The reporting member.
     pub observer: UniqueAddress,
-    /// About whom.
+    /// The member that is reported as unreachable.
     pub subject: UniqueAddress,
 }
 
-/// One node's knowledge of its data centre at one moment.
+/// A snapshot of one node's knowledge about its data centre.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
     own: UniqueAddress,
     leader: Option<UniqueAddress>,
-    /// In address order.
+    /// The members, in address order.
     members: Vec<ViewMember>,
-    /// In order, each once.
+    /// The unreachability reports, sorted and deduplicated.
     rows: Vec<Unreachability>,
     seen: BTreeSet<UniqueAddress>,
-    /// None unless all members know the rule of the fewest.
+    /// The seen marks, or `None` unless all members support minimal downing.
     marks: Option<Marks>,
-    /// Whether a member of another data centre passes the marks on to all.
+    /// Whether a member of another data centre relays the seen marks to all connected members.
     is_bridged: bool,
     ties: TieRule,
-    /// Who counted before the last changes, as long as some may not have heard of these; none
-    /// unless all members know the rule for that.
+    /// The members that counted before the latest changes, which some members may have missed. The
+    /// value is `None` unless all members support this rule.
     agreed: Option<BTreeSet<UniqueAddress>>,
-    /// Who is Down here, and may still count for members that have not heard of that.
+    /// The members that are `Down` on this node, but may still count on members that have missed
+    /// the decision.
     unconfirmed: Vec<ViewMember>,
     unreachable: BTreeSet<UniqueAddress>,
     indirect: BTreeSet<UniqueAddress>,
-    /// A missing mark may still change who goes.
+    /// Whether a missing seen mark may still change which members are downed.
     awaits_marks: bool,
 }
 
-/// What decides between equal sides.
+/// The rule that breaks a tie between equal sides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TieRule {
-    /// The member with the lowest address, which may have come Up for one side only.
+    /// The side with the lowest address wins. Only one side may know that this member is `Up`.
     LowestAddress,
-    /// A side has to win by either rule, since the other one may have one or the other.
+    /// A side must have both the lowest address and the oldest member, because the other side may
+    /// apply either rule.
     Both,
-    /// The oldest member, which both sides know as Up.
+    /// The side with the oldest member wins. Both sides know that this member is `Up`.
     Oldest,
-    /// A lease, which this side has or not.
+    /// The side that holds the lease wins.
     Lease { is_won: bool },
 }
 
 impl View {
-    /// Makes the view of the node `own`: whom it holds to be the leader, the members, who cannot
-    /// reach whom, and who has seen the current gossip.
+    /// Creates the view of the node `own` from the leader, the members, the unreachability reports,
+    /// and the members that have seen the current gossip.
     ///
-    /// Rows by or about a node that is no member or is Down are left out: what its links are like
-    /// matters no more.
+    /// Reports are ignored if their observer or subject is `Down` or not a member, because the
+    /// links of such a node are no longer relevant.
     #[must_use]
     pub fn new(
         own: UniqueAddress,
@@ -161,7 +166,7 @@ impl View {
         view.of(members)
     }
 
-    /// Takes the members, and leaves out what others say.
+    /// Adds the members, and discards the rows that involve non-members or `Down` members.
     fn of(mut self, members: Vec<ViewMember>) -> Self {
         self.add(members);
         let mut rows = std::mem::take(&mut self.rows);
@@ -178,38 +183,43 @@ impl View {
         self.members.sort_unstable_by(|one, other| one.address.cmp(&other.address));
     }
 
-    /// Says of whom all members know that all count them, and that all know what follows from that.
-    /// It comes before the marks, with which it is worked out who goes.
+    /// Sets the members that all members are known to count, and declares that all members support
+    /// the rule based on this set.
+    ///
+    /// Call this method before `with_marks`, which computes the members to down.
     #[must_use]
     #[doc(hidden)]
     pub fn with_agreed(self, agreed: BTreeSet<UniqueAddress>) -> Self {
         Self { agreed: Some(agreed), ..self }
     }
 
-    /// Says whether all that talk do so with one member of another data centre. It comes before
-    /// the marks.
+    /// Sets whether all connected members communicate with a common member of another data centre.
+    /// Call this method before `with_marks`.
     pub(crate) fn with_bridge(mut self, is_bridged: bool) -> Self {
         self.is_bridged = is_bridged;
         self
     }
 
-    /// Says who has marked this version of the gossip, and that all members know the rule of the
-    /// fewest.
+    /// Sets the members that have marked this gossip version as seen, and declares that all members
+    /// support minimal downing.
     #[must_use]
     #[doc(hidden)]
     pub fn with_marks(self, marks: Marks) -> Self {
         Self { marks: Some(marks), ties: TieRule::Oldest, ..self }.derived()
     }
 
-    /// Says that a member which does not know the later rules comes or goes, of which the other
-    /// side may not have heard.
+    /// Requires a side to win a tie by both rules: the lowest address and the oldest member.
+    ///
+    /// This is necessary while a member that supports only the older rule is joining or leaving,
+    /// because the other side may have missed the change.
     #[must_use]
     #[doc(hidden)]
     pub fn between_rules(self) -> Self {
         Self { ties: TieRule::Both, ..self }
     }
 
-    /// Counts these members as well, as what they are here, whatever was known of them.
+    /// Adds `members` with the given statuses so that they are counted, replacing any existing
+    /// entries for the same members.
     #[must_use]
     pub(crate) fn with_votes_of(mut self, members: Vec<ViewMember>) -> Self {
         if members.is_empty() {
@@ -224,34 +234,36 @@ impl View {
         self.derived()
     }
 
-    /// Says who is Down by a decision that some may not have heard of.
+    /// Sets the members that were downed by a decision that some members may have missed.
     pub(crate) fn with_unconfirmed(mut self, members: Vec<ViewMember>) -> Self {
         self.unconfirmed = members;
         self
     }
 
-    /// Returns these members.
+    /// Returns the members set by `with_unconfirmed`.
     pub(crate) fn unconfirmed(&self) -> &[ViewMember] {
         &self.unconfirmed
     }
 
-    /// Says whether this side wins if the other one is equal.
+    /// Returns a copy of the view in which `is_won` determines whether this side wins a tie.
     pub(super) fn with_tie(&self, is_won: bool) -> Self {
         Self { ties: TieRule::Lease { is_won }, ..self.clone() }
     }
 
-    /// Returns who counted before the last changes; none unless all members know the rule for that.
+    /// Returns the members that counted before the latest changes, or `None` unless all members
+    /// support this rule.
     pub(super) fn agreed(&self) -> Option<&BTreeSet<UniqueAddress>> {
         self.agreed.as_ref()
     }
 
-    /// Returns whether a member that complains of others is complained of now, and was not before.
+    /// Returns whether a member that reports other members has itself become unreachable since
+    /// `before`.
     pub(super) fn accuses_an_observer_since(&self, before: &Self) -> bool {
         let is_new = |node| !self.is_reachable(node) && before.is_reachable(node);
         self.rows.iter().any(|row| is_new(&row.observer))
     }
 
-    /// Says who does not reach whom, a line for each row.
+    /// Describes the unreachability reports, with one line for each row.
     pub(super) fn complaints(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for Unreachability { observer, subject } in &self.rows {
@@ -266,8 +278,7 @@ impl View {
         oldest.is_some_and(|member| self.is_reachable(&member.address))
     }
 
-    /// Returns whether this side has what decides between equal sides, among these members in
-    /// address order.
+    /// Returns whether this side wins a tie among `members`, which must be in address order.
     pub(super) fn wins_tie(&self, members: &[&ViewMember]) -> bool {
         let is_here = |member: Option<&&ViewMember>| {
             member.is_some_and(|member| self.is_reachable(&member.address))
@@ -282,7 +293,8 @@ impl View {
         }
     }
 
-    /// Returns the same members as if those that are not `lost` had lost these, and nobody else.
+    /// Returns the view of a hypothetical clean partition, in which exactly the `lost` members are
+    /// unreachable.
     pub(crate) fn parted_from(&self, lost: &BTreeSet<UniqueAddress>) -> Self {
         let living = self.members.iter().filter(|member| member.status != ViewStatus::Down);
         let living = living.map(|member| member.address.clone());
@@ -294,23 +306,26 @@ impl View {
         Self { rows, marks, seen: here, ..self.clone() }.derived()
     }
 
-    /// Returns whether all members know the rule of the fewest.
+    /// Returns whether all members support minimal downing, which downs the fewest members in a
+    /// partial partition.
     pub(super) fn knows_fewest(&self) -> bool {
         self.marks.is_some()
     }
 
-    /// Returns whether a missing mark may still make fewer members go.
+    /// Returns whether a missing seen mark may still reduce the number of downed members.
     pub(super) fn awaits_marks(&self) -> bool {
         self.awaits_marks
     }
 
-    /// Returns whether the other side cannot go on as well, if this one does because it `keeps`
-    /// itself among the members that count. None unless all members know this rule.
+    /// Returns whether this side is certain to be the only survivor, given that it wins among the
+    /// currently counted members. `keeps` evaluates whether this side wins among a set of members.
+    /// Returns `None` unless all members support this rule.
     ///
-    /// Members come Up and become Exiting by their leader alone, which waits until all know the
-    /// last of these changes, and makes none while somebody is unreachable. So the other side lacks
-    /// the last ones at most, and has to lose without them as well; but not if it has the leader
-    /// that made them.
+    /// Only the leader moves members to `Up` or `Exiting`. The leader waits until all members have
+    /// seen its previous changes, and makes no changes while a member is unreachable. The other
+    /// side can therefore have missed only the latest changes, so this side must also win without
+    /// those changes. The check is unnecessary if the leader that made the changes is on the other
+    /// side.
     pub(super) fn is_alone(
         &self,
         role: Option<&str>,
@@ -324,11 +339,13 @@ impl View {
         Some(is_led_there || before.is_empty() || keeps(&before))
     }
 
-    /// Returns whether no member can have come Up, or be Exiting, without this side knowing.
+    /// Returns whether this side is certain to know of every member that has become `Up` or
+    /// `Exiting`.
     ///
-    /// Only the leader makes those changes, and only while nobody is unreachable. That is the Up or
-    /// Leaving member with the lowest address; so if it is here, this side has heard of them. One
-    /// that was asked to leave before it came Up leads only if all know that.
+    /// Only the leader makes these changes, and only while all members are reachable. The leader is
+    /// the `Up` or `Leaving` member with the lowest address, so this side knows all changes if that
+    /// member is on this side. A member that started leaving before it became `Up` is the leader
+    /// only if all members know that it is leaving.
     pub(super) fn has_all_news(&self) -> bool {
         let is_up = |member: &&ViewMember| member.status.is_counted();
         let was_up = |member: &&ViewMember| is_up(member) && member.up_number != u64::MAX;
@@ -339,27 +356,29 @@ impl View {
         self.knows_fewest() && leaders.into_iter().all(is_here)
     }
 
-    /// Returns the members whose trouble a decision is about: who cannot be reached, or, where an
-    /// observer stands alone, that observer. Its further complaints change nothing.
+    /// Returns the members that a decision concerns: the unreachable members, except that a lone
+    /// observer that the majority contradicts replaces the members it reports. Additional reports
+    /// by such an observer do not change the result.
     #[must_use]
     pub fn troubled(&self) -> BTreeSet<&UniqueAddress> {
         let alone = self.rows.iter().filter(|row| self.is_lone(row)).map(|row| &row.observer);
         alone.chain(self.contested()).collect()
     }
 
-    /// Returns the members, without the own node, that cannot be reached for more than the word of
-    /// one that stands alone.
+    /// Returns the members that are unreachable according to more than a lone, contradicted
+    /// observer. The local node is excluded.
     #[must_use]
     pub fn contested(&self) -> BTreeSet<&UniqueAddress> {
         self.accused().filter(|node| **node != self.own).collect()
     }
 
-    /// Returns the same with the own node, each as often as it is accused.
+    /// Returns the same members as `contested`, but includes the local node, and yields each member
+    /// once per report.
     pub(super) fn accused(&self) -> impl Iterator<Item = &UniqueAddress> {
         self.rows.iter().filter(|row| !self.is_lone(row)).map(|row| &row.subject)
     }
 
-    /// Returns the node whose view this is.
+    /// Returns the local node, to which this view belongs.
     #[must_use]
     pub fn own(&self) -> &UniqueAddress {
         &self.own
@@ -371,61 +390,69 @@ impl View {
         &self.members
     }
 
-    /// Returns the members that count: Up or Leaving, with the role, in address order.
+    /// Returns the counted members in address order: the `Up` and `Leaving` members that have
+    /// `role`.
     pub fn counted<'a>(&'a self, role: Option<&'a str>) -> impl Iterator<Item = &'a ViewMember> {
         let with_role = self.members.iter().filter(move |member| member.has_role(role));
-        // One that was asked to leave before it came Up may be Joining for others.
+        // A member that started leaving before it became `Up` may still be `Joining` on other
+        // nodes.
         let has_been_up =
             |member: &ViewMember| self.agreed.is_none() || member.up_number != u64::MAX;
         with_role.filter(move |member| member.status.is_counted() && has_been_up(member))
     }
 
-    /// Returns the members that a decision may down: all but those that are Exiting or Down.
+    /// Returns the members that a decision may down: all members that are neither `Exiting` nor
+    /// `Down`.
     pub fn downable(&self) -> impl Iterator<Item = &UniqueAddress> {
         let downable = self.members.iter().filter(|member| member.status.is_downable());
         downable.map(|member| &member.address)
     }
 
-    /// Returns whether nobody reports the member as unreachable; the own node is always reachable.
+    /// Returns whether no observer reports the member as unreachable. The local node is always
+    /// reachable.
     #[must_use]
     pub fn is_reachable(&self, address: &UniqueAddress) -> bool {
         !self.unreachable.contains(address)
     }
 
-    /// Returns the members that somebody reports as unreachable, without the own node.
+    /// Returns the members that any observer reports as unreachable, excluding the local node.
     #[must_use]
     pub fn unreachable(&self) -> &BTreeSet<UniqueAddress> {
         &self.unreachable
     }
 
-    /// Returns the nodes that some cannot reach although they are connected through others.
+    /// Returns the members involved in a partial partition: members that some observers cannot
+    /// reach, although they are connected through other members.
     ///
-    /// Those are both ends of every row whose subject has seen the current gossip, and the nodes
-    /// that are both observer and subject of rows among themselves: neither could have told of the
-    /// other without a way round. A clean partition and crashes give none, also one after the
-    /// other: a node that crashed after it had reported another crash is subject and observer, but
-    /// not among its like.
+    /// In a running cluster, all connected members usually have the same reachability table. The
+    /// result is then the smallest set of members to down so that the remaining members are fully
+    /// connected. Ties favor keeping the oldest member that is not leaving.
     ///
-    /// Where a single observer complains of a node that has seen the current gossip, and more than
-    /// half of the members have seen it and do not complain, the observer alone counts: it is deaf,
-    /// or lies. Otherwise one member could have all others downed.
+    /// Without a shared table, the result contains both ends of every row whose subject has seen
+    /// the current gossip, and any set of members that are each both observer and subject of rows
+    /// within the set. In either case, the information can only have arrived over an indirect
+    /// route. Clean partitions and crashes, including consecutive crashes, give an empty result. A
+    /// node that crashes after reporting another crash is both observer and subject, but not within
+    /// such a set.
     ///
-    /// In a running cluster all members that talk mostly have the same table of who reaches whom.
-    /// Then these are only the fewest that have to go for all others to reach each other, of equal
-    /// choices the one that keeps the oldest of those that do not leave.
+    /// There is an exception for a lone observer. If a single observer reports a member that has
+    /// seen the current gossip, and more than half of the members have seen the gossip without
+    /// reporting the member, only the observer is included. Such an observer cannot receive or is
+    /// lying. Without this exception, a single member could cause all other members to be downed.
     #[must_use]
     pub fn indirectly_connected(&self) -> &BTreeSet<UniqueAddress> {
         &self.indirect
     }
 
-    /// Returns the same view without what indirectly connected nodes say about each other.
+    /// Returns a copy of the view without the reports that indirectly connected members make about
+    /// each other.
     ///
-    /// What is left are crashes and clean partitions: it has no indirectly connected nodes.
+    /// Only crashes and clean partitions remain, so the copy has no indirectly connected members.
     #[must_use]
     pub fn without_indirect_rows(&self) -> Self {
         let mut rest = self.clone();
         if let Table::Shared(table) = self.table() {
-            // Who talks is there, whoever complains.
+            // A connected member is running, regardless of any reports about the member.
             rest.rows.retain(|row| !table.talking.contains(&row.subject));
             return rest.derived();
         }
@@ -435,25 +462,25 @@ impl View {
         rest.derived()
     }
 
-    /// Returns whether there is anything to decide: an unreachable member that is neither downed
-    /// nor going anyway.
+    /// Returns whether a decision is needed, because an unreachable member is neither `Down` nor
+    /// `Exiting`.
     #[must_use]
     pub fn awaits_decision(&self) -> bool {
         self.downable().any(|member| self.unreachable.contains(member))
     }
 
-    /// Returns whether this node acts for all that it can reach: it is their leader, and WeaklyUp,
-    /// Up or Leaving.
+    /// Returns whether this node makes the decision for its side: the node is the leader, and is
+    /// `WeaklyUp`, `Up` or `Leaving`.
     ///
-    /// One that leaves acts as well: it stays the leader until all agree that it goes, which they
-    /// cannot while a member is unreachable.
+    /// A `Leaving` node also decides, because it remains the leader until the cluster has converged
+    /// on its departure, and convergence is impossible while a member is unreachable.
     #[must_use]
     pub fn is_responsible(&self) -> bool {
         self.may_act() && self.leader.as_ref() == Some(&self.own)
     }
 
-    /// Returns whether this node is Joining and leads a side on which nobody has come further, as
-    /// below the minimum: if it did not decide, nobody would.
+    /// Returns whether this node is `Joining` and leads a side without full members, as in a
+    /// cluster below its minimum size. No other node would make the decision for such a side.
     pub(super) fn leads_newcomers(&self) -> bool {
         let mut leads = self.leader.as_ref() == Some(&self.own);
         for member in &self.members {
@@ -462,20 +489,20 @@ impl View {
         leads && self.status(&self.own) == Some(ViewStatus::Joining)
     }
 
-    /// Returns whether this node has come far enough to decide about others.
+    /// Returns whether this node's status allows the node to down other members.
     pub(super) fn may_act(&self) -> bool {
         let status = self.status(&self.own);
         status.is_some_and(|status| status.is_counted() || status == ViewStatus::WeaklyUp)
     }
 
-    /// Returns the status of a node, none if it is no member.
+    /// Returns the status of a node, or `None` if the node is not a member.
     #[must_use]
     pub fn status(&self, address: &UniqueAddress) -> Option<ViewStatus> {
         let found = self.members.binary_search_by(|member| member.address.cmp(address)).ok()?;
         self.members.get(found).map(|member| member.status)
     }
 
-    /// Works out the sets that follow from the rows.
+    /// Computes the unreachable and indirectly connected sets from the rows.
     fn derived(mut self) -> Self {
         let table = self.table();
         let counted = self.rows.iter().filter(|row| table.counts(row));
@@ -495,13 +522,14 @@ impl View {
         self
     }
 
-    /// Returns who is indirectly connected for a node that knows no more than its own rows.
+    /// Returns the indirectly connected members for a node that cannot rely on a shared
+    /// reachability table.
     fn both_ends(&self) -> BTreeSet<UniqueAddress> {
         self.mutual().union(&self.talking()).map(|node| (*node).clone()).collect()
     }
 
-    /// Returns the largest set of nodes each of which is observer and subject of rows within that
-    /// set.
+    /// Returns the largest set of nodes in which each node is both an observer and a subject of
+    /// rows within the set.
     fn mutual(&self) -> BTreeSet<&UniqueAddress> {
         let mut rows: Vec<_> = self.rows.iter().collect();
         loop {
@@ -516,8 +544,8 @@ impl View {
         }
     }
 
-    /// Returns the ends of the rows whose subject has seen the current gossip, so cannot be cut
-    /// off: both, unless the observer stands alone.
+    /// Returns both ends of each row whose subject has seen the current gossip, and therefore
+    /// cannot be isolated. For a lone observer, returns only the observer.
     fn talking(&self) -> BTreeSet<&UniqueAddress> {
         let rows = self.rows.iter().filter(|row| self.seen.contains(&row.subject));
         let ends = rows.flat_map(|row| {
@@ -527,8 +555,8 @@ impl View {
         ends.flatten().collect()
     }
 
-    /// Returns whether the subject is there, nobody else complains of it, and a majority has no
-    /// reason to.
+    /// Returns whether the row comes from a lone observer: the subject has seen the current gossip,
+    /// no other observer reports the subject, and a majority is connected.
     fn is_lone(&self, row: &Unreachability) -> bool {
         let is_other =
             |other: &Unreachability| other.subject == row.subject && other.observer != row.observer;
@@ -537,8 +565,8 @@ impl View {
             && self.is_outvoted(&row.observer)
     }
 
-    /// Returns whether more than half of the members, without this one, have seen the current
-    /// gossip.
+    /// Returns whether the members other than `observer` that have seen the current gossip form a
+    /// majority of all members.
     fn is_outvoted(&self, observer: &UniqueAddress) -> bool {
         let living = || self.members.iter().filter(|member| member.status != ViewStatus::Down);
         let others = living().filter(|member| member.address != *observer);
@@ -565,7 +593,7 @@ mod tests {
             ("a b c | d e", ""),
             ("a | b c d e", ""),
             ("a b c", ""),
-            // d crashed after it had reported e, and c after both.
+            // Member d crashed after reporting e, and c crashed after reporting both.
             ("a b | c d e", "d>e c>d c>e"),
         ];
         for (sides, rows) in table {
@@ -643,7 +671,7 @@ mod tests {
         assert_eq!(names(view.indirectly_connected()), "");
     }
 
-    /// Returns a view whose current gossip only the own node has seen.
+    /// Returns a view in which only the local node has seen the current gossip.
     fn unseen(sides: &str, rows: &str) -> View {
         let view = view(sides, rows);
         let seen = BTreeSet::from([address("a")]);

@@ -1,5 +1,5 @@
-//! Partial partitions, where all that talk have the same table of who reaches whom. `"a-b"` stands
-//! for `"a>b b>a"`.
+//! Tests of partial partitions in which all connected members have the same reachability table.
+//! `"a-b"` is short for `"a>b b>a"`.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -16,18 +16,19 @@ use super::{DecisionCase, address, names, rows_between, shared_view};
 #[test]
 fn the_fewest_go_so_that_all_others_reach_each_other() {
     let table = [
-        // Two and two, and one that reaches all: each of them decides the same.
+        // Two pairs cannot reach each other, and c reaches all members. Every member makes the same
+        // decision.
         ("a b c d e", "a-d a-e b-d b-e", DownIndirectlyConnected, "de"),
         ("c a b d e", "a-d a-e b-d b-e", DownIndirectlyConnected, "de"),
         ("e a b c d", "a-d a-e b-d b-e", DownIndirectlyConnected, "de"),
-        // One hole.
+        // A single broken link.
         ("a b c d e", "b-c", DownIndirectlyConnected, "c"),
-        // One that does not hear another, and two that do not.
+        // A member does not hear another member; then two members do not hear a third.
         ("a b c d e", "b>c", DownIndirectlyConnected, "b"),
         ("a b c d e", "b>d c>d", DownIndirectlyConnected, "d"),
-        // Only one reaches the others.
+        // Only the links to c work.
         ("a b c d e", "a-b a-d a-e b-d b-e d-e", DownIndirectlyConnected, "bde"),
-        // A ring of which each reaches two.
+        // A ring in which each member reaches its two neighbours.
         ("a b c d e", "a-c c-e e-b b-d d-a", DownIndirectlyConnected, "cde"),
     ];
     for strategy in strategies() {
@@ -41,7 +42,7 @@ fn of_equal_choices_the_oldest_stays_and_an_up_member_rather_than_a_new_one() {
         ("a b#0 c", "a-b", DownIndirectlyConnected, "a"),
         ("a:joining b c", "a-b", DownIndirectlyConnected, "a"),
         ("a:weakly b c", "a-b", DownIndirectlyConnected, "a"),
-        // One that is Exiting goes anyway.
+        // An `Exiting` member departs anyway, and does not need to be downed.
         ("a b:exiting c d", "a-b b-c", DownIndirectlyConnected, ""),
     ];
     assert_shared(&KeepMajority::new(), &table);
@@ -52,7 +53,7 @@ fn those_that_are_cut_off_are_decided_about_as_ever() {
     let table = [
         ("a b c | d e", "b-c", DownIndirectlyConnected, "cde"),
         ("d e | a b c", "d-e", DownIndirectlyConnected, "ed"),
-        // Before they were cut off, they complained of one that talks.
+        // Before they were isolated, the unreachable members reported a connected member.
         ("a b c | d e", "d>b e>b", DownUnreachable, "de"),
         ("a | b c d", "b>a c>a d>a", DownReachable, "a"),
         ("a b c | d e", "", DownUnreachable, "de"),
@@ -64,10 +65,10 @@ fn those_that_are_cut_off_are_decided_about_as_ever() {
 #[test]
 fn whoever_cannot_tell_that_all_have_the_table_downs_both_ends() {
     let table = [
-        // What a tells is heard, but it hears nobody.
+        // The other members receive the reports of a, but a receives no messages.
         ("a b", "a>b", DownIndirectlyConnected, "ba"),
         ("c d a b", "a>c a>d b>c b>d", DownIndirectlyConnected, "abdc"),
-        // It still goes alone where a majority hears it.
+        // If a majority hears the observer, only the observer is downed.
         ("b a c d", "a>b a>c a>d", DownIndirectlyConnected, "a"),
     ];
     assert_shared(&KeepMajority::new(), &table);
@@ -88,9 +89,9 @@ fn a_joining_member_with_the_lowest_address_ends_nobody() {
         ("b c | d a:joining", "", DownUnreachable, "ad"),
         ("d a:joining | b c", "", DownReachable, "ad"),
         ("b c d | e a:joining f:weakly", "", DownUnreachable, "aef"),
-        // The leader has let a come Up, of which the other side has not heard.
+        // The leader has promoted a to `Up`, and the other side has missed the change.
         ("b c | d a#200", "", DownUnreachable, "ad"),
-        // The leader is over there, and may have let a come Up before it was cut off.
+        // The leader is on the other side, and may have promoted a before the partition.
         ("c d | b a:joining", "", DownAll, "abdc"),
     ];
     assert_shared(&KeepMajority::new(), &table);
@@ -136,7 +137,8 @@ proptest! {
         assert_eq!(Some(gone.len()), fewest.map(|it| it as usize));
     }
 
-    /// The leader makes one change, of which the others hear or not; then the network breaks.
+    /// The leader makes a change that each side may have missed, and then the network is
+    /// partitioned.
     #[test]
     fn at_most_one_side_stays_whichever_change_of_the_leader_one_has_missed(
         members in proptest::collection::vec((0..3_usize, step(), any::<bool>()), 2..9),
@@ -170,7 +172,7 @@ proptest! {
                 let marks = Marks { marked: seen.clone(), monitored: 9 };
                 let mut rows = rows_between(&here, &there);
                 if has_heard_complaints {
-                    // By somebody in between, who is gone.
+                    // These reports were relayed by a member that has since failed.
                     rows.extend(rows_between(&there, &here));
                 }
                 let view = View::new(own, None, members_known, rows, seen).with_marks(marks);
@@ -183,7 +185,8 @@ proptest! {
     }
 }
 
-/// Returns the strategies that keep a side; only the first three mind uneven news.
+/// Returns the strategies that keep one side. Only the first three guard against changes that
+/// reached a single side.
 fn strategies() -> Vec<Box<dyn DowningStrategy>> {
     vec![
         Box::new(KeepMajority::new()),
@@ -207,7 +210,7 @@ fn assert_shared(strategy: &dyn DowningStrategy, table: &[DecisionCase]) {
     }
 }
 
-/// Returns a status and the one to which the leader may move it.
+/// Generates a status, and the status to which the leader may change it.
 fn step() -> impl Strategy<Value = [ViewStatus; 2]> {
     proptest::sample::select(vec![
         [ViewStatus::Up, ViewStatus::Up],

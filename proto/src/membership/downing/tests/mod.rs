@@ -1,10 +1,10 @@
-//! Spells views as text for the tests of this folder, and holds the properties that all strategies
-//! share.
+//! Test helpers for downing: a text notation for views, and tests that apply to all strategies.
 //!
-//! `"a b:joining | c/x#0"`: node a sees a and b, a member with the role x and the age 0 is
-//! unreachable for them. The first is the own node and its leader, the members without a status are
-//! Up, and without an age as old as their name. `"b>c"` adds that b cannot reach c. Those on the
-//! left have seen the current gossip.
+//! `"a b:joining | c/x#0"` is the view of node a, in which a and b are reachable. Member c has the
+//! role x and the up number 0, and is unreachable from both a and b. The first member is the local
+//! node and the leader. By default, members are `Up`, and their ages follow their names. The
+//! members to the left of `|` have seen the current gossip. The additional row `"b>c"` states that
+//! b cannot reach c.
 
 use std::borrow::Borrow;
 use std::collections::BTreeSet;
@@ -15,7 +15,8 @@ use crate::address::UniqueAddress;
 mod fewest;
 mod partitions;
 
-/// One row of a strategy's table: sides, further rows, the decision and the nodes it means.
+/// A test case for a strategy: the sides, additional rows, the expected decision, and the expected
+/// downed members.
 pub(super) type DecisionCase = (&'static str, &'static str, Decision, &'static str);
 
 pub(super) fn assert_decisions(strategy: &dyn DowningStrategy, table: &[DecisionCase]) {
@@ -27,7 +28,7 @@ pub(super) fn assert_decisions(strategy: &dyn DowningStrategy, table: &[Decision
     }
 }
 
-/// Returns the view of a node that holds another to be the leader.
+/// Returns a view in which `leader` is the leader, instead of the local node.
 pub(super) fn view_led_by(leader: &str, sides: &str) -> View {
     view_of(sides, "", Some(address(leader)))
 }
@@ -36,8 +37,8 @@ pub(super) fn view(sides: &str, rows: &str) -> View {
     view_of(sides, rows, None)
 }
 
-/// Returns the view of a cluster whose members all know the rule of the fewest; those on the left
-/// have marked the current gossip.
+/// Returns a view in which all members support minimal downing, and the members to the left of `|`
+/// have marked the current gossip as seen.
 pub(super) fn shared_view(sides: &str, rows: &str) -> View {
     let here = sides.split('|').next().unwrap_or_default();
     let marked = here.split_whitespace().map(|text| member(text).address).collect();
@@ -123,7 +124,8 @@ fn a_decision_to_go_downs_the_own_node_last() {
     for (decision, nodes) in table {
         assert_eq!(names(decision.nodes(&Says(decision), &view("b a | c d", ""))), nodes);
     }
-    // A strategy that says so twice knows no way out.
+    // A strategy that returns this decision twice cannot resolve the partition, so all members are
+    // downed.
     let twice = Says(Decision::DownIndirectlyConnected);
     let stuck = view("b a e | c d", "a>b b>a");
     assert_eq!(names(twice.0.nodes(&twice, &stuck)), "acdeb");

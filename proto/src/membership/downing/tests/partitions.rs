@@ -1,5 +1,5 @@
-//! Properties of any partition: both sides decide from their own views, and at most one of them
-//! stays.
+//! Property tests of partitions: each side decides from its own view, and at most one side
+//! survives.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -30,8 +30,7 @@ proptest! {
             let decide = |side| outcome(&*strategy, &members, |it| sides[it] == side);
             let (here, there) = (decide(true), decide(false));
             assert_ne!(here.stays, there.stays, "{strategy:?}");
-            // Either side comes to the same end: those of the other side, or its own, and nobody
-            // else.
+            // Both sides down exactly the same members: the members of the losing side.
             assert_eq!(here.downed, there.downed, "{strategy:?}");
         }
         let quorum = StaticQuorum::new(majority);
@@ -107,14 +106,15 @@ proptest! {
     }
 }
 
-/// What a side makes of a partition.
+/// The result of one side's downing decision.
 struct Outcome {
-    /// Whether the side goes on: it has somebody, and downs none of its own.
+    /// Whether the side survives: the side has downable members, and downs none of them.
     stays: bool,
     downed: BTreeSet<UniqueAddress>,
 }
 
-/// Lets the first member of a side decide, who sees all of it and nothing of the rest.
+/// Runs the strategy on the first member of a side. The member reaches its whole side, and no other
+/// member.
 fn outcome(
     strategy: &dyn DowningStrategy,
     members: &[ViewMember],
@@ -134,8 +134,8 @@ fn outcome(
     Outcome { stays, downed }
 }
 
-/// Lets both sides decide, each with its own idea of who is what. The `full` are Up for both, and
-/// older than arrivals.
+/// Runs the strategy on both sides, each with its own view of the statuses. Both sides see the
+/// `full` members as `Up`, and as older than the joining members.
 fn assert_at_most_one_stays(
     strategy: &dyn DowningStrategy,
     full: &[bool],
@@ -160,10 +160,10 @@ fn assert_at_most_one_stays(
     assert!(!(has_both && stays(0) && stays(1)), "both stay: {members:?}");
 }
 
-/// Returns what each of the two sides holds a member to be.
+/// A member's status as seen by each of the two sides.
 type Skew = [ViewStatus; 2];
 
-/// Returns statuses at most one step of life apart.
+/// Generates statuses that are at most one lifecycle step apart.
 fn neighbouring() -> impl Strategy<Value = Skew> {
     let life = [
         ViewStatus::Joining,
@@ -178,7 +178,8 @@ fn neighbouring() -> impl Strategy<Value = Skew> {
     })
 }
 
-/// Returns the changes that only a leader makes, known to both sides, to one or to none.
+/// Generates a change that only a leader makes, and that both sides, one side or neither side has
+/// seen.
 fn promoted_or_gone() -> impl Strategy<Value = Skew> {
     let pair = prop_oneof![
         Just([ViewStatus::Joining, ViewStatus::Up]),
@@ -192,18 +193,18 @@ fn link() -> impl Strategy<Value = Link> {
     prop_oneof![8 => Just(Link::Whole), 1 => Just(Link::Broken), 1 => Just(Link::OneWay)]
 }
 
-/// What connects two nodes.
+/// The state of the link between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Link {
     Whole,
-    /// Both ends say so.
+    /// Both ends report the failure.
     Broken,
-    /// Only the lower end monitors the other, and says so.
+    /// Only the node with the lower number monitors the other node, and reports the failure.
     OneWay,
 }
 
-/// Returns who is left of the living when `own` has decided with the majority, all of whom share
-/// their gossip.
+/// Returns the `living` members that survive when `own` applies `KeepMajority`. All living members
+/// have seen the same gossip.
 fn mesh_survivors(
     own: usize,
     size: usize,

@@ -88,7 +88,7 @@ fn a_side_that_goes_gives_way_one_wait_after_its_first_loss() {
     let mut scene = TimerScene::new("a b c d e");
     assert_eq!(scene.machine.gives_way_at(), None);
     scene.sees(1_000, "a b | c d e");
-    // The others have not noticed that, and do not wait longer for it.
+    // The other side has not noticed this change, and does not extend its wait.
     scene.sees(8_000, "a | b c d e");
     let seconds = |seconds| Some(scene.start + Duration::from_secs(seconds));
     assert_eq!(scene.machine.poll_timeout(), seconds(28));
@@ -144,14 +144,14 @@ fn endless_changes_down_all_on_every_node() {
 
 #[test]
 fn endless_changes_end_those_that_they_trouble_where_the_others_are_enough() {
-    // Of d and f one can be reached in turn, and e never.
+    // Members d and f are alternately unreachable, and e is always unreachable.
     let table = [
         ("a b c d e f", Some((Decision::DownUnreachable, "def"))),
         ("e a b c d f", Some((Decision::DownSelf, "e"))),
         ("d a b c e f", Some((Decision::DownSelf, "d"))),
-        // One that has not come Up decides nothing about others.
+        // A member that is still joining does not down other members.
         ("c:joining a b g d e f", None),
-        // Too few were calm.
+        // Too few members stayed reachable throughout.
         ("a b c:joining d e f", Some((Decision::DownSelf, "a"))),
     ];
     for (members, expected) in table {
@@ -294,7 +294,8 @@ fn a_quarantine_by_a_stranger_is_ignored() {
 
 const WAIT: Duration = Duration::from_secs(20);
 
-/// Plays a machine that keeps the majority and waits 20 s, from its first view on.
+/// A test fixture for a `Downing` machine with `KeepMajority` and a wait of 20 s. Times are
+/// relative to the first view.
 struct TimerScene {
     machine: Downing,
     start: Instant,

@@ -1,5 +1,5 @@
-//! The one table of who reaches whom: whether all members that talk have the same, and who of them
-//! goes then.
+//! Minimal downing in partial partitions: determines whether all connected members have the same
+//! reachability table, and if so, which members to down.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -7,45 +7,48 @@ use super::{Unreachability, View, ViewMember, ViewStatus};
 use crate::address::UniqueAddress;
 use crate::membership::downing::cover;
 
-/// What a view has beyond its rows where every member knows the rule of the fewest.
+/// The additional input of a view in which all members support minimal downing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Marks {
-    /// The members that have marked this very version of the gossip.
+    /// The members that have marked the current gossip version as seen.
     pub marked: BTreeSet<UniqueAddress>,
-    /// How many others each member monitors.
+    /// The number of members that each member monitors.
     pub monitored: usize,
 }
 
-/// Who has the table.
+/// Whether the connected members share the same reachability table.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum Table<'a> {
-    /// Each member decides by what it has: somebody does not know the rule, or some cannot be told
-    /// that the others have the table.
+    /// Each member decides from its own table. Either a member does not support minimal downing, or
+    /// some members cannot learn that the other members have the table.
     #[default]
     Own,
-    /// A mark may still come, perhaps that of a member that some cannot reach.
+    /// A seen mark may still arrive. `is_accused` is true if a missing mark belongs to a member
+    /// that is reported as unreachable.
     Awaited { is_accused: bool },
-    /// All members that talk have the same.
+    /// All connected members have the same table.
     Shared(SharedTable<'a>),
 }
 
-/// The table as all have it that talk.
+/// The reachability table shared by the connected members. `talking` contains the members that have
+/// marked the current gossip as seen.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct SharedTable<'a> {
     pub(super) talking: BTreeSet<&'a UniqueAddress>,
-    /// The rows among them, each from an observer to its subject, in order.
+    /// The sorted rows between connected members, as pairs of observer and subject.
     holes: Vec<(&'a UniqueAddress, &'a UniqueAddress)>,
 }
 
 impl View {
-    /// Finds out who has the table.
+    /// Determines whether the connected members share the reachability table.
     pub(super) fn table(&self) -> Table<'_> {
         let Some(marks) = &self.marks else { return Table::Own };
         let living = || self.members.iter().filter(|it| it.status != ViewStatus::Down);
         let nodes = living().map(|member| &member.address);
         let talking: BTreeSet<_> = nodes.filter(|node| marks.marked.contains(*node)).collect();
-        // Where all monitor each other, who misses no complaint of one that talks is in touch. One
-        // that is Joining has had no time to find out.
+        // If all members monitor each other, a member is still connected unless every connected
+        // observer reports the member. A `Joining` observer has had no time to detect a failure,
+        // and is ignored.
         let is_mesh = living().count() <= marks.monitored.saturating_add(1);
         let is_joining = |node| self.status(node) == Some(ViewStatus::Joining);
         let watchers: BTreeSet<_> =
@@ -56,7 +59,7 @@ impl View {
             let complaints = complaints.get(node).copied().unwrap_or_default();
             complaints >= needed && !self.seen.contains(node)
         };
-        // One that is Exiting withholds its mark, and goes anyway.
+        // An `Exiting` member withholds its mark, and departs anyway.
         let needed = living().filter(|member| member.status != ViewStatus::Exiting);
         let needed = needed.map(|member| &member.address);
         let mut missing = needed.filter(|it| !talking.contains(it) && !is_lost(it)).peekable();
@@ -69,7 +72,7 @@ impl View {
         if self.is_bridged || table.is_known_to_all() { Table::Shared(table) } else { Table::Own }
     }
 
-    /// Returns how many of `observers` complain of each member.
+    /// Counts, for each member, how many of `observers` report the member as unreachable.
     fn complaints_of(
         &self,
         observers: &BTreeSet<&UniqueAddress>,
@@ -81,17 +84,19 @@ impl View {
         complaints
     }
 
-    /// Returns the fewest that have to go so that all others that talk reach each other.
+    /// Returns the smallest set of members to down so that the remaining connected members can all
+    /// reach each other.
     pub(super) fn fewest(&self, table: &SharedTable<'_>) -> BTreeSet<UniqueAddress> {
         let is_going = |node: &UniqueAddress| self.status(node) == Some(ViewStatus::Exiting);
         let ends = table.holes.iter().flat_map(|(a, b)| [*a, *b]);
         let going = ends.filter(|node| is_going(node));
 
-        // Who leaves anyway takes the place of nobody who stays, where all know this rule.
+        // If all members support this rule, a `Leaving` member never survives in place of a member
+        // that stays.
         let leaves = |it: &ViewMember| self.agreed.is_some() && it.status == ViewStatus::Leaving;
         let rank = |member| (leaves(member), age(member));
         let staying = self.members.iter().filter(|member| member.status != ViewStatus::Exiting);
-        // Of two members with the same rank, the later one comes first, as on released nodes.
+        // Of two members with the same rank, the later member comes first, as in older releases.
         let mut order: Vec<&ViewMember> = staying.rev().collect();
         order.sort_by_key(|member| rank(*member));
         let mut places = HashMap::new();
@@ -105,9 +110,11 @@ impl View {
 }
 
 impl Table<'_> {
-    /// Returns whether a row counts: not what lost ones say of those that talk. That may have come
-    /// by a third one before they were lost; it is the strategy that decides which of the two sides
-    /// goes on.
+    /// Returns whether a row counts. With a shared table, reports by isolated members about
+    /// connected members are ignored.
+    ///
+    /// A third member may have relayed such a report before its observer became isolated. The
+    /// strategy alone decides which of the two sides survives.
     pub(super) fn counts(&self, row: &Unreachability) -> bool {
         match self {
             Table::Shared(table) => {
@@ -119,20 +126,21 @@ impl Table<'_> {
 }
 
 impl SharedTable<'_> {
-    /// Returns whether the mark of each can have reached every other one. Where one side does not
-    /// hear the other, that side cannot know what the other knows.
+    /// Returns whether every member's seen mark can have reached every other member. A side that
+    /// does not hear the other side cannot know which table the other side has.
     fn is_known_to_all(&self) -> bool {
         self.holes.is_empty()
             || (self.is_spread(&|from, to| self.is_open(to, from))
                 && self.is_spread(&|from, to| self.is_open(from, to)))
     }
 
-    /// Returns whether the first one does not complain of the second.
+    /// Returns whether `from` does not report `to` as unreachable.
     fn is_open(&self, from: &UniqueAddress, to: &UniqueAddress) -> bool {
         self.holes.binary_search(&(from, to)).is_err()
     }
 
-    /// Returns whether news of the first one gets to all, over the ways that are open.
+    /// Returns whether information from the first member can reach all connected members over the
+    /// links accepted by `is_open`.
     fn is_spread(&self, is_open: &dyn Fn(&UniqueAddress, &UniqueAddress) -> bool) -> bool {
         let mut without = self.talking.clone();
         let mut telling: Vec<_> = without.pop_first().into_iter().collect();
@@ -145,7 +153,8 @@ impl SharedTable<'_> {
     }
 }
 
-/// Returns the order in which members are kept: the oldest first, and last who is not yet Up.
+/// Returns the sort key for survival priority: the oldest members first, and members that are not
+/// yet `Up` last.
 pub(super) fn age(member: &ViewMember) -> (bool, u64, &UniqueAddress) {
     (!member.status.is_counted(), member.up_number, &member.address)
 }
