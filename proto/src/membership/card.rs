@@ -1,9 +1,11 @@
-//! What a cluster says of itself to others, and which of two gives itself up: [`Card`].
+//! Cluster summary: a [`Card`] describes a cluster to other nodes, and determines which of two
+//! merging clusters dissolves.
 //!
-//! Two clusters of one system that meet become one. The one with fewer members gives itself up, of
-//! two equals the one that was formed later, and its nodes join the other. Both sides compare the
-//! same two cards, so they agree; what has changed meanwhile is ruled out by an offer that has to
-//! be accepted (see `machine/reuniting.rs`).
+//! Two clusters of the same system merge when they meet. The cluster with fewer members dissolves,
+//! or the younger cluster on a tie, and its nodes join the other cluster. Both sides compare the
+//! same two cards, and so reach the same result. To guard against changes in the meantime, the
+//! dissolving cluster makes an offer that the other cluster must accept (see
+//! `machine/reuniting.rs`).
 
 use std::cmp::Reverse;
 
@@ -12,36 +14,38 @@ use serde::{Deserialize, Serialize};
 use super::cluster_id::ClusterId;
 use crate::address::{Address, UniqueAddress};
 
-/// What a member says of its cluster.
+/// A member's summary of its cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Card {
-    /// Which cluster.
+    /// The cluster's id.
     pub cluster: ClusterId,
-    /// Who speaks for it: the first by address of its Up members, or of all while none has come up.
+    /// The member that negotiates for the cluster: the `Up` member with the lowest address, or the
+    /// lowest address among all members while no member has become `Up`.
     pub speaker: UniqueAddress,
-    /// Its Up and Leaving members.
+    /// The number of `Up` and `Leaving` members.
     pub size: u32,
-    /// Some members that nobody complains of.
+    /// A sample of members that no observer reports as unreachable.
     pub contacts: Vec<Address>,
-    /// Whether it may give itself up.
+    /// Whether the cluster may dissolve.
     pub stance: Stance,
 }
 
-/// Whether a cluster may give itself up for another.
+/// A cluster's readiness to dissolve and merge into another cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Stance {
-    /// It may.
+    /// The cluster may dissolve.
     Ready,
-    /// Not now: its members do not agree, or one cannot be reached.
+    /// The cluster cannot merge yet, because it has not converged or a member is unreachable.
     Unsettled,
-    /// Never, since not all members know how; it takes others in.
+    /// The cluster never dissolves, because some members do not support merging. The cluster can
+    /// still absorb another cluster.
     Fixed,
-    /// Never, and it takes nobody in: so it was set.
+    /// The cluster is configured neither to dissolve nor to absorb another cluster.
     Apart,
 }
 
 impl Card {
-    /// Returns whether this cluster is to give itself up for the other one.
+    /// Returns whether this cluster should dissolve and merge into `other`.
     #[must_use]
     pub fn yields_to(&self, other: &Self) -> bool {
         match (self.stance, other.stance) {
@@ -51,7 +55,7 @@ impl Card {
         }
     }
 
-    /// Names one more contact, before the others.
+    /// Inserts a contact at the front of the list.
     pub(super) fn with_contact(mut self, contact: &Address) -> Self {
         self.contacts.retain(|known| known != contact);
         self.contacts.insert(0, contact.clone());
@@ -59,19 +63,22 @@ impl Card {
         self
     }
 
-    /// Returns whether this cluster would go if both were ready for it.
+    /// Returns whether this cluster would dissolve if both clusters were ready to merge.
     pub(super) fn is_lesser_than(&self, other: &Self) -> bool {
         self.rank() < other.rank()
     }
 
-    /// Orders clusters by who stays. A greater id was drawn later; two sides of one cluster that
-    /// have removed each other have the same.
+    /// Returns the cluster's rank; the cluster with the higher rank survives a merge.
+    ///
+    /// A greater id belongs to a younger cluster. Two sides of a cluster that have removed each
+    /// other share an id, so the speaker breaks the tie.
     fn rank(&self) -> impl Ord + '_ {
         (self.size, Reverse(self.cluster), Reverse(&self.speaker))
     }
 }
 
-/// Members that a card names: as many as monitor each other.
+/// The maximum number of contacts in a card, equal to the default number of members that each
+/// member monitors.
 pub(super) const MOST_CONTACTS: usize = 9;
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
-//! Other data centres: who watches them, and which of them cannot be reached.
+//! Failure detection across data centres: selects the monitoring members, and determines which data
+//! centres are unreachable.
 //!
-//! Pure functions of a state and of who looks at it.
+//! All functions are pure, and depend only on the cluster state and the local node's identity.
 //!
 //! ```text
 //!   data centre A               data centre B
@@ -9,8 +10,8 @@
 //!       └─ rows of the reachability table: whom each cannot reach, and, beside that, whom it hears
 //! ```
 //!
-//! What one data centre says of another decides nothing: it holds up no convergence, and nobody is
-//! downed for it. Neither side of a break can know whether the other one is dead.
+//! A report about another data centre is only informational: it does not block convergence, and
+//! causes no downing. Neither side of a partition can know whether the other side has failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,8 @@ use super::profile::Label;
 use super::reachability::ReachabilityStatus;
 use crate::address::UniqueAddress;
 
-/// Returns the members of a data centre that speak to the others and watch them: the oldest few.
+/// Returns the members of a data centre that communicate with and monitor the other data centres:
+/// the `SPEAKERS` oldest members.
 pub(super) fn speakers<'a>(
     gossip: &'a Gossip,
     centre: &Label,
@@ -31,7 +33,7 @@ pub(super) fn speakers<'a>(
     oldest(gossip, centre, None).into_iter()
 }
 
-/// Returns the oldest few members of a data centre, but for those that have a status.
+/// Returns the `SPEAKERS` oldest members of a data centre, skipping members with the status `but`.
 fn oldest<'a>(gossip: &'a Gossip, centre: &Label, but: Option<MemberStatus>) -> Vec<&'a Member> {
     let mut oldest: Vec<&Member> = Vec::new();
     for member in gossip.members() {
@@ -43,19 +45,21 @@ fn oldest<'a>(gossip: &'a Gossip, centre: &Label, but: Option<MemberStatus>) -> 
     oldest
 }
 
-/// The data centres that cannot be reached from the own one, each with those who say so.
+/// The data centres that are unreachable from the local data centre, each with the observers that
+/// report it.
 pub type LostCentres = BTreeMap<Label, BTreeSet<UniqueAddress>>;
 
-/// Returns the data centres that cannot be reached from the own one, after `before`.
+/// Returns the data centres that are unreachable from the local data centre. `before` is the
+/// previous result.
 ///
-/// An observer cannot reach a data centre if it finds a member there unreachable and hears none. At
-/// least half of the own watchers must say so: one alone may have trouble with its own link.
-/// Watchers that are Down, Exiting or unreachable themselves do not count. Nobody waits for the
-/// word of those that are not Up yet, nor of nodes of the first version, which watch nobody
-/// elsewhere.
+/// An observer reports a data centre if it finds a member there unreachable and no member there
+/// reachable. At least half of the local observers must agree, because a single observer may have a
+/// problem with its own link. Observers that are `Down`, `Exiting` or unreachable themselves do not
+/// count. The threshold excludes members that are not yet `Up`, and nodes of the first release,
+/// which do not monitor other data centres.
 ///
-/// A data centre that was lost before stays so until one of its observers takes it back: members
-/// that are new have had no time to find out, and their silence is no good word.
+/// A data centre in `before` stays unreachable until one of its observers withdraws the report. New
+/// members have had no time to detect the failure, so their silence is no evidence of recovery.
 #[must_use]
 pub fn unreachable(view: &Perspective<'_>, before: &LostCentres) -> LostCentres {
     let mut lost = LostCentres::new();
@@ -79,8 +83,8 @@ pub fn unreachable(view: &Perspective<'_>, before: &LostCentres) -> LostCentres 
     lost
 }
 
-/// Returns whether none of those who have found a data centre lost has a word any more, and the one
-/// who looks watches it in their place.
+/// Returns whether this node has taken over the monitoring of an unreachable data centre, because
+/// none of the original `observers` counts any more.
 pub(super) fn is_inherited(view: &Perspective<'_>, observers: &BTreeSet<UniqueAddress>) -> bool {
     for watcher in watchers(view) {
         if observers.contains(watcher.node()) {
@@ -90,7 +94,7 @@ pub(super) fn is_inherited(view: &Perspective<'_>, observers: &BTreeSet<UniqueAd
     speakers(view.gossip, view.data_centre).any(|member| member.node() == view.own)
 }
 
-/// Returns the members of the own data centre whose word about the others counts.
+/// Returns the members of the local data centre whose reports about other data centres count.
 fn watchers<'a>(view: &Perspective<'a>) -> Vec<&'a Member> {
     let accused = view.unreachable();
     let is_heard = |node: &UniqueAddress| node == view.own || !accused.contains(node);
@@ -99,11 +103,12 @@ fn watchers<'a>(view: &Perspective<'a>) -> Vec<&'a Member> {
     watchers
 }
 
-/// Returns the members that a data centre watches in the others.
+/// Returns the members of other data centres that the data centre `from` monitors.
 pub(super) fn watched<'a>(gossip: &'a Gossip, from: &Label) -> BTreeSet<&'a UniqueAddress> {
     let mut watched = BTreeSet::new();
     for centre in others(gossip, from) {
-        // Nobody may be left there to remove those that are Down, and to watch the others.
+        // Also monitor the oldest members that are not `Down`. The data centre may have no leader
+        // left to remove the `Down` members, and the remaining members must still be monitored.
         for but in [None, Some(MemberStatus::Down)] {
             watched.extend(oldest(gossip, centre, but).into_iter().map(Member::node));
         }
@@ -111,7 +116,7 @@ pub(super) fn watched<'a>(gossip: &'a Gossip, from: &Label) -> BTreeSet<&'a Uniq
     watched
 }
 
-/// Returns the other data centres that have members, in order.
+/// Returns the other data centres that have members, sorted by name.
 pub(super) fn others<'a>(gossip: &'a Gossip, own: &Label) -> Vec<&'a Label> {
     let mut others = Vec::new();
     for centre in gossip.members().map(|member| member.profile().data_centre()) {
@@ -122,11 +127,13 @@ pub(super) fn others<'a>(gossip: &'a Gossip, own: &Label) -> Vec<&'a Label> {
     others
 }
 
-/// Returns the other data centres of which an observer accuses members and hears none.
+/// Returns the other data centres in which `observer` finds members unreachable and no member
+/// reachable.
 ///
-/// Members that are Down or Exiting have a reason to be silent. Terminated ones were restarted or
-/// quarantined, which says nothing of the way there. Who is not watched any more, since older
-/// members have become known, is no longer accused, which does not mean that it is heard.
+/// Members that are `Down` or `Exiting` are ignored, because they are expected to be silent.
+/// `Terminated` members have restarted or are quarantined, which says nothing about the network. If
+/// a member is no longer monitored because older members have become known, its report is
+/// withdrawn, but the member does not count as reachable.
 fn out_of_reach<'a>(
     view: &Perspective<'a>,
     observer: &UniqueAddress,
@@ -150,8 +157,8 @@ fn out_of_reach<'a>(
     accused.keys().copied().collect()
 }
 
-/// Members of each data centre that speak to the others; each sends so many heartbeats a round to
-/// each other data centre.
+/// The number of members per data centre that monitor the other data centres. Each of these members
+/// sends the same number of heartbeats per round to each other data centre.
 const SPEAKERS: usize = 5;
 
 #[cfg(test)]
@@ -165,7 +172,8 @@ mod tests {
     use MemberStatus::{Down, Exiting, Joining, Leaving, Up};
     use ReachabilityStatus::{Reachable, Terminated, Unreachable};
 
-    /// Builds a state in which nodes 1 to 3 are here, 11 and 12 on the moon, and 21 on mars.
+    /// Builds a state with nodes 1 to 3 in the data centre `default`, nodes 11 and 12 in `moon`,
+    /// and node 21 in `mars`.
     fn three_centres() -> Gossip {
         let mut state = Gossip::default();
         for (centre, nodes) in [("default", 1..=3), ("moon", 11..=12), ("mars", 21..=21)] {
@@ -181,7 +189,8 @@ mod tests {
         }
     }
 
-    /// Returns which data centres node 1 holds to be lost, with the ports of those who say so.
+    /// Returns the data centres that node 1 considers unreachable, with the ports of their
+    /// observers.
     fn lost(state: &Gossip) -> Vec<(String, Vec<u16>)> {
         let port = |node: &crate::address::UniqueAddress| node.address().port();
         let lost = lost_after(state, &LostCentres::new());

@@ -1,7 +1,8 @@
-//! Convergence: whether all members that matter have seen the present state.
+//! Gossip convergence: determines whether all relevant members have seen the current state.
 //!
-//! Pure functions of a state and of who looks at it. The leader waits for convergence before it
-//! decides anything, so that two leaders on two sides of a break cannot both decide.
+//! All functions are pure, and depend only on the cluster state and the local node's identity. The
+//! leader waits for convergence before changing the membership, so that leaders on both sides of a
+//! partition cannot both act.
 
 use std::collections::BTreeSet;
 
@@ -10,30 +11,30 @@ use super::member::Member;
 use super::profile::Label;
 use crate::address::UniqueAddress;
 
-/// The state as one node looks at it.
+/// The cluster state from the perspective of a single node.
 #[derive(Debug, Clone, Copy)]
 pub struct Perspective<'a> {
-    /// What the node knows.
+    /// The node's copy of the cluster state.
     pub gossip: &'a Gossip,
-    /// Which node it is.
+    /// The node's address and UID.
     pub own: &'a UniqueAddress,
-    /// The data centre it is in.
+    /// The node's data centre.
     pub data_centre: &'a Label,
-    /// Exiting members that have said that their tasks are done.
+    /// The `Exiting` members that have confirmed the completion of their exit tasks.
     pub exiting_confirmed: &'a BTreeSet<UniqueAddress>,
 }
 
-/// The members that stand in the way of convergence; without any there is convergence.
+/// The members that block convergence. The state has converged if both lists are empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Obstacles<'a> {
-    /// Members that must have seen the state and have not.
+    /// The members that must see the state, and have not seen it yet.
     pub not_seen: Vec<&'a UniqueAddress>,
-    /// Members that cannot be reached and are neither Down nor Exiting.
+    /// The unreachable members that are neither `Down` nor `Exiting`.
     pub unreachable: Vec<&'a UniqueAddress>,
 }
 
 impl Obstacles<'_> {
-    /// Returns whether nothing stands in the way.
+    /// Returns whether no member blocks convergence.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.not_seen.is_empty() && self.unreachable.is_empty()
@@ -41,41 +42,43 @@ impl Obstacles<'_> {
 }
 
 impl<'a> Perspective<'a> {
-    /// Returns whether every member that matters has seen the state.
+    /// Returns whether the state has converged. Both of these conditions must hold:
     ///
-    /// 1. Each Up and Leaving member of the own data centre has seen it. While the data centre has
-    ///    no such member, each Joining, WeaklyUp, Up and Leaving member of all data centres must
-    ///    have: the first member of a data centre may be moved to Up only once.
-    /// 2. Each member of the own data centre that one of its observers cannot reach is Down or
-    ///    Exiting, or is this node. Observers that are Down, or Exiting and out of reach, do not
-    ///    count.
+    /// 1. Every `Up` and `Leaving` member of the local data centre has seen the state. While the
+    ///    data centre has no such member, every `Joining`, `WeaklyUp`, `Up` and `Leaving` member of
+    ///    all data centres must have seen the state, because the first member of a data centre must
+    ///    be promoted only once.
+    /// 2. Every unreachable member of the local data centre is `Down`, `Exiting`, or this node.
+    ///    Reports do not count if their observer is `Down`, or is both `Exiting` and unreachable.
     ///
-    /// That a member has confirmed its exit does not count before the state says that it is
-    /// Exiting: it may have led, and its last acts be in a state that has not come here yet.
+    /// A member's exit confirmation has no effect until the state shows the member as `Exiting`.
+    /// The member may have been the leader, and its last changes may be in a state that has not
+    /// arrived yet.
     #[must_use]
     pub fn is_converged(&self) -> bool {
         self.obstacles().is_empty()
     }
 
-    /// Returns whether every member that matters has seen the state, whoever can be reached.
+    /// Returns whether all relevant members have seen the state, regardless of reachability.
     #[must_use]
     pub fn is_seen_by_all(&self) -> bool {
         self.not_seen().is_empty()
     }
 
-    /// Returns what stands in the way of convergence, for logs.
+    /// Returns the members that block convergence, for logging.
     #[must_use]
     pub fn obstacles(&self) -> Obstacles<'a> {
         Obstacles { not_seen: self.not_seen(), unreachable: self.blocking_unreachable() }
     }
 
-    /// Returns the members of the own data centre, in the order of addresses.
+    /// Returns the members of the local data centre, in address order.
     pub fn neighbours(&self) -> impl Iterator<Item = &'a Member> + use<'a> {
         let data_centre = self.data_centre;
         self.gossip.members().filter(move |member| member.profile().data_centre() == data_centre)
     }
 
-    /// Returns whom observers of the own data centre that are not Down cannot reach.
+    /// Returns the members reported as unreachable by observers in the local data centre. Observers
+    /// that are `Down`, or both `Exiting` and unreachable, are ignored.
     #[must_use]
     pub fn unreachable(&self) -> BTreeSet<&'a UniqueAddress> {
         let counts = |observer: &UniqueAddress| {
@@ -99,7 +102,8 @@ impl<'a> Perspective<'a> {
                 break;
             }
         }
-        // One that leaves before anybody has come Up does not agree for all.
+        // A member that starts leaving before any member is `Up` must not establish convergence
+        // alone.
         let is_first = !is_led || !has_come_up;
         let matters = |member: &&Member| {
             let status = member.status();
@@ -132,7 +136,7 @@ mod tests {
     use crate::membership::tests::{bring, gossip, gossip_of, label, unique};
     use MemberStatus::{Down, Exiting, Joining, Leaving, Up, WeaklyUp};
 
-    /// Looks at a state as node 1 in the data centre `default`.
+    /// Evaluates convergence as node 1 in the data centre `default`.
     fn is_converged(state: &Gossip, confirmed: &[u16]) -> bool {
         let obstacles = |found: Obstacles<'_>| found.is_empty();
         look(state, confirmed, obstacles)

@@ -1,8 +1,8 @@
-//! What happens to the cluster, as this node sees it: [`ClusterEvent`].
+//! Cluster events: [`ClusterEvent`] reports membership changes as this node observes them.
 //!
-//! Each change is reported once, when this node first knows of it, in this order: members that are
-//! gone, other changes of members, lost members, found ones, lost and found data centres, the
-//! leader.
+//! Each change is reported once, when this node first learns of the change. Simultaneous changes
+//! are reported in this order: removed members, other status changes, unreachable members,
+//! reachable members, unreachable and reachable data centres, and the leader.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,114 +12,119 @@ use super::member::{Member, MemberStatus};
 use super::profile::Label;
 use crate::address::UniqueAddress;
 
-/// One change of the cluster.
+/// A change in the cluster, as observed by this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ClusterEvent {
-    /// A node has joined, and takes no part in decisions yet.
+    /// A node has joined the cluster, but does not take part in decisions yet.
     Joined(Member),
-    /// A joining member may work although the cluster cannot converge: not all members have seen
-    /// the present state, or one is unreachable.
+    /// A joining member may start working although the cluster cannot converge, because a member is
+    /// unreachable or has not seen the current state.
     WeaklyUp(Member),
-    /// A member has become a full one.
+    /// A member has become a full member.
     Up(Member),
     /// A member has been asked to leave.
     Leaving(Member),
-    /// A member is Exiting: it hands over its duties and then stops. Reported of this node too,
-    /// when it has to do so.
+    /// A member has become `Exiting`: the member hands over its work and then stops. The event is
+    /// also reported for this node, when this node must start its handover.
     Exited(Member),
-    /// A member was declared dead.
+    /// A member was downed.
     Downed(Member),
-    /// A member is gone for ever.
+    /// A member was permanently removed from the cluster.
     Removed {
-        /// What was last known of it.
+        /// The last known state of the member.
         member: Member,
-        /// What it was before: Exiting after a farewell, Down after a crash; anything else if news
-        /// came late.
+        /// The member's status before the removal: `Exiting` after a graceful departure, or `Down`
+        /// after a crash. Other statuses occur if this node missed the intermediate changes.
         previous: MemberStatus,
     },
-    /// Somebody in the member's data centre or in this node's own cannot reach it.
+    /// A member is unreachable, according to an observer in the member's data centre or in this
+    /// node's data centre.
     Unreachable(Member),
-    /// All of them can reach it again.
+    /// A previously unreachable member is reachable by all of its observers again.
     Reachable(Member),
-    /// None of the members that are watched in another data centre answers. It is not downed: its
-    /// members stay until they answer, or until somebody
-    /// downs them.
+    /// None of the monitored members of another data centre answers. The data centre is not downed
+    /// automatically: its members remain until they answer or are downed manually.
     DataCentreUnreachable(Label),
-    /// A member of that data centre answers again. Not reported of one whose members were removed.
+    /// A member of a previously unreachable data centre answers again. The event is not reported
+    /// for a data centre whose members were removed.
     DataCentreReachable(Label),
-    /// Another node leads the own data centre, or none does.
+    /// The leader of this node's data centre has changed. `None` means that there is no leader.
     LeaderChanged(Option<UniqueAddress>),
-    /// A node was not let in; reported by both sides.
+    /// A join request was refused. Both the joining node and the refusing member report the event.
     JoinRefused {
-        /// Who wanted in.
+        /// The node that asked to join.
         joiner: UniqueAddress,
-        /// Who refused.
+        /// The member that refused the request.
         by: UniqueAddress,
-        /// Why.
+        /// The reason for the refusal.
         why: JoinRefusal,
     },
-    /// Another cluster was found behind a seed or a former member; reported once per cluster. The
-    /// two become one, unless [`Islands::KeepApart`](super::settings::Islands::KeepApart) is set,
-    /// or both have members that do not know how.
+    /// Another cluster was discovered through a seed or a former member. The event is reported once
+    /// per cluster.
+    ///
+    /// The two clusters merge, unless [`Islands::KeepApart`](super::settings::Islands::KeepApart)
+    /// is set, or both clusters have members that do not support merging.
     Island {
-        /// The other cluster.
+        /// The id of the other cluster.
         cluster: ClusterId,
-        /// A member of it.
+        /// A member of the other cluster.
         member: UniqueAddress,
     },
-    /// This process stood still, for example because it was suspended; for a while it reports no
-    /// member as unreachable.
+    /// A process pause was detected, for example because the process was suspended. This node
+    /// temporarily reports no member as unreachable.
     Starved {
-        /// Time since its last round.
+        /// The time since this node's previous heartbeat round.
         silent_for: Duration,
     },
-    /// This membership of the node has ended: what only a member may do has to stop now. The last
-    /// event, unless the node begins [anew](Self::Renewed).
+    /// This node's membership has ended, and all work that requires membership must stop
+    /// immediately. No further events follow, unless the node [rejoins](Self::Renewed).
     Stopped(StopCause),
-    /// The node begins anew, as another incarnation with the actors that it has, and looks for a
-    /// cluster. What was known of the former one is over; a subscription goes on with a snapshot.
+    /// This node is rejoining as a new incarnation, and keeps its actors while looking for a
+    /// cluster. All information about the former cluster is obsolete, and subscriptions continue
+    /// with a new snapshot.
     Renewed {
         /// The incarnation whose membership has ended.
         previous: UniqueAddress,
-        /// The present one.
+        /// The new incarnation.
         own: UniqueAddress,
     },
 }
 
-/// Why a node may not join.
+/// The reason why a node is not allowed to join.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JoinRefusal {
-    /// Settings that all members must share differ: the operator's fault. The node goes on
-    /// asking, in case the members are restarted with the same ones.
+    /// The node differs from the cluster in settings that all members must share. This is a
+    /// configuration error. The node keeps retrying, in case the members restart with matching
+    /// settings.
     Settings {
-        /// Names of those that are missing or differ.
+        /// The names of the missing or differing settings.
         names: Vec<Label>,
     },
-    /// This incarnation was a member and was removed; another one may join.
+    /// This incarnation was removed from the cluster. The node can join as a new incarnation.
     WasRemoved,
-    /// The cluster has all the members it may have. The node goes on asking.
+    /// The cluster has reached its maximum size. The node keeps retrying.
     Full,
 }
 
-/// Why a node is no member any more.
+/// The reason why a node's membership has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum StopCause {
-    /// It has left.
+    /// The node left the cluster gracefully.
     Left,
-    /// It was declared dead, by itself or by others.
+    /// The node was downed, by itself or by another member.
     Downed,
-    /// The others have removed it while it could not hear them.
+    /// The other members removed the node while the node was out of contact.
     Removed,
-    /// Its cluster has given itself up for a larger or older one.
+    /// The node's cluster dissolved to merge into a larger or older cluster.
     Merged,
 }
 
 impl ClusterEvent {
-    /// Returns the member that the event is about; none if it is about the cluster or this node
-    /// alone.
+    /// Returns the member that the event concerns, or `None` if the event concerns the whole
+    /// cluster or only this node.
     #[must_use]
     pub fn member(&self) -> Option<&Member> {
         match self {
@@ -163,7 +168,8 @@ impl fmt::Display for ClusterEvent {
                 write!(f, "{} is exiting, and has disconnected", member.node())
             }
             Self::Unreachable(member) => write!(f, "{} cannot be reached", member.node()),
-            // Those who missed it may be Down as well, and have no say.
+            // The observers that reported the member may be `Down` too, so that their reports no
+            // longer count.
             Self::Reachable(member) if member.status() == MemberStatus::Down => {
                 write!(f, "{} is Down, and no member waits for it any more", member.node())
             }
@@ -211,7 +217,8 @@ impl fmt::Display for JoinRefusal {
     }
 }
 
-/// Returns what goes behind settings that differ: a lease counts as a part of the strategy.
+/// Returns a hint to append to the names of differing settings. A lease counts as part of the
+/// downing strategy.
 fn or_lease(names: &[Label]) -> &'static str {
     let is_of_strategy = names.last().is_some_and(|it| it.as_str() == "downing.strategy");
     if is_of_strategy { ", or in having a lease" } else { "" }

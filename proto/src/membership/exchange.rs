@@ -1,7 +1,8 @@
-//! The exchange of gossip between two members: what to do with a received state, and what to
-//! answer.
+//! Gossip exchange: validates and applies a state received from another member, and chooses the
+//! response.
 //!
-//! Pure functions; the membership machine sends the answers and keeps the state that comes out.
+//! All functions are pure. The membership state machine sends the responses, and stores the
+//! resulting state.
 //!
 //! ```text
 //!   a round:   A                              B
@@ -11,13 +12,15 @@
 //!              |<-- Envelope -----------------|   only if A can learn from it
 //! ```
 //!
-//! # What a peer can do
+//! # Trust model
 //!
-//! A member is believed about others, and about this node as far as the cluster may decide: that
-//! it is Up, Leaving, Exiting or Down. Everything else is this node's own to say. So gossip is
-//! refused that buries this node, or counts changes and statements of it that it never made.
-//! A state that calls itself newer, yet puts a member back, is merged instead of taken, and so
-//! corrected.
+//! A member is trusted about other members, and about the statuses that the cluster may assign to
+//! this node: `Up`, `Leaving`, `Exiting` and `Down`. For all other facts about this node, only this
+//! node is authoritative. Gossip is therefore refused if it contains a tombstone for this node, or
+//! attributes changes or reachability reports to this node that this node never made.
+//!
+//! If a state has a newer clock but moves a member's status backwards, the state is merged instead
+//! of adopted, which corrects the error.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,12 +30,12 @@ use super::member::Member;
 use super::vector_clock::{ClockOrder, NodeKey, VectorClock};
 use crate::address::UniqueAddress;
 
-/// The version of a state, without the state.
+/// The version of a cluster state, without its contents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version {
-    /// The changes it knows.
+    /// The vector clock, which counts the changes that the state includes.
     pub clock: VectorClock,
-    /// The digest of who has seen this version.
+    /// The digest of the set of members that have seen this version.
     pub seen: SeenDigest,
 }
 
@@ -44,50 +47,51 @@ impl Version {
     }
 }
 
-/// The message that names its sender's version, and asks for a newer state.
+/// A message that announces the sender's version, and requests any newer state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Who sends it.
+    /// The sender.
     pub from: UniqueAddress,
-    /// Its cluster.
+    /// The sender's cluster.
     pub cluster: ClusterId,
-    /// Which state it has.
+    /// The version of the sender's state.
     pub version: Version,
 }
 
-/// The message that carries a full state to one incarnation of one node.
+/// A message that carries a full state to a specific incarnation of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// Who sends it.
+    /// The sender.
     pub from: UniqueAddress,
-    /// For whom it is.
+    /// The intended recipient.
     pub to: UniqueAddress,
     /// The sender's cluster.
     pub cluster: ClusterId,
-    /// The state, unchecked.
+    /// The state, which has not been validated yet.
     pub gossip: Box<GossipForm>,
 }
 
-/// What to send to the peer next.
+/// The next message to send to the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[must_use]
 pub enum Exchange {
-    /// Nothing: neither can learn from the other.
+    /// Send nothing, because the exchange is complete.
     Nothing,
-    /// This node's [`Status`]: the peer knows more, and so will send it.
+    /// Send this node's [`Status`]: the peer has a newer state, and will send that state in
+    /// response.
     SendStatus,
-    /// This node's state in an [`Envelope`].
+    /// Send this node's state in an [`Envelope`].
     SendState,
 }
 
-/// Decides what to answer to a peer's version.
+/// Chooses the response to a peer's version.
 ///
-/// | clocks | marks | answer |
+/// | Clocks | Seen sets | Response |
 /// |---|---|---|
-/// | same | same | `Nothing` |
-/// | same | differ | `SendState`: the marks are merged where it arrives |
-/// | the peer's is newer | any | `SendStatus` |
-/// | this node's is newer, or concurrent | any | `SendState` |
+/// | Equal | Equal | `Nothing` |
+/// | Equal | Different | `SendState`; the peer merges the seen sets |
+/// | The peer's is newer | Any | `SendStatus` |
+/// | This node's is newer, or the clocks are concurrent | Any | `SendState` |
 pub fn decide(local: &Version, remote: &Version) -> Exchange {
     match local.clock.compare(&remote.clock) {
         ClockOrder::Same if local.seen == remote.seen => Exchange::Nothing,
@@ -96,60 +100,65 @@ pub fn decide(local: &Version, remote: &Version) -> Exchange {
     }
 }
 
-/// A node at the moment when gossip arrives.
+/// The local context in which received gossip is processed.
 #[derive(Debug, Clone, Copy)]
 pub struct Receiver<'a> {
-    /// Which node this is.
+    /// This node.
     pub own: &'a UniqueAddress,
-    /// What it knows.
+    /// This node's current state.
     pub local: &'a Gossip,
-    /// Whether it marks what it takes as seen.
+    /// Whether this node marks the resulting state as seen.
     pub mark: OwnMark,
 }
 
-/// The result of a received state.
+/// The result of processing a received state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub struct Received {
-    /// What the node knows from here on.
+    /// This node's new state.
     pub gossip: Gossip,
-    /// Where that comes from.
+    /// How the new state was obtained.
     pub outcome: Outcome,
-    /// What to answer: `Nothing` or `SendState`.
+    /// The response to send: `Nothing` or `SendState`.
     pub reply: Exchange,
 }
 
-/// How a received state stood to the local one.
+/// How a received state was combined with the local state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// The same version: the marks were merged.
+    /// The versions were equal, and the seen sets were merged.
     Same,
-    /// The peer's was older: the local one was kept.
+    /// The peer's state was older, and the local state was kept.
     Kept,
-    /// The peer's was newer: it was taken.
+    /// The peer's state was newer, and was adopted.
     Taken,
-    /// Each knew what the other did not: they were merged.
+    /// The states were concurrent, and were merged.
     Merged,
-    /// The peer's called itself newer but put members back: they were merged into a newer one.
-    /// Worth a warning: the peer is broken, or was away for longer than tombstones are kept.
+    /// The peer's state had a newer clock but reverted known changes, so the states were merged
+    /// into a new version.
+    ///
+    /// This outcome deserves a warning: the peer is faulty, or was absent for longer than the
+    /// retention period of tombstones.
     Corrected,
 }
 
 impl Receiver<'_> {
-    /// Decides what to answer to a peer's status.
+    /// Chooses the response to a peer's status.
     ///
     /// # Errors
-    /// [`Refusal::UnknownSender`] or [`Refusal::UnreachableSender`]; nothing is to be answered.
+    /// Returns [`Refusal::UnknownSender`] if the sender is not a member, and
+    /// [`Refusal::UnreachableSender`] if this node considers the sender unreachable. The caller
+    /// must not respond.
     pub fn compare(&self, status: &Status) -> Result<Exchange, Refusal> {
         self.check_sender(&status.from)?;
         Ok(decide(&Version::of(self.local), &status.version))
     }
 
-    /// Checks a peer's state and works out what this node knows then.
+    /// Validates a peer's state, and computes this node's new state.
     ///
     /// # Errors
-    /// [`Refusal`] says why the state is not to be used; the local one stays as it is, and nothing
-    /// is to be answered.
+    /// Returns a [`Refusal`] if the state must not be used. The local state is unchanged, and the
+    /// caller must not respond.
     pub fn receive(&self, envelope: Envelope) -> Result<Received, Refusal> {
         if envelope.to != *self.own {
             return Err(Refusal::NotForMe { to: envelope.to });
@@ -175,7 +184,7 @@ impl Receiver<'_> {
         Ok(())
     }
 
-    /// Checks what the peer's state says of this node.
+    /// Validates the claims that the peer's state makes about this node.
     fn check_claims(&self, remote: &Gossip) -> Result<(), Refusal> {
         if remote.has_tombstone(self.own) {
             return Err(Refusal::BuriesMe);
@@ -210,10 +219,10 @@ impl Receiver<'_> {
         }
     }
 
-    /// Returns whether nothing that is known here is taken back by a state that is newer by its
-    /// clock.
+    /// Returns whether a state with a newer clock preserves all locally known changes.
     ///
-    /// A member that is just missing there was removed so long ago that its tombstone is gone.
+    /// A member that is simply absent from `remote` is acceptable: the member was removed so long
+    /// ago that its tombstone has expired.
     fn leads_forward(&self, remote: &Gossip) -> bool {
         let is_forward = |ours: &Member| {
             remote.member(ours.node()).is_none_or(|theirs| theirs.status() >= ours.status())
@@ -224,12 +233,13 @@ impl Receiver<'_> {
             && version(remote) >= version(self.local)
     }
 
-    /// Merges, and makes it a new version if the clock would not show what came together.
+    /// Merges the states, and stamps a new version if the merged clock would not identify the
+    /// result.
     ///
-    /// The merge drops the counts of removed members, and with them the proof of changes that only
-    /// they had made. Two merges could then have equal clocks and unequal states. So unless one
-    /// side already was the result, a merge that drops counts is stamped; so is one whose clock a
-    /// side has although it knew less.
+    /// The merge prunes the clock entries of removed members, and with the entries, the evidence of
+    /// changes that only those members made. Two merges could then produce equal clocks for
+    /// different states. A merge is therefore stamped if it prunes entries, or if its clock equals
+    /// the clock of an input, unless one input already equals the result.
     fn merge(&self, remote: &Gossip) -> Gossip {
         let mut merged = self.local.merge(remote);
         let sides = [self.local, remote];
@@ -253,61 +263,68 @@ impl Receiver<'_> {
     }
 }
 
-/// Why a peer's status or state is not used. Nothing was changed, and nothing is answered.
+/// The reason why a peer's status or state was rejected. The local state is unchanged, and no
+/// response is sent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// Gossip for another incarnation: nobody's fault, the peer has yet to hear of this one.
+    /// The gossip is addressed to another incarnation. This is harmless: the peer has not learned
+    /// of this incarnation yet.
     #[error("the gossip is for {to}")]
     NotForMe {
-        /// For whom it is.
+        /// The intended recipient.
         to: UniqueAddress,
     },
-    /// A sender that is no member here: it was removed, or is known to others only. In the second
-    /// case others' gossip makes it known, and its next round is accepted.
+    /// The sender is not a member in the local state: the sender was removed, or is known only to
+    /// other members so far. In the latter case, the sender's gossip is accepted once this node has
+    /// learned of the sender from other members.
     #[error("{from} is no member")]
     UnknownSender {
-        /// Who sent it.
+        /// The sender.
         from: UniqueAddress,
     },
-    /// A sender that this node finds unreachable: nobody's fault; its next round is accepted once
-    /// its heartbeats are heard again.
+    /// This node considers the sender unreachable. This is harmless: the sender's gossip is
+    /// accepted again once its heartbeats resume.
     #[error("{from} is unreachable from here")]
     UnreachableSender {
-        /// Who sent it.
+        /// The sender.
         from: UniqueAddress,
     },
-    /// A state without this node: nobody's fault, the peer has yet to hear that it joined.
+    /// The state does not contain this node. This is harmless: the peer has not learned of the join
+    /// yet.
     #[error("the state does not have this node")]
     WithoutMe,
-    /// A state in which this node was removed. Either the cluster goes on without this incarnation,
-    /// or the peer is lying; this node believes it once a second peer says the same.
+    /// The state contains a tombstone for this node. Either the cluster has removed this
+    /// incarnation, or the peer is lying. This node accepts the removal once two members, or all
+    /// reachable members, have reported it.
     #[error("this node was removed in the state")]
     BuriesMe,
-    /// A state that is not well formed: the peer's fault.
+    /// The state is malformed, which indicates a faulty peer.
     #[error(transparent)]
     Form(#[from] FormError),
-    /// A version with more changes of this node than it has made: the peer's fault.
+    /// The clock counts more changes by this node than this node has made, which indicates a faulty
+    /// peer.
     #[error("the state counts {claimed} changes of this node, which has made {made}")]
     ForgedChanges {
-        /// Changes in the peer's version.
+        /// The number of changes according to the peer's clock.
         claimed: u64,
-        /// Changes this node has made.
+        /// The number of changes that this node has made.
         made: u64,
     },
-    /// Statements about others that this node has not made: the peer's fault.
+    /// The state contains reachability reports that this node has not made, which indicates a
+    /// faulty peer.
     #[error("the state counts {claimed} statements of this node, which has made {made}")]
     ForgedStatements {
-        /// Statements in the peer's state.
+        /// The number of reports according to the peer's state.
         claimed: u64,
-        /// Statements this node has made.
+        /// The number of reports that this node has made.
         made: u64,
     },
-    /// More members after a merge than may be known. Nobody's fault when a cluster far too large
-    /// was split; retry when members have left.
+    /// The merged state would exceed the limit on known members. This can happen without a faulty
+    /// peer, after a partition of an oversized cluster. Retry after members have left.
     #[error("{count} members are too many, at most {MAX_KNOWN_MEMBERS} are allowed")]
     TooManyMembers {
-        /// Members there would be.
+        /// The number of members in the merged state.
         count: usize,
     },
 }
@@ -327,14 +344,14 @@ mod tests {
 
     const NOW: RemovalTime = RemovalTime::since_1970(Duration::from_secs(1));
 
-    /// Builds the state of three members that node 1 has stamped and marked.
+    /// Builds a state with three members, stamped and seen by node 1.
     fn base() -> Gossip {
         let mut state = gossip(&[1, 2, 3]);
         state.stamp(&unique(1), OwnMark::Give);
         state
     }
 
-    /// Builds the base with a change made and stamped by node `by`.
+    /// Builds the base state with a change that is made and stamped by node `by`.
     fn changed(by: u16, change: impl FnOnce(&mut Gossip)) -> Gossip {
         let mut state = base();
         change(&mut state);
@@ -347,7 +364,7 @@ mod tests {
         Envelope { from: unique(from), to: unique(to), cluster: ClusterId::new(7), gossip }
     }
 
-    /// Lets node 1 receive a state of node 2.
+    /// Delivers a state from node 2 to node 1.
     fn receive(local: &Gossip, remote: &Gossip) -> Result<Received, Refusal> {
         let receiver = Receiver { own: &unique(1), local, mark: OwnMark::Give };
         receiver.receive(envelope(2, 1, remote))

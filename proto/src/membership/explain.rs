@@ -1,6 +1,7 @@
-//! Explanations for operators of why the cluster is as it is: [`Explanation`], as data and as text.
+//! Cluster diagnostics: an [`Explanation`] describes the cluster's condition and its causes to
+//! operators, as data and as text.
 //!
-//! Values that show one moment; nothing here decides anything.
+//! All types in this module are read-only snapshots, and do not influence the protocol.
 
 mod compat;
 mod diagnostics;
@@ -29,123 +30,130 @@ use crate::diagnostic::{Code, Diagnostic, lines};
 use crate::event::{NodeEvent, OneLine};
 use crate::link_error::LinkError;
 
-/// Why the cluster is as it is, as one node sees it at one moment.
+/// A snapshot of the cluster's condition and its causes, as seen by one node.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Explanation {
-    /// Which node.
+    /// The node that produced this explanation.
     pub own: UniqueAddress,
-    /// How far it has come.
+    /// The node's membership phase.
     pub phase: Phase,
-    /// Its cluster; none before it is a member.
+    /// The node's cluster, or `None` before the node is a member.
     pub cluster: Option<ClusterId>,
-    /// Who leads its data centre.
+    /// The leader of the node's data centre.
     pub leader: Option<UniqueAddress>,
-    /// Members it knows, of whatever status.
+    /// The number of known members, in any status.
     pub members: usize,
-    /// What it does to get in; none unless it is joining.
+    /// The progress of joining, or `None` if the node is not joining.
     pub joining: Option<JoinProgress>,
-    /// Nodes whose answer would help it to form a cluster anew.
+    /// The nodes whose answers would help this node to form a cluster again.
     pub(super) wanted: Vec<Address>,
-    /// Nodes that it asks in vain, and what went wrong with each.
+    /// The nodes that do not answer this node's join requests, each with its error.
     pub silent: Vec<SilentSeed>,
-    /// Seeds that do not answer, and were never members with it: there may be another cluster. Of
-    /// one that is a member alone, also those that were, unless it has seen them leave.
+    /// The seeds that do not answer and have never been fellow members, and so may be in another
+    /// cluster.
+    ///
+    /// If this node is the only member, the list also includes former fellow members, unless this
+    /// node saw them leave.
     pub unheard: Vec<SilentSeed>,
-    /// Handshakes that fail because one of the nodes cannot prove who it is: a change of
-    /// certificates or of the shared secret may have left a node out. One for each cause, and none
-    /// with a node that is let in since.
+    /// The handshakes that failed authentication, for example because a certificate or secret
+    /// rotation missed a node. There is one entry per cause, and none for a node that has since
+    /// been admitted.
     pub unproven: Vec<NodeEvent>,
-    /// Who does not let it in, and why; none unless it is joining.
+    /// The member that refuses to admit this node, and the reason. The value is `None` if the node
+    /// is not joining.
     pub refused: Option<(UniqueAddress, JoinRefusal)>,
-    /// Other clusters of its system that it has heard of lately, and why they are not one with its
-    /// own.
+    /// The other clusters of the same system that this node has recently discovered, each with the
+    /// reason why the clusters have not merged.
     pub islands: Vec<Island>,
-    /// Members that must have seen the present state and have not: one thing that blocks
+    /// The members that must see the current state, and have not seen it yet. These members block
     /// convergence.
     pub not_seen: Vec<UniqueAddress>,
-    /// Other data centres that cannot be reached, and who says so. They block nothing, and nobody
-    /// there is downed for it.
+    /// The unreachable data centres, with their observers. An unreachable data centre does not
+    /// block convergence, and its members are not downed automatically.
     pub unreachable_data_centres: Vec<LostDataCentre>,
-    /// Members that somebody cannot reach, and who cannot: the other thing that may block
+    /// The members reported as unreachable, with their observers. These members may block
     /// convergence.
     pub accusations: Vec<Accusation>,
-    /// What comes of those accusations that have to do with several data centres, and that no
-    /// lost one accounts for.
+    /// The outcomes of the accusations that involve several data centres, and that are not
+    /// explained by an unreachable data centre.
     pub(super) across_centres: Vec<(UniqueAddress, Outcome)>,
-    /// Nodes that ask this one to let them in, and have other settings.
+    /// The nodes whose join requests this node refuses because their settings differ.
     pub turned_away: Vec<(Address, JoinRefusal)>,
-    /// Which values such nodes have in place of the cluster's, in words.
+    /// For each refused node, a description of the values that differ from the cluster's.
     pub(super) contrasts: Vec<(Address, String)>,
-    /// How far the members are from the minimum, in words.
+    /// A description of how far the cluster is below its minimum size.
     pub(super) lack: Option<String>,
-    /// Members that have said that they have left, which their data centre has not told.
+    /// The members that have announced their departure, which their data centre has not confirmed
+    /// yet.
     pub(super) leavers: BTreeSet<UniqueAddress>,
-    /// Who was removed from the cluster, and when.
+    /// The removed members, with their removal times.
     pub(super) removed: Arc<Tombstones>,
-    /// Nodes that were members with this one before its cluster was formed anew, and are not back.
+    /// The former fellow members that have not returned since this node's cluster was formed again.
     pub missing: Vec<Missing>,
-    /// Members that are not Up yet, and why.
+    /// The members that are not `Up` yet, each with the reason.
     pub waiting: Vec<Waiting>,
-    /// What downing will decide, if nothing changes.
+    /// The expected downing decision, if the situation does not change.
     pub downing: Option<Forecast>,
-    /// Membership messages (PDUs) that it has refused.
+    /// The counts of membership messages (PDUs) that this node has refused.
     pub refusals: Refusals,
     /// The problems that the node's components report, as text: for example, why a singleton is not
     /// running. [`diagnostics`](Self::diagnostics) returns them with their codes.
     pub remarks: Vec<String>,
     /// The typed form of `remarks` and `unproven`.
     pub(super) reported: Vec<Diagnostic>,
-    /// The reason why there is no link, for the nodes that this explanation mentions.
+    /// The link errors of the nodes that this explanation mentions.
     pub link_errors: BTreeMap<Address, LinkError>,
-    /// Expected time from a crash to the accusation.
+    /// The expected time from a member's crash until the member is reported as unreachable.
     pub detection_time: Duration,
 }
 
-/// A node that is asked for its cluster and cannot be talked to.
+/// A node that this node asks about its cluster, but cannot communicate with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SilentSeed {
-    /// Which node.
+    /// The node's address.
     pub address: Address,
-    /// What went wrong last.
+    /// A description of the most recent error.
     pub why: String,
 }
 
-/// What a node does to get in.
+/// The current step of a node's attempt to join a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JoinProgress {
-    /// It asks the seeds for a member that lets it in.
+    /// The node is asking the seeds for a member that will admit it.
     Asking {
-        /// Seeds it asks.
+        /// The seeds being asked.
         seeds: Vec<Address>,
-        /// Seeds that have said that they are no members.
+        /// The number of seeds that have answered that they are not members.
         refused: usize,
-        /// Attempts so far, this one included.
+        /// The number of attempts so far, including the current attempt.
         attempt: u32,
-        /// Time until it forms a cluster itself; none if it must not.
+        /// The time until the node forms a cluster itself, or `None` if the node is not allowed to
+        /// form a cluster.
         forms_in: Option<Duration>,
     },
-    /// It was a member before, and looks for its former members, or for another cluster.
+    /// The node was previously a member, and is looking for its former cluster or another cluster.
     Returning {
-        /// Nodes it asks: seeds, former members, and members of clusters it has heard of.
+        /// The nodes being asked: seeds, former members, and members of discovered clusters.
         asked: Vec<Address>,
-        /// Those that are in no cluster either. It forms one with them as soon as they are enough
-        /// of the former members.
+        /// The asked nodes that are in no cluster either. This node forms a cluster with these
+        /// nodes once they include enough of the former members.
         free: Vec<Address>,
-        /// Members of clusters it has heard of that it cannot reach, and so does not join.
+        /// The unreachable members of discovered clusters, which prevent this node from joining.
         out_of_reach: Vec<Address>,
     },
-    /// A member would let it in, but it does not reach all of them, and would be downed.
+    /// A member has offered admission, but this node cannot reach all required members, and would
+    /// be downed after joining.
     Barred {
-        /// Members that it cannot reach.
+        /// The members that this node cannot reach.
         out_of_reach: Vec<Address>,
     },
-    /// It waits for this member's Welcome.
+    /// The node has sent a join request, and is waiting for the member's `Welcome`.
     Requested {
-        /// Which member.
+        /// The member that was asked.
         of: UniqueAddress,
-        /// Time until it asks the seeds once more.
+        /// The time until the request times out and the node asks the seeds again.
         gives_up_in: Duration,
     },
 }
@@ -154,92 +162,96 @@ pub enum JoinProgress {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Island {
-    /// Which cluster.
+    /// The id of the other cluster.
     pub cluster: ClusterId,
-    /// A member of it.
+    /// A member of the other cluster.
     pub member: UniqueAddress,
-    /// How many members it has, if it has said so.
+    /// The size of the other cluster, if reported.
     pub members: Option<u32>,
-    /// What comes of it.
+    /// Whether the two clusters will merge.
     pub outlook: IslandOutlook,
-    /// Time between the first and the last that was heard of it.
+    /// The time between the first and the latest contact with the other cluster.
     pub known_for: Duration,
-    /// The members that it has named, or else others of them that were heard lately.
+    /// The contacts named by the other cluster or, if there are none, other members of that cluster
+    /// that were heard from recently.
     pub contacts: Vec<Address>,
-    /// Whether this node has a seed or a lost member in it.
+    /// Whether the other cluster contains one of this node's seeds or lost members.
     pub is_sought: bool,
-    /// Who makes one of the two: a member of this cluster, and one of the other.
+    /// The members that negotiate the merge: a member of this cluster, and a member of the other
+    /// cluster.
     pub speakers: Option<(UniqueAddress, UniqueAddress)>,
 }
 
-/// Whether two clusters become one, and what keeps them apart.
+/// Whether two clusters will merge, or the reason why they stay separate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IslandOutlook {
-    /// They are about to become one.
+    /// The clusters are about to merge.
     Reuniting,
-    /// They wait until the members of this node's cluster agree and reach each other.
+    /// The merge waits until this node's cluster has converged and all of its members are
+    /// reachable.
     Unsettled,
-    /// They wait until the members of the other cluster agree and reach each other.
+    /// The merge waits until the other cluster has converged and all of its members are reachable.
     OtherUnsettled,
-    /// Their members must have the same settings, and have not.
+    /// The clusters differ in settings that all members must share.
     Settings {
-        /// Names of those that differ.
+        /// The names of the differing settings.
         names: Vec<Label>,
     },
-    /// One of them is set to [stay apart](super::settings::Islands::KeepApart).
+    /// At least one of the clusters is configured to [stay
+    /// separate](super::settings::Islands::KeepApart).
     KeptApart,
-    /// Both have members of the first version, which do not know how.
+    /// Both clusters have members of the first release, which do not support merging.
     FirstVersion,
-    /// Neither looks for the other: their nodes only talk.
+    /// Neither cluster is looking for the other; their nodes only exchange messages.
     Unsought,
 }
 
-/// A data centre of which no watched member answers.
+/// An unreachable data centre: none of its monitored members answers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LostDataCentre {
-    /// Its name.
+    /// The name of the data centre.
     pub name: Label,
-    /// Members that it has, of whatever status.
+    /// The number of members in the data centre, in any status.
     pub members: usize,
-    /// Members of the own data centre that watch it and hear nobody there.
+    /// The members of the local data centre that monitor the data centre and receive no answer.
     pub observers: Vec<UniqueAddress>,
-    /// Where those of them are that were not declared dead.
+    /// The addresses of the data centre's members that have not been downed.
     pub addresses: Vec<Address>,
 }
 
-/// Who cannot reach a member.
+/// A report that a member is unreachable, with the reporting observers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Accusation {
-    /// The member.
+    /// The unreachable member.
     pub subject: UniqueAddress,
-    /// The most severe statement about it.
+    /// The most severe status that any observer reports.
     pub status: ReachabilityStatus,
-    /// Who says so.
+    /// The members that report the subject as unreachable.
     pub observers: Vec<UniqueAddress>,
-    /// What comes of it.
+    /// The effect on convergence.
     pub effect: AccusationEffect,
 }
 
-/// What comes of an accusation.
+/// The effect of an unreachable member on convergence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum AccusationEffect {
-    /// It blocks convergence until the member is back or downed.
+    /// The member blocks convergence until the member is reachable again or downed.
     Blocks,
-    /// It does not: the member is Down or Exiting, or elsewhere, or is this node, or its accusers
-    /// are Down.
+    /// The member does not block convergence. The member is `Down` or `Exiting`, belongs to another
+    /// data centre, or is this node, or its observers are `Down`.
     Harmless,
 }
 
-/// What comes of it that a member cannot be reached, for the cluster as a whole.
+/// The effect of an unreachable member on the cluster as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// Its data centre waits for it, and will decide.
+    /// The member's data centre waits for the member, and will make a downing decision.
     Blocks,
-    /// Its own data centre reaches it.
+    /// The member is reachable within its own data centre.
     Harmless,
-    /// Its data centre has no full member within reach.
+    /// No full member of the member's data centre is reachable.
     Undecided,
 }
 
@@ -256,53 +268,53 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// A node that was in the former cluster, and has not come back to the one that was formed in its
-/// place.
+/// A member of the former cluster that has not joined the cluster formed in its place.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Missing {
-    /// Where it was.
+    /// The node's last known address.
     pub node: Address,
-    /// Time until it counts as gone for good.
+    /// The time until the node is considered permanently gone, and is no longer reported.
     pub over_in: Duration,
 }
 
-/// Why a member is not Up yet.
+/// A member that is not `Up` yet, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Waiting {
-    /// Which member.
+    /// The waiting member.
     pub node: UniqueAddress,
-    /// Joining or WeaklyUp.
+    /// The member's status: `Joining` or `WeaklyUp`.
     pub status: MemberStatus,
-    /// Why.
+    /// The reason for the wait.
     pub reason: WaitReason,
 }
 
-/// What a joining member waits for.
+/// The reason why a joining member has not been promoted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WaitReason {
-    /// There is no convergence: see what is not seen and who is accused.
+    /// The cluster has not converged. The fields `not_seen` and `accusations` of the `Explanation`
+    /// name the blocking members.
     NotConverged,
-    /// There are not enough members, or not enough with a role.
+    /// The cluster has too few members, or too few members with a required role.
     TooFewMembers,
-    /// Another data centre's leader decides.
+    /// The promotion is the responsibility of another data centre's leader.
     OtherDataCentre,
-    /// Nothing but the leader's next look.
+    /// The promotion only awaits the leader's next periodic check.
     Leader(Option<UniqueAddress>),
 }
 
-/// What downing will decide, if nothing changes.
+/// The expected downing decision, if the situation does not change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Forecast {
-    /// Time until then.
+    /// The time until the decision.
     pub due_in: Duration,
-    /// What it will be.
+    /// The expected decision.
     pub decision: Decision,
-    /// What leads to it.
+    /// The condition that will trigger the decision.
     pub cause: Cause,
-    /// Whom it will mean.
+    /// The members that will be downed.
     pub nodes: Vec<UniqueAddress>,
-    /// Who will decide it; none if every node does.
+    /// The member that will make the decision, or `None` if every node decides for itself.
     pub by: Option<UniqueAddress>,
 }
 
@@ -365,7 +377,8 @@ impl Explanation {
         self.reported.push(diagnostic);
     }
 
-    /// Says what this node does to get in, and who is missing while others wait with it.
+    /// Describes the progress of joining. If other nodes are waiting with this node, also names the
+    /// missing nodes.
     fn progress(&self) -> Option<String> {
         let progress = self.joining.as_ref()?;
         let has_company = matches!(progress, JoinProgress::Returning { free, out_of_reach, .. }
@@ -482,12 +495,13 @@ impl fmt::Display for JoinProgress {
     }
 }
 
-/// Says why nodes that are in no cluster either are no company for one that waits.
+/// Describes why other nodes that are in no cluster do not count toward forming a cluster with this
+/// node.
 pub(super) fn not_counted(nodes: &[&Address], why: &str) -> String {
     format!("it does not count {}: {why}", list(nodes))
 }
 
-/// What helps a node that waits for others.
+/// The remedy for a node that is waiting for other nodes.
 const WAY_OUT: &str =
     "only if these are gone for good, tell one node to `join` with its own address";
 
@@ -602,7 +616,8 @@ impl fmt::Display for Forecast {
     }
 }
 
-/// Writes a few of many, so that a text about a thousand members stays readable.
+/// Formats a comma-separated list, truncated so that a text about a thousand members stays
+/// readable.
 #[doc(hidden)]
 pub fn list<T: fmt::Display>(items: &[T]) -> String {
     let shown: Vec<_> = items.iter().take(MOST_LISTED).map(T::to_string).collect();
@@ -616,7 +631,7 @@ pub(super) fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
 
-/// Items of a list that are written out.
+/// The maximum number of items displayed per list.
 const MOST_LISTED: usize = 8;
-/// Remarks of services that are passed on.
+/// The maximum number of displayed `remarks`.
 const MOST_REMARKS: usize = 256;

@@ -111,7 +111,8 @@ fn a_recorded_uneven_rhythm_with_pauses_is_not_suspected() {
         detector.heartbeat(now);
     }
     let silence = first_suspicion(&detector, start + Duration::from_millis(21_005));
-    // Slower than after an even rhythm, because a late heartbeat has been seen to be ordinary.
+    // Detection is slower than after regular heartbeats, because the history contains late
+    // heartbeats.
     assert!(silence > Duration::from_secs(5) && silence < Duration::from_secs(10), "{silence:?}");
 }
 
@@ -228,7 +229,8 @@ fn size(samples: usize) -> NonZeroUsize {
     NonZeroUsize::new(samples).unwrap()
 }
 
-/// Plays recorded arrivals, in milliseconds from `start`, and gives the last.
+/// Replays heartbeat arrival times, given in milliseconds after `start`, and returns the last
+/// arrival.
 fn arrivals(
     detector: &mut PhiAccrual,
     start: Instant,
@@ -242,7 +244,7 @@ fn arrivals(
     last
 }
 
-/// Returns the first silence, in whole milliseconds, that is not ordinary.
+/// Returns the shortest silence, in whole milliseconds, after which the detector suspects the peer.
 fn first_suspicion(detector: &PhiAccrual, last: Instant) -> Duration {
     let mut silences = (0..100_000).map(Duration::from_millis);
     silences.find(|silence| !detector.is_available(last + *silence)).unwrap()

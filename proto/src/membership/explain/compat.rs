@@ -1,4 +1,4 @@
-//! Deprecated items from the time when problems were plain text.
+//! Deprecated text-based diagnostics, kept for API compatibility.
 
 #![expect(deprecated, reason = "this module defines the deprecated items")]
 
@@ -21,9 +21,9 @@ pub struct Wrong {
 #[deprecated(note = "use `Explanation::link_errors`")]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Met {
-    /// Why there is no link.
+    /// The reason why there is no link.
     pub why: Option<String>,
-    /// Since when there is no link.
+    /// The time since which there has been no link.
     pub since: Option<Instant>,
 }
 
@@ -40,7 +40,7 @@ impl Wrong {
         Self::of_one(node, name, singular + &reason)
     }
 
-    /// Returns whether the line is about this node.
+    /// Returns whether the line is about `node`.
     pub fn is_about(&self, node: &Address) -> bool {
         self.node.as_ref() == Some(node)
     }

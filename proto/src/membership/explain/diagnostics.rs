@@ -1,4 +1,4 @@
-//! The diagnostics that follow from an [`Explanation`].
+//! Membership diagnostics: derives typed diagnostics from an [`Explanation`].
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::membership::event::JoinRefusal;
 use crate::membership::machine::Phase;
 
 impl Explanation {
-    /// Returns the problems that keep this node from being a full member, or its cluster from
-    /// being complete, and the problems of its singletons and entities.
+    /// Returns the problems that prevent this node from being a full member or its cluster from
+    /// being complete, and the problems of the node's singletons and entities.
     #[must_use]
     pub fn diagnostics(&self) -> Vec<Diagnostic> {
         if self.is_outside() {
-            // What such a node knows about the members is stale.
+            // A node outside the cluster has only stale information about the members.
             return self.diagnostics_outside();
         }
         let mut all = self.unreachable_members();
@@ -50,7 +50,7 @@ impl Explanation {
         self.turned_away.iter().any(|(refused, _)| refused == node)
     }
 
-    /// Returns whether a member has announced that it has left.
+    /// Returns whether a member has announced its departure.
     #[doc(hidden)]
     #[must_use]
     pub fn has_left(&self, node: &Address) -> bool {
@@ -65,7 +65,7 @@ impl Explanation {
         islands.any(|island| island.member.address() == node || island.contacts.contains(node))
     }
 
-    /// Returns whether the cluster has removed a later incarnation of a node than this one.
+    /// Returns whether the cluster has removed a later incarnation at the address of `node`.
     #[doc(hidden)]
     #[must_use]
     pub fn was_back(&self, node: &UniqueAddress) -> bool {
@@ -74,13 +74,14 @@ impl Explanation {
         removed.any(|(other, at)| other.address() == node.address() && Some(at) > removed_at)
     }
 
-    /// Returns whether this node is meant to be in a cluster, and is not.
+    /// Returns whether this node should be in a cluster, but is not a member.
     #[doc(hidden)]
     pub fn is_outside(&self) -> bool {
         matches!(self.phase, Phase::Joining | Phase::Stopped(_))
     }
 
-    /// Reports a node that is looking for its cluster as one problem, with all obstacles.
+    /// Returns the diagnostics of a node outside any cluster. All reasons why the node cannot join
+    /// are combined into a single diagnostic.
     fn diagnostics_outside(&self) -> Vec<Diagnostic> {
         if self.refused.is_none() && self.joining.is_none() {
             return self.reported.clone();
@@ -105,7 +106,7 @@ impl Explanation {
         [not_joined.caused_by(self.main_obstacle(&own))].into_iter().chain(refusals).collect()
     }
 
-    /// Returns the code of the obstacle that an operator should look at first.
+    /// Returns the code of the cause that an operator should investigate first.
     fn main_obstacle(&self, reported: &[&Diagnostic]) -> Option<Code> {
         let codes = || reported.iter().map(|next| next.code).filter(|c| *c != Code::NodeNotJoined);
         let blocked = codes().find(|code| *code == Code::ClusterFormationBlocked);
@@ -115,7 +116,7 @@ impl Explanation {
         blocked.or(refused).or(link).or(codes().next())
     }
 
-    /// Describes the seeds that do not answer, with each reason once.
+    /// Describes the seeds that do not answer, grouped by error.
     fn silent_seeds(&self) -> Vec<String> {
         let mut reasons: Vec<(LinkError, Vec<&Address>)> = Vec::new();
         for seed in &self.silent {
@@ -167,7 +168,8 @@ impl Explanation {
             use LinkErrorKind::{Connect, Dns, Timeout};
             let node = &missing.node;
             let error = self.link_errors.get(node);
-            // Only one member of an incompatible cluster is known; the others may be these nodes.
+            // Only one member of an incompatible cluster is known, so the missing nodes may be its
+            // other members.
             let is_off = error.is_some_and(|error| matches!(error.kind(), Dns | Connect | Timeout));
             let may_be_elsewhere = self.has_incompatible_island() && !is_off;
             let is_absent = !may_be_elsewhere && !self.is_elsewhere(node);
@@ -214,7 +216,7 @@ impl Explanation {
         details.fold(diagnostic, Diagnostic::with_detail)
     }
 
-    /// Reports a joining member, unless it waits for something that is reported itself.
+    /// Reports a joining member, unless the reason for its wait has a separate diagnostic.
     fn not_up(&self, Waiting { node, status, reason }: &Waiting) -> Option<Diagnostic> {
         let message = format!("{status}, and not up yet: {reason}");
         let not_up = Diagnostic::new(Code::MemberNotUp, node.address(), message);
@@ -261,8 +263,9 @@ impl Island {
         }
     }
 
-    /// Returns whether the cluster is a problem: it is not about to merge with this one, and was
-    /// not merely contacted by a `join` command that has been withdrawn.
+    /// Returns whether the other cluster should be reported as a problem. This is not the case if
+    /// the clusters are about to merge, or if the only contact was a `join` command that has been
+    /// withdrawn.
     fn lasts(&self) -> bool {
         match self.outlook {
             IslandOutlook::Reuniting => self.known_for >= MERGE_TIMEOUT,

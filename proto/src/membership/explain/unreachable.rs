@@ -1,7 +1,7 @@
 //! Diagnostics for unreachable members.
 //!
-//! If a single member reports several others as unreachable, that member is the likely cause. It is
-//! reported in their place.
+//! If a single observer reports several members as unreachable, the observer is the likely cause.
+//! The diagnostics then name the observer instead of those members.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -37,7 +37,8 @@ impl Explanation {
                 continue;
             }
             let mut diagnostic = self.unreachable(accusation, *outcome);
-            // These members are not reported themselves, although downing may choose one of them.
+            // These members have no diagnostic of their own, although downing may choose one of
+            // them.
             let missed = accused.iter().map(|(other, _)| other).filter(|other| {
                 healthy.contains(&other.subject) && other.observers.contains(&accusation.subject)
             });
@@ -67,21 +68,24 @@ impl Explanation {
         diagnostic.with_link_error(self.link_errors.get(node))
     }
 
-    /// Returns whether a data centre, or a member of another one, is reported as unreachable.
+    /// Returns whether another data centre, or a member of another data centre, is reported as
+    /// unreachable.
     pub(super) fn has_unreachable_centre(&self) -> bool {
         !self.unreachable_data_centres.is_empty()
             || self.across_centres.iter().any(|(_, outcome)| *outcome != Outcome::Harmless)
     }
 
-    /// Returns what comes of an accusation, if that is worth a line.
+    /// Returns the outcome of an accusation, or `None` if the accusation should not be reported.
     pub(super) fn outcome(&self, accusation: &Accusation) -> Option<Outcome> {
         let across = self.across_centres.iter().find(|(node, _)| *node == accusation.subject);
         let here = (accusation.effect == AccusationEffect::Blocks).then_some(Outcome::Blocks);
         across.map(|(_, outcome)| *outcome).or(here)
     }
 
-    /// Returns the accusations that are worth a line: also that of this node by one of which it
-    /// complains itself, so that both say the same.
+    /// Returns the accusations that should be reported.
+    ///
+    /// An accusation against this node is included if this node also reports one of the observers,
+    /// so that both nodes produce the same diagnostics.
     fn accused(&self) -> Vec<(&Accusation, Outcome)> {
         let missed = |node: &UniqueAddress| {
             let mut own = self.accusations.iter().filter(|it| it.observers.contains(&self.own));
@@ -94,18 +98,19 @@ impl Explanation {
         self.accusations.iter().filter_map(|it| Some((it, outcome(it)?))).collect()
     }
 
-    /// Returns the members that complain of some of which nobody else does, with these; first who
-    /// complains of most.
+    /// Returns each observer that is alone in reporting some members, together with those members.
+    /// The observers with the most reports come first.
     fn lone_complaints(&self) -> Vec<(&UniqueAddress, Vec<&UniqueAddress>)> {
         let mut lone: LiteMap<&UniqueAddress, Vec<&UniqueAddress>> = LiteMap::new();
         for accusation @ Accusation { subject, observers, .. } in &self.accusations {
-            // What others say of this node blocks nothing here.
+            // An accusation against this node has no local outcome, but still counts here.
             let counts = self.outcome(accusation).is_some() || *subject == self.own;
             if let ([observer], true) = (&observers[..], counts) {
                 lone.entry(observer).or_default().push(subject);
             }
         }
-        // Who reaches nobody may be the last one that is left. Newcomers say nothing yet.
+        // An observer that reaches no member may be the last survivor, so do not blame the
+        // observer. Joining members do not report failures yet, so they do not count as reachable.
         lone.retain(|observer, _| {
             let missed = || self.accusations.iter().filter(|it| it.observers.contains(observer));
             let others = self.waiting.iter().map(|it| &it.node).filter(|node| node != observer);
@@ -122,5 +127,5 @@ fn addresses<'a>(nodes: impl IntoIterator<Item = &'a UniqueAddress>) -> String {
     list(&Vec::from_iter(nodes.into_iter().map(UniqueAddress::address)))
 }
 
-/// The reason for a member that is unreachable and has announced that it has left.
+/// The reason given for an unreachable member that has announced its departure.
 pub(super) const HAS_LEFT: &str = "it says that it has left";

@@ -1,9 +1,10 @@
-//! The wire form of a state: [`GossipForm`], and its way back into a checked [`Gossip`].
+//! Gossip wire format: [`GossipForm`], and its validation and conversion into a [`Gossip`].
 //!
-//! Members are sent once, in the order of their addresses; all else names them by their place in
-//! that list, and their profiles, of which there are few, by the place in another. A [`GossipForm`]
-//! is what arrives, with nothing checked; a [`Gossip`] built from it keeps every invariant of one
-//! made here. The order of fields is the wire format.
+//! Each member is sent once, in address order, and all other fields refer to a member by its index
+//! in this list. The few distinct profiles are in a second list, and are also referenced by index.
+//!
+//! A received [`GossipForm`] is unvalidated. A [`Gossip`] built from the form satisfies the same
+//! invariants as a locally built state. The order of the fields is part of the wire format.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,67 +19,69 @@ use crate::membership::profile::Profile;
 use crate::membership::reachability::{Reachability, ReachabilityStatus, Record};
 use crate::membership::vector_clock::{NodeKey, VectorClock};
 
-/// A state as it travels; nothing in it is checked before [`Gossip::try_from`].
+/// The wire representation of a cluster state. The contents are unvalidated until
+/// [`Gossip::try_from`] is called.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GossipForm {
     /// The distinct profiles of the members.
     pub profiles: Vec<Profile>,
     /// The members, in ascending order of their unique addresses.
     pub members: Vec<MemberForm>,
-    /// Places of the members that have seen this version, ascending.
+    /// The indices of the members that have seen this version, in ascending order.
     pub seen: Vec<u32>,
-    /// The observers, in ascending order of their places.
+    /// The observers, in ascending order of their member indices.
     pub observers: Vec<ObserverForm>,
-    /// The version.
+    /// The version of the state.
     pub clock: VectorClock,
-    /// Who was removed and when, in ascending order of the unique addresses.
+    /// The removed members and their removal times, in ascending order of their unique addresses.
     pub tombstones: Vec<(UniqueAddress, RemovalTime)>,
 }
 
-/// A member as it travels.
+/// The wire representation of a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberForm {
-    /// Which incarnation of which node.
+    /// The member's address and UID.
     pub node: UniqueAddress,
-    /// How far it has come.
+    /// The member's status.
     pub status: MemberStatus,
-    /// Its place in the order of age, if it has one.
+    /// The member's position in the order of age, if the member has been `Up`.
     pub up_number: Option<UpNumber>,
-    /// Place of its profile.
+    /// The index of the member's profile.
     pub profile: u32,
 }
 
-/// The statements of one observer, as they travel.
+/// The wire representation of an observer's reachability reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObserverForm {
-    /// Place of the observer.
+    /// The member index of the observer.
     pub observer: u32,
-    /// How often it has changed its rows, at least once.
+    /// The number of times that the observer has changed its rows, at least 1.
     pub version: u64,
-    /// Its rows, in ascending order of the subjects' places.
+    /// The observer's rows, in ascending order of the subjects' member indices.
     pub rows: Vec<RowForm>,
 }
 
-/// An observer's statement about one subject, as it travels.
+/// The wire representation of an observer's report about one subject.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowForm {
-    /// Place of the subject.
+    /// The member index of the subject.
     pub subject: u32,
-    /// What the observer says.
+    /// The reported status.
     pub status: ReachabilityStatus,
-    /// The observer's count when it said so, not above its present one.
+    /// The observer's version at the time of the report. The value must not exceed the observer's
+    /// current version.
     pub version: u64,
 }
 
 impl GossipForm {
-    /// Returns whether this is the state of a member that is Exiting and has nothing left to do:
-    /// before, it marks none.
+    /// Returns whether `from` is `Exiting` in this state and has completed its exit tasks. An
+    /// `Exiting` member marks a state as seen only after completing these tasks.
     pub(crate) fn is_farewell(&self, from: &UniqueAddress) -> bool {
         let place = self.place_if_exiting(from).and_then(|place| u32::try_from(place).ok());
         place.is_some_and(|place| self.seen.contains(&place))
     }
 
-    /// Returns where a member is among all, if it is Exiting in this state.
+    /// Returns the index of a member, if the member is `Exiting` in this state.
     pub(in crate::membership) fn place_if_exiting(&self, node: &UniqueAddress) -> Option<usize> {
         let place = self.members.binary_search_by(|member| member.node.cmp(node)).ok()?;
         (self.members.get(place)?.status == MemberStatus::Exiting).then_some(place)
@@ -124,60 +127,61 @@ impl TryFrom<GossipForm> for Gossip {
     }
 }
 
-/// Why a form is no state. It is the peer's fault, and refused again each time.
+/// The reason why a `GossipForm` is not a valid state. The error indicates a faulty peer, and the
+/// same form always fails again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormError {
-    /// A list that is longer than any may be.
+    /// A list exceeds its length limit.
     #[error("{count} {what} are too many, at most {limit} are allowed")]
     TooMany {
-        /// Which list.
+        /// The name of the list.
         what: &'static str,
-        /// How long it is.
+        /// The actual length.
         count: usize,
-        /// How long it may be.
+        /// The maximum length.
         limit: usize,
     },
-    /// A list that is out of order or names something twice.
+    /// A list is not in ascending order, or contains a duplicate.
     #[error("the {what} are not in ascending order")]
     NotAscending {
-        /// Which list.
+        /// The name of the list.
         what: &'static str,
     },
-    /// A place beyond the end of the list it points into.
+    /// An index is out of bounds.
     #[error("there is no place {place} in a list of {length}")]
     NoSuchPlace {
-        /// The named place.
+        /// The invalid index.
         place: u32,
-        /// How long the list is.
+        /// The length of the indexed list.
         length: usize,
     },
-    /// A member that cannot be.
+    /// A member's fields are inconsistent.
     #[error(transparent)]
     Member(#[from] MemberError),
-    /// A member that has a tombstone in the same state.
+    /// A member also has a tombstone in the same state.
     #[error("{node} is a member and was removed")]
     MemberWasRemoved {
-        /// The contradicted member.
+        /// The member with the tombstone.
         node: UniqueAddress,
     },
-    /// A count in an observer's rows that no changes lead to.
+    /// The version of an observer or of a row is zero, or exceeds its limit.
     #[error("the count {version} of an observer's row is not within the observer's {limit}")]
     RowVersion {
-        /// The count in question.
+        /// The invalid version.
         version: u64,
-        /// The greatest it may be.
+        /// The highest allowed version.
         limit: u64,
     },
-    /// A version that counts changes of a node that is no member.
+    /// The vector clock has an entry for a node that is not a member.
     #[error("the version counts changes of node {key}, which is no member")]
     VersionOfStranger {
-        /// Whose changes.
+        /// The key of the entry.
         key: NodeKey,
     },
 }
 
-/// Returns the profiles of all members in order, each once.
+/// Returns the distinct profiles of all members, sorted.
 fn profiles(state: &Gossip) -> Vec<&Profile> {
     let mut profiles = Vec::new();
     for member in state.members.values() {
@@ -189,7 +193,7 @@ fn profiles(state: &Gossip) -> Vec<&Profile> {
     profiles
 }
 
-/// Returns the place of what a search has found.
+/// Converts the result of a binary search into a wire index.
 fn place(found: Result<usize, usize>) -> Option<u32> {
     u32::try_from(found.ok()?).ok()
 }
@@ -208,7 +212,7 @@ fn observer_forms(
     place: &dyn Fn(&UniqueAddress) -> Option<u32>,
 ) -> Vec<ObserverForm> {
     let mut forms = Vec::new();
-    // Both go by the observers in their order.
+    // `records` and `versions` are both sorted by observer.
     let mut records = table.records().peekable();
     for (node, version) in table.versions() {
         let mut rows = Vec::new();
@@ -237,7 +241,7 @@ fn check_counts(form: &GossipForm) -> Result<(), FormError> {
     Ok(())
 }
 
-/// Checks that each list ascends, and so names nothing twice.
+/// Checks that each list is strictly ascending, which also rules out duplicates.
 fn check_order(form: &GossipForm) -> Result<(), FormError> {
     let rows_ascend =
         |observer: &ObserverForm| observer.rows.is_sorted_by(|a, b| a.subject < b.subject);
@@ -299,10 +303,11 @@ fn within(version: u64, limit: u64) -> Result<(), FormError> {
     }
 }
 
-/// Rows of all observers together; when half of the largest cluster is lost, and 18 neighbours
-/// complain of each lost node, there are 37 000.
+/// The maximum number of rows of all observers together. If half of the largest cluster fails, and
+/// 18 neighbours report each failed node, there are about 37,000 rows.
 const MAX_ROWS: usize = 262_144;
-/// Count of an observer: far beyond any real one, far enough from the end to go on counting.
+/// The maximum version of an observer. The limit is far above any realistic value, and leaves room
+/// to keep incrementing without overflow.
 const MAX_ROW_VERSION: u64 = u64::MAX / 2;
 
 #[cfg(test)]
@@ -316,7 +321,8 @@ mod tests {
     };
     use crate::membership::tests::{any_gossip, clock, gossip, unique};
 
-    /// Spells a state of the members 1 to 3 after `spoil` was at it, and reads it.
+    /// Encodes a state with the members 1 to 3, corrupts the form with `spoil`, and decodes the
+    /// result.
     fn read(spoil: impl FnOnce(&mut GossipForm)) -> Result<Gossip, FormError> {
         let mut state = gossip(&[1, 2, 3]);
         state.observe(&unique(1), &unique(2), ReachabilityStatus::Unreachable).unwrap();

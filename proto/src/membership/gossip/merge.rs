@@ -1,4 +1,4 @@
-//! The merge of two states that each know what the other does not.
+//! Gossip merge: the CRDT join of two concurrent cluster states.
 
 use std::sync::Arc;
 
@@ -8,21 +8,24 @@ use crate::membership::member::Member;
 use crate::membership::united::united;
 
 impl Gossip {
-    /// Returns the state that knows what both know.
+    /// Returns a state that contains the changes of both states.
     ///
-    /// 1. Tombstones: the union, each with its later time.
-    /// 2. Clock: the greater count of each node, less the nodes with a tombstone.
-    /// 3. Members: all of both sides, less those with a tombstone; of one that both have, the
-    ///    status further along and the smaller up number.
-    /// 4. Reachability: of each observer the later rows, restricted to the members of step 3.
-    /// 5. Seen: nobody has seen the result.
+    /// 1. Tombstones: the union, using the later time of each tombstone.
+    /// 2. Clock: the greater count of each node, excluding nodes with a tombstone.
+    /// 3. Members: the union, excluding members with a tombstone. A member in both states gets the
+    ///    more advanced status and the smaller up number.
+    /// 4. Reachability: the more recent rows of each observer, restricted to the members from step
+    ///    3.
+    /// 5. Seen set: empty, because no member has seen the result.
     ///
-    /// The tombstone in step 3 is what keeps a removed member from coming back from a state in
-    /// which it still is. It is also the only sign of a removal: a member that only one side has
-    /// may be new there, even if it is Down or Exiting already. Without such guesses the merge is
-    /// commutative, associative and idempotent, and nodes that have heard of the same changes have
-    /// the same state, whatever the order. Nothing is stamped, for the clock of the result already
-    /// differs from both unless one side knew everything.
+    /// In step 3, the tombstone prevents a removed member from being restored by a state that still
+    /// lists the member. A tombstone is also the only evidence of a removal: a member that appears
+    /// in only one state may be new there, even if the member is already `Down` or `Exiting`.
+    ///
+    /// Because the merge never infers removals, it is commutative, associative and idempotent.
+    /// Nodes that have received the same changes therefore have the same state, regardless of the
+    /// order. The result is not stamped, because its clock already differs from both input clocks,
+    /// unless one input contained all changes.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
         let mut merged = self.clone();

@@ -1,22 +1,22 @@
-//! Gossip: the state that members spread among each other, and the changes a node may make to it.
+//! Gossip state: the cluster state that members replicate, and the changes that a node may make to
+//! the state.
 //!
-//! The state is a join semilattice (a CRDT): each part only ever grows, so two states always merge
-//! into one that knows what both know, in whatever order they meet (see [`Gossip::merge`]).
+//! The state is a join semilattice (a CRDT). Each part only grows, so any two states merge into a
+//! state with the changes of both, regardless of the order (see [`Gossip::merge`]).
 //!
-//! | part | grows by |
+//! | Part | Grows through |
 //! |---|---|
-//! | members | joining, and steps along the table of [`MemberStatus`] |
-//! | tombstones | removals; who has one is no member, whatever another state says |
-//! | reachability | the counts of the observers |
-//! | clock | the counts of the nodes that made changes |
-//! | seen | marks of who has seen this very version; the only part that a new version empties |
+//! | Members | Joins, and the transitions of [`MemberStatus`] |
+//! | Tombstones | Removals; a node with a tombstone is not a member, regardless of other states |
+//! | Reachability | The version counters of the observers |
+//! | Clock | The counters of the nodes that made changes |
+//! | Seen set | The marks of the members that have seen this exact version; the only part that a new version resets |
 //!
-//! A change is made in three steps: clone, make the changes, then [`stamp`](Gossip::stamp) once.
-//! Two states with the same clock are then the same but for who has seen them.
+//! A change has three steps: clone the state, modify the clone, and call [`stamp`](Gossip::stamp)
+//! once. Two states with equal clocks are then identical, except for their seen sets.
 //!
-//! Members, reachability and tombstones are shared by the clones of a state until one of them
-//! changes: each round of gossip clones and compares a state, of which mostly only the marks have
-//! changed.
+//! The members, the reachability table and the tombstones are copy-on-write. Every gossip round
+//! clones and compares a state, and usually only the seen set has changed.
 
 mod form;
 mod merge;
@@ -34,78 +34,80 @@ use super::reachability::{Reachability, ReachabilityStatus};
 use super::vector_clock::{NodeKey, VectorClock};
 use crate::address::{Address, UniqueAddress};
 
-/// When a member was removed, in seconds since 1970 by the clock of the removing leader, which may
-/// be wrong.
+/// The time of a member's removal, in seconds since the Unix epoch. The time comes from the clock
+/// of the removing leader, which may be inaccurate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RemovalTime(u64);
 
 impl RemovalTime {
-    /// Wraps the time that has passed since 1970; fractions of a second are dropped.
+    /// Creates a removal time from a duration since the Unix epoch. Fractions of a second are
+    /// discarded.
     #[must_use]
     pub const fn since_1970(time: Duration) -> Self {
         Self(time.as_secs())
     }
 
-    /// Returns the seconds since 1970.
+    /// Returns the seconds since the Unix epoch.
     pub(super) const fn seconds(self) -> u64 {
         self.0
     }
 
-    /// Returns the time that is `later` than this one.
+    /// Adds a duration, saturating on overflow.
     #[must_use]
     pub const fn plus(self, later: Duration) -> Self {
         Self(self.0.saturating_add(later.as_secs()))
     }
 
-    /// Returns the time that is `age` before this one, or the beginning of 1970.
+    /// Subtracts a duration, saturating at the Unix epoch.
     #[must_use]
     pub const fn minus(self, age: Duration) -> Self {
         Self(self.0.saturating_sub(age.as_secs()))
     }
 }
 
-/// Whether a node marks what it has as seen.
+/// Whether a node marks its current state as seen.
 ///
-/// A node that runs its exit tasks withholds its mark, and so holds up the convergence that would
-/// remove it.
+/// A node withholds its mark while running its exit tasks, in order to delay the convergence that
+/// would remove the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum OwnMark {
-    /// Marks it as seen.
+    /// The node marks the state as seen.
     Give,
-    /// Leaves it unmarked: the exit tasks are not done.
+    /// The node leaves the state unmarked, because its exit tasks have not finished.
     Withhold,
 }
 
-/// The digest of the set of nodes that have seen a version: equal sets have equal digests on every
+/// A digest of the set of members that have seen a version. Equal sets have equal digests on every
 /// machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SeenDigest(u64);
 
-/// The state of the cluster as one node knows it.
+/// A node's copy of the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Gossip {
-    /// Who takes part, in the order of addresses; none is Removed and none has a tombstone.
+    /// The members, in address order. No member is `Removed` or has a tombstone.
     members: Arc<LiteMap<UniqueAddress, Member>>,
-    /// Who has seen this version; all of them members.
+    /// The nodes that have seen this version. Every entry is a member.
     seen: BTreeSet<UniqueAddress>,
-    /// Who can be reached by whom; observers and subjects are all members.
+    /// The reachability table. Every observer and subject is a member.
     reachability: Arc<Reachability>,
-    /// The version; it counts members only.
+    /// The version. The clock has entries only for members.
     clock: VectorClock,
-    /// Who was removed, and when.
+    /// The removed members, with their removal times.
     tombstones: Arc<Tombstones>,
 }
 
-/// Who was removed, and when.
+/// The removed members, with their removal times.
 pub(super) type Tombstones = LiteMap<UniqueAddress, RemovalTime>;
 
 impl Gossip {
-    /// Adds a member that has just asked to join.
+    /// Adds a member that has requested to join.
     ///
     /// # Errors
-    /// [`AddError`] says why not; nothing was changed.
+    /// Returns an [`AddError`] if the incarnation was removed, its address or UID is taken, or the
+    /// cluster is full. The state is then unchanged.
     pub fn add(&mut self, member: Member) -> Result<(), AddError> {
         let node = member.node();
         if self.tombstones.contains_key(node) {
@@ -121,20 +123,22 @@ impl Gossip {
         Ok(())
     }
 
-    /// Moves a member to Up and gives it its place in the order of age.
+    /// Promotes a member to `Up`, and assigns the member's position in the order of age.
     ///
     /// # Errors
-    /// [`ChangeError`] says why not; nothing was changed.
+    /// Returns a [`ChangeError`] if the node is not a member, or its status does not allow the
+    /// promotion. The state is then unchanged.
     pub fn promote(&mut self, node: &UniqueAddress, number: UpNumber) -> Result<(), ChangeError> {
         Ok(self.known_mut(node)?.promote(number)?)
     }
 
-    /// Moves a member to a status other than Up and Removed.
+    /// Moves a member to a status other than `Up` or `Removed`.
     ///
-    /// One that becomes Down also loses its mark of having seen this version.
+    /// A member that becomes `Down` is also removed from the seen set.
     ///
     /// # Errors
-    /// [`ChangeError`] says why not; nothing was changed.
+    /// Returns a [`ChangeError`] if the node is not a member, or the transition is not allowed. The
+    /// state is then unchanged.
     pub fn advance(
         &mut self,
         node: &UniqueAddress,
@@ -147,10 +151,11 @@ impl Gossip {
         Ok(())
     }
 
-    /// Removes a member for ever: all that is left is a tombstone.
+    /// Permanently removes a member, leaving only a tombstone.
     ///
     /// # Errors
-    /// [`ChangeError::NotAMember`]; nothing was changed.
+    /// Returns [`ChangeError::NotAMember`] if the node is not a member. The state is then
+    /// unchanged.
     pub fn remove(&mut self, node: &UniqueAddress, now: RemovalTime) -> Result<(), ChangeError> {
         self.known(node)?;
         self.bury(node, now);
@@ -158,10 +163,12 @@ impl Gossip {
         Ok(())
     }
 
-    /// Records what `observer` finds about `subject`, and tells whether that was news.
+    /// Records the reachability of `subject` as reported by `observer`, and returns whether the
+    /// table has changed.
     ///
     /// # Errors
-    /// [`ChangeError::NotAMember`] if either is none; nothing was changed.
+    /// Returns [`ChangeError::NotAMember`] if either node is not a member. The state is then
+    /// unchanged.
     pub fn observe(
         &mut self,
         observer: &UniqueAddress,
@@ -174,8 +181,10 @@ impl Gossip {
         Ok(is_news && Arc::make_mut(&mut self.reachability).change(observer, subject, status))
     }
 
-    /// Takes over who was removed from another cluster until `now`, except members of this one;
-    /// tells whether there was anybody new. None of the own tombstones gives way to them.
+    /// Imports the tombstones of another cluster, and returns whether any were added.
+    ///
+    /// Members of this cluster are skipped, and removal times are capped at `now`. Imported
+    /// tombstones never evict existing tombstones.
     pub(super) fn add_tombstones(
         &mut self,
         removed: Vec<(UniqueAddress, RemovalTime)>,
@@ -195,7 +204,7 @@ impl Gossip {
         true
     }
 
-    /// Forgets the tombstones from before `limit`, and tells whether there were any.
+    /// Deletes the tombstones older than `limit`, and returns whether any were deleted.
     pub fn prune_tombstones(&mut self, limit: RemovalTime) -> bool {
         let before = self.tombstones.len();
         if self.tombstones.values().any(|removed| *removed < limit) {
@@ -204,7 +213,7 @@ impl Gossip {
         self.tombstones.len() != before
     }
 
-    /// Forgets the tombstones of these nodes, and tells whether there were any.
+    /// Deletes the tombstones of the given nodes, and returns whether any were deleted.
     pub(super) fn forget_tombstones<'a>(
         &mut self,
         nodes: impl Iterator<Item = &'a UniqueAddress>,
@@ -216,10 +225,11 @@ impl Gossip {
         self.tombstones.len() != before
     }
 
-    /// Makes the state a new version, changed by `node` and so far seen by nobody else.
+    /// Creates a new version: increments the clock entry of `node`, and clears the seen marks of
+    /// all other members.
     ///
-    /// To be called once after each group of changes. Who is no member cannot make a version, so
-    /// its stamp does nothing.
+    /// Call this method once after each group of changes. The call has no effect if `node` is not a
+    /// member.
     pub fn stamp(&mut self, node: &UniqueAddress, mark: OwnMark) {
         if self.contains(node) {
             self.clock.increment(NodeKey::of(node));
@@ -228,7 +238,7 @@ impl Gossip {
         }
     }
 
-    /// Marks this version as seen by `node`, if that is a member and does not withhold its mark.
+    /// Marks this version as seen by `node`, unless the node is not a member or withholds its mark.
     pub fn mark_seen(&mut self, node: &UniqueAddress, mark: OwnMark) {
         match mark {
             OwnMark::Give if self.contains(node) => {
@@ -238,47 +248,47 @@ impl Gossip {
         }
     }
 
-    /// Adds the marks of another copy of the same version.
+    /// Adds the seen marks of another copy of the same version.
     pub fn merge_seen(&mut self, other: &Self) {
         let theirs = other.seen.iter().filter(|node| self.members.contains_key(*node));
         self.seen.extend(theirs.cloned());
     }
 
-    /// Returns the members as they are shared.
+    /// Returns the shared pointer to the member map.
     pub(super) fn shared_members(&self) -> &Arc<LiteMap<UniqueAddress, Member>> {
         &self.members
     }
 
-    /// Returns the members in the order of their addresses.
+    /// Returns the members in address order.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.members.as_slice().iter().map(|(_, member)| member)
     }
 
-    /// Returns how many members there are, of whatever status.
+    /// Returns the number of members, in any status.
     #[must_use]
     pub fn member_count(&self) -> usize {
         self.members.len()
     }
 
-    /// Returns the member that is this incarnation of a node.
+    /// Returns the member with the given address and UID.
     #[must_use]
     pub fn member(&self, node: &UniqueAddress) -> Option<&Member> {
         self.members.get(node)
     }
 
-    /// Returns the members at an address: usually one, two if both came while the cluster was
-    /// split.
+    /// Returns the members at an address. There is usually at most one, but there can be two if
+    /// both joined during a partition.
     pub fn members_at<'a>(&'a self, address: &Address) -> impl Iterator<Item = &'a Member> {
         self.members.values().filter(move |member| member.node().address() == address)
     }
 
-    /// Returns whether this incarnation of a node is a member.
+    /// Returns whether the given incarnation is a member.
     #[must_use]
     pub fn contains(&self, node: &UniqueAddress) -> bool {
         self.members.contains_key(node)
     }
 
-    /// Returns who has seen this version.
+    /// Returns the members that have seen this version.
     pub fn seen(&self) -> impl Iterator<Item = &UniqueAddress> {
         self.seen.iter()
     }
@@ -289,27 +299,29 @@ impl Gossip {
         self.seen.contains(node)
     }
 
-    /// Computes what stands for the set of who has seen this version.
+    /// Computes the digest of the set of members that have seen this version.
     #[must_use]
     pub fn seen_digest(&self) -> SeenDigest {
-        // A sum does not depend on an order, and the keys are spread over all bits.
+        // A sum is independent of the order, and the keys are uniformly distributed over all bits.
         let keys = self.seen.iter().map(|node| NodeKey::of(node).get());
         SeenDigest(keys.fold(0, u64::wrapping_add))
     }
 
-    /// Returns who can be reached by whom, as it is shared.
+    /// Returns the shared pointer to the reachability table.
     pub(super) fn shared_reachability(&self) -> &Arc<Reachability> {
         &self.reachability
     }
 
-    /// Returns who can be reached by whom.
+    /// Returns the reachability table.
     #[must_use]
     pub fn reachability(&self) -> &Reachability {
         &self.reachability
     }
 
-    /// Returns whether it counts what a member says of others: not if it is Down, nor if it is
-    /// Exiting and out of reach itself, for then it takes nothing back any more.
+    /// Returns whether an observer's reachability reports count.
+    ///
+    /// The reports do not count if the observer is `Down`, or is both `Exiting` and unreachable,
+    /// because such an observer will never withdraw its reports.
     #[must_use]
     pub fn has_say(&self, observer: &UniqueAddress) -> bool {
         let is_there =
@@ -323,29 +335,29 @@ impl Gossip {
         }
     }
 
-    /// Returns the version.
+    /// Returns the vector clock, which is the version of the state.
     #[must_use]
     pub fn clock(&self) -> &VectorClock {
         &self.clock
     }
 
-    /// Returns who was removed, and when.
+    /// Returns the removed members, with their removal times.
     pub fn tombstones(&self) -> impl Iterator<Item = (&UniqueAddress, RemovalTime)> {
         self.tombstones.iter().map(|(node, removed)| (node, *removed))
     }
 
-    /// Returns who was removed, as it is shared.
+    /// Returns the shared pointer to the tombstones.
     pub(super) fn shared_tombstones(&self) -> &Arc<Tombstones> {
         &self.tombstones
     }
 
-    /// Returns whether this incarnation of a node was removed.
+    /// Returns whether the given incarnation has a tombstone, which records its removal.
     #[must_use]
     pub fn has_tombstone(&self, node: &UniqueAddress) -> bool {
         self.tombstones.contains_key(node)
     }
 
-    /// Returns whether both know the same, whatever their versions and whoever has seen them.
+    /// Returns whether both states have the same contents, ignoring their clocks and seen sets.
     #[must_use]
     pub fn agrees_with(&self, other: &Self) -> bool {
         self.members == other.members
@@ -387,59 +399,62 @@ impl Gossip {
     }
 }
 
-/// Why a node cannot be added. Nothing was changed.
+/// The reason why a node cannot be added. The state is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddError {
-    /// An incarnation that was removed: the joining node's fault; it must start anew, and so draw
-    /// another uid.
+    /// The incarnation was removed from the cluster. The node must rejoin with a new UID.
     #[error("{node} was removed from the cluster and cannot come back")]
     WasRemoved {
         /// The removed incarnation.
         node: UniqueAddress,
     },
-    /// An address or a uid that a member has: nobody's fault if the node has restarted. Retry once
-    /// that member is removed; if it is this very node, there is nothing to add.
+    /// A member already has the same address or UID, which is normal after a restart.
+    ///
+    /// Retry after the existing member has been removed. If the existing member is the same
+    /// incarnation, the node has already been added.
     #[error("{by} is a member and has the same address or uid")]
     Taken {
-        /// The member in the way.
+        /// The conflicting member.
         by: UniqueAddress,
     },
-    /// A member beyond the limit: nobody's fault. Retry when others have left.
+    /// The cluster has reached its maximum size. Retry after members have left.
     #[error("the cluster has {limit} members, which is all it may have")]
     Full {
-        /// Members allowed.
+        /// The maximum number of members.
         limit: usize,
     },
 }
 
-/// Why a member cannot be changed. Nothing was changed.
+/// The reason why a member cannot be changed. The state is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeError {
-    /// A node that is no member: the caller's fault, or the node was removed meanwhile. The same
-    /// change is refused again.
+    /// The node is not a member, because of a caller error or because the node has been removed in
+    /// the meantime. Retrying fails in the same way.
     #[error("{node} is no member")]
     NotAMember {
-        /// The named incarnation.
+        /// The incarnation that was not found.
         node: UniqueAddress,
     },
-    /// A step that the member cannot take.
+    /// The member's status does not allow the transition.
     #[error(transparent)]
     Member(#[from] MemberError),
 }
 
-/// Returns whether two nodes cannot both be members: same address, or same uid elsewhere.
+/// Returns whether two nodes cannot both be members, because they have the same address or the same
+/// UID.
 fn is_rival(left: &UniqueAddress, right: &UniqueAddress) -> bool {
     left.uid() == right.uid() || left.address() == right.address()
 }
 
-/// Members that a cluster takes; above it joining is refused.
+/// The maximum number of members in a cluster. Further join requests are refused.
 pub const MAX_MEMBERS: usize = 4_096;
-/// Members in gossip from a peer: members that joined in several places at once may exceed
-/// [`MAX_MEMBERS`] for a while.
+/// The maximum number of members in gossip from a peer. Concurrent joins through different members
+/// can temporarily exceed [`MAX_MEMBERS`].
 pub const MAX_KNOWN_MEMBERS: usize = 2 * MAX_MEMBERS;
-/// Tombstones kept and taken from a peer; the oldest give way.
+/// The maximum number of tombstones that are stored, or accepted from a peer. The oldest tombstones
+/// are evicted first.
 pub const MAX_TOMBSTONES: usize = 8_192;
 
 #[cfg(test)]
