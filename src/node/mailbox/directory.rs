@@ -1,6 +1,7 @@
-//! The table of local actors: path → message types → mailbox. The default sink.
+//! Actor directory: maps each local path and message type to a mailbox.
 //!
-//! Only what is registered here can be reached from outside.
+//! The directory is the default sink for inbound tells. Peers can reach only the actors that are
+//! registered here.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -20,25 +21,28 @@ use crate::node::observers::Observers;
 use crate::node::peer::Peer;
 use crate::path::{ActorPath, PathError};
 
-/// The table of local actors.
+/// The registry of a node's local actors, indexed by path.
 #[derive(Debug)]
 pub struct Directory {
     entries: DashMap<Box<str>, DirectoryEntry>,
-    /// Whether peers can send nothing more, because the node is about to stop.
+    /// Whether messages from peers are refused because the node is shutting down.
     is_closed_to_peers: AtomicBool,
-    /// Whether nothing is registered any more.
+    /// Whether the directory has stopped accepting registrations.
     has_ended: AtomicBool,
-    /// The number of the last registration.
+    /// The sequence number of the most recent registration.
     last: AtomicU64,
-    /// Who may send to what is about to be registered at a path.
+    /// The default access rules for paths that are about to be registered; see `guarded`.
     guards: DashMap<Box<str>, Peers>,
     services: Arc<Services>,
-    /// Where messages of services belong that are for no registered path.
+    /// A placeholder registration for service messages whose target path is not registered, or is
+    /// closed to the sender.
     nowhere: Arc<Registered>,
 }
 
-/// The life of what is registered at a path: over once the path is free, and the actor, if it is
-/// one of the node's own, has ended.
+/// A guard that tracks the lifetime of a registration, and notifies the services when dropped.
+///
+/// The guard is dropped once the path has been released and, for a built-in actor, the actor has
+/// stopped.
 #[derive(Debug)]
 pub(crate) struct Life {
     registered: Arc<Registered>,
@@ -46,7 +50,7 @@ pub(crate) struct Life {
     services: Arc<Services>,
 }
 
-/// One registered path.
+/// The directory entry of a registered path.
 #[derive(Debug)]
 struct DirectoryEntry {
     acceptors: Vec<Box<dyn Acceptor>>,
@@ -54,24 +58,26 @@ struct DirectoryEntry {
     _life: Arc<Life>,
 }
 
-/// A registration as its routes see it. They may outlive it, so they check `is_open_to`.
+/// The state that a registration shares with its routes.
+///
+/// A route can outlive the registration, so users of a route must check `is_open_to`.
 pub(crate) struct Registered {
     local: Box<str>,
-    /// Its number among all registrations of the node.
+    /// The sequence number of this registration, unique within the node.
     pub(crate) number: u64,
-    /// The most distant [`Sender`] that it takes messages from.
+    /// The most distant [`Sender`] whose messages are accepted.
     open_to: AtomicU8,
-    /// Whether peers may send to it until it ends, also while the node is about to stop.
+    /// Whether peers may send messages until the registration ends, even during node shutdown.
     stays_open: AtomicBool,
-    /// The queue for messages that its full mailboxes refuse; none with `WhenFull::Refuse`.
+    /// The queue for messages that a full mailbox has refused. `None` with `WhenFull::Refuse`.
     backlog: Option<Backlog>,
-    /// The peers that it takes messages from; all without it.
+    /// The peers that may send to this registration. `None` allows all peers.
     from: Option<Peers>,
-    /// The task of a built-in actor.
+    /// The id of the task that runs the actor, if the actor is built in.
     task: OnceLock<task::Id>,
 }
 
-/// Who sends to an actor, the nearest first.
+/// The origin of a message, ordered from the nearest to the most distant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Sender {
     Nobody,
@@ -79,42 +85,42 @@ pub(crate) enum Sender {
     Peer,
 }
 
-/// Why a path could not be registered; nothing was changed.
+/// The error returned when a path cannot be registered. The directory is left unchanged.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RegisterError {
-    /// A path that breaks the grammar; the caller's fault.
+    /// The path is malformed.
     #[error(transparent)]
     Path(#[from] PathError),
-    /// A path on another node; the caller's fault.
+    /// The path belongs to another node.
     #[error("{path} is not on this node")]
     NotLocal {
-        /// The path.
+        /// The rejected path.
         path: ActorPath,
     },
-    /// A path that is registered already; unregister it first.
+    /// The path is already registered. Unregister the path first.
     #[error("{path} is registered already")]
     Taken {
-        /// The path.
+        /// The rejected path.
         path: ActorPath,
     },
-    /// An actor of another framework that has ended; the caller's fault.
+    /// The actor, which belongs to another actor framework, has already stopped.
     #[error("the actor has ended")]
     Ended,
-    /// An actor that is to take no messages at all; the caller's fault.
+    /// The registration accepts no message types.
     #[error("no message type is accepted: call `accept` for each that the actor takes")]
     AcceptsNothing,
-    /// A message type that an actor of another framework is to take in two ways; the caller's
-    /// fault.
+    /// An actor of another framework was configured to accept the same message type twice.
     #[error("`{manifest}` is accepted twice")]
     AcceptedTwice {
-        /// The manifest of the type.
+        /// The manifest of the duplicate message type.
         manifest: &'static str,
     },
-    /// A node whose tells go to a custom sink (`NodeBuilder::sink`); the caller's fault.
+    /// The node delivers all tells to a custom sink (`NodeBuilder::sink`), so actors cannot be
+    /// registered.
     #[error("the node's tells go to its sink, nothing can be registered")]
     Sink,
-    /// A node that has stopped.
+    /// The node has stopped.
     #[error("the node has stopped")]
     Stopped,
 }
@@ -136,7 +142,9 @@ impl Default for Directory {
 }
 
 impl Directory {
-    /// Registers a path for the message types that `acceptors` take.
+    /// Registers a path for the message types of `acceptors`.
+    ///
+    /// Replaces an existing registration only if the registered actor is known to have stopped.
     pub(crate) fn insert(
         &self,
         path: &ActorPath,
@@ -154,7 +162,8 @@ impl Directory {
         match self.entries.entry(path.local().into()) {
             Slot::Occupied(mut slot) if slot.get().is_gone() => {
                 let former = slot.insert(entry);
-                // Its end may lead back here.
+                // Release the map's lock first: dropping `former` runs callbacks that may use the
+                // directory.
                 drop(slot);
                 former.registered.open_to(Sender::Nobody);
                 Ok((registered, life))
@@ -167,8 +176,9 @@ impl Directory {
         }
     }
 
-    /// Has `register` register something at a path, which these peers alone may send to unless it
-    /// says so itself.
+    /// Runs `register` with `from` as the default access rule for the path `local`.
+    ///
+    /// A registration that specifies its own rule overrides the default.
     pub(crate) fn guarded<T>(
         &self,
         local: &str,
@@ -182,7 +192,7 @@ impl Directory {
         registered
     }
 
-    /// Returns what stands on the node.
+    /// Returns the node's services.
     pub(crate) fn services(&self) -> &Arc<Services> {
         &self.services
     }
@@ -192,14 +202,14 @@ impl Directory {
         self.entries.view(local, |_, entry| Arc::clone(&entry.registered))
     }
 
-    /// Returns the registration at a local path, unless its actor is known to have ended.
+    /// Returns the registration at a local path, unless the actor is known to have stopped.
     pub(crate) fn living(&self, local: &str) -> Option<Arc<Registered>> {
         let living =
             |entry: &DirectoryEntry| (!entry.is_gone()).then(|| Arc::clone(&entry.registered));
         self.entries.view(local, |_, entry| living(entry))?
     }
 
-    /// Returns whether what is registered at a local path takes the messages of a codec.
+    /// Returns whether the actor at a local path accepts the message type of `codec`.
     pub(crate) fn takes(
         &self,
         local: &str,
@@ -210,7 +220,8 @@ impl Directory {
         self.route(local, codec, observers, own).is_ok()
     }
 
-    /// Makes a route for a message of one of the node's services, if `codec` is of such a one.
+    /// Creates a route for a service message. Returns `None` if no service accepts the message type
+    /// of `codec` at arbitrary paths.
     pub(crate) fn service_route(
         &self,
         local: &str,
@@ -224,7 +235,7 @@ impl Directory {
         self.services.route(codec, registered, observers, peer)
     }
 
-    /// Has nothing registered from now on.
+    /// Marks the directory as ended, so that the node refuses further registrations.
     pub(crate) fn end(&self) {
         self.has_ended.store(true, Ordering::Release);
     }
@@ -233,19 +244,20 @@ impl Directory {
         self.has_ended.load(Ordering::Acquire)
     }
 
-    /// Returns whether the node is about to stop.
+    /// Returns whether the node is shutting down and has closed the directory to peers.
     pub(crate) fn is_closing(&self) -> bool {
         self.is_closed_to_peers.load(Ordering::Acquire)
     }
 
-    /// Removes and returns the registration at a local path; the caller has to empty its backlog.
+    /// Removes and returns the registration at a local path. The caller must drain the
+    /// registration's backlog.
     pub(crate) fn remove(&self, local: &str) -> Option<Arc<Registered>> {
         let (_, entry) = self.entries.remove(local)?;
         entry.registered.open_to(Sender::Nobody);
         Some(Arc::clone(&entry.registered))
     }
 
-    /// Removes this registration, but not a later one at the same path.
+    /// Removes `registered`, but leaves a newer registration at the same path in place.
     pub(crate) fn remove_registered(&self, registered: &Arc<Registered>) {
         let removed = self
             .entries
@@ -265,7 +277,7 @@ impl Directory {
         self.entries.len()
     }
 
-    /// Returns whether nothing is registered.
+    /// Returns `true` if no path is registered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
@@ -277,29 +289,35 @@ impl Directory {
         self.entries.contains_key(local)
     }
 
-    /// Refuses what peers send from now on; this node's own actors still reach each other, and
-    /// peers those that [stay open](Self::keep_open).
+    /// Refuses further messages from peers.
+    ///
+    /// Local actors can still reach each other, and peers can still reach the actors that [stay
+    /// open](Self::keep_open).
     pub(crate) fn close_to_peers(&self) {
         self.is_closed_to_peers.store(true, Ordering::Release);
         let closed = self.entries.iter().filter(|entry| !entry.registered.stays_open());
         closed.for_each(|entry| entry.registered.open_to(Sender::ThisNode));
     }
 
-    /// Lets peers send to an actor until it ends, also while the node is about to stop, which waits
-    /// for that end. Whoever calls this has to see to it.
+    /// Allows peers to send to an actor until the actor stops, even during node shutdown.
+    ///
+    /// The shutdown waits for the actor to stop, so the caller is responsible for stopping the
+    /// actor.
     pub(crate) fn keep_open(&self, local: &str) {
         let keep =
             |registered: Arc<Registered>| registered.stays_open.store(true, Ordering::Release);
         self.registered(local).into_iter().for_each(keep);
     }
 
-    /// Returns whether a message of this peer is refused because the node is about to stop.
+    /// Returns whether messages from `peer` are refused because the node is shutting down.
     pub(crate) fn is_closed_to(&self, peer: &Peer) -> bool {
         peer.inputs.is_some() && self.is_closing()
     }
 
-    /// Returns whether nothing waits for a mailbox, and no actor handles a message, apart from one
-    /// that the task `asking` handles. One that peers may still send to is not idle either.
+    /// Returns whether all actors are idle: no message is queued or being handled.
+    ///
+    /// A message that the task `asking` is handling is ignored. An actor that stays open to peers
+    /// does not count as idle, because more messages may arrive.
     pub(crate) fn is_idle(&self, asking: Option<task::Id>) -> bool {
         self.entries.iter().all(|entry| {
             let may_get_more = entry.registered.stays_open() && entry.is_idle(None);
@@ -313,15 +331,17 @@ impl Directory {
         runner.flatten().is_some_and(|runner| Some(runner) == task::try_id())
     }
 
-    /// Returns how often the actor at a local path has taken messages; none if it has some left to
-    /// handle.
+    /// Returns how many times the actor at a local path has fetched messages from its mailbox.
+    ///
+    /// Returns `None` if the actor has unhandled messages or the path is not registered.
     pub(crate) fn turns_if_idle(&self, local: &str) -> Option<u64> {
         let turns =
             |entry: &DirectoryEntry| entry.acceptors.iter().map(|to| to.turns()).sum::<u64>();
         self.entries.view(local, |_, entry| entry.is_idle(None).then(|| turns(entry)))?
     }
 
-    /// Returns the actors for which messages wait, each with how often it has taken some.
+    /// Returns the path of each actor that has queued messages, and the number of times that the
+    /// actor has fetched messages.
     #[cfg(feature = "admin")]
     pub(crate) fn awaited(&self) -> Vec<(Box<str>, u64)> {
         let turns = |entry: &DirectoryEntry| {
@@ -331,15 +351,15 @@ impl Directory {
         awaited.filter_map(|entry| Some((entry.key().clone(), turns(&entry)?))).collect()
     }
 
-    /// Finds the codec entry of a type that an actor takes and no registry has, since it is made of
-    /// others.
+    /// Finds the codec entry of a composite type that the actor at `local` accepts. Codec
+    /// registries do not contain composite types.
     pub(crate) fn entry(&self, local: &str, wire_name: &str) -> Option<&'static CodecEntry> {
         let find =
             |entry: &DirectoryEntry| entry.acceptors.iter().find_map(|it| it.entry(wire_name));
         self.entries.view(local, |_, entry| find(entry))?
     }
 
-    /// Makes a route to an actor for messages of one type.
+    /// Creates a route to an actor for a single message type.
     pub(crate) fn route(
         &self,
         local: &str,
@@ -376,7 +396,7 @@ impl DirectoryEntry {
 }
 
 impl Life {
-    /// Notes that the actor ends by a panic.
+    /// Records that the actor is stopping because of a panic.
     pub(crate) fn note_panic(&self) {
         self.has_panicked.store(true, Ordering::Release);
     }
@@ -408,7 +428,7 @@ impl Registered {
         }
     }
 
-    /// Notes that the calling task runs the actor.
+    /// Records the calling task as the task that runs the actor.
     pub(crate) fn note_task(&self) {
         self.task.get_or_init(task::id);
     }
@@ -418,7 +438,7 @@ impl Registered {
         &self.local
     }
 
-    /// Returns whether the registration still takes messages from `sender`.
+    /// Returns whether the registration still accepts messages from `sender`.
     #[inline]
     pub(crate) fn is_open_to(&self, sender: Sender) -> bool {
         self.open_to.load(Ordering::Acquire) >= sender as u8
@@ -428,12 +448,13 @@ impl Registered {
         self.stays_open.load(Ordering::Acquire)
     }
 
-    /// Returns the peers that it takes messages from; `None` for all.
+    /// Returns the peers that may send to this registration, or `None` if all peers may.
     pub(crate) fn from(&self) -> Option<&Peers> {
         self.from.as_ref()
     }
 
-    /// Returns the queue for messages that full mailboxes refuse; `None` with `WhenFull::Refuse`.
+    /// Returns the queue for messages that a full mailbox has refused, or `None` with
+    /// `WhenFull::Refuse`.
     pub(crate) fn backlog(&self) -> Option<&Backlog> {
         self.backlog.as_ref()
     }
@@ -443,7 +464,7 @@ impl Registered {
         RejectedTell { target: self.local.to_string(), wire_name, rejected }
     }
 
-    /// Takes messages from `sender` and who is nearer, and never again from who is more distant.
+    /// Permanently closes the registration to origins that are more distant than `sender`.
     fn open_to(&self, sender: Sender) {
         self.open_to.fetch_min(sender as u8, Ordering::Release);
     }

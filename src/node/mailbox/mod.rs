@@ -1,5 +1,7 @@
-//! Mailboxes: the [`Mailbox`] trait, through which one actor gets its typed messages, and all that
-//! stands between it and a link. `bounded.rs` has the built-in mailbox.
+//! Mailboxes: the [`Mailbox`] trait, through which an actor receives typed messages, and the
+//! delivery path from a link to a mailbox.
+//!
+//! The built-in mailbox is in `bounded.rs`.
 
 pub(crate) mod backlog;
 pub(crate) mod bounded;
@@ -30,26 +32,30 @@ use crate::trace::Trace;
 #[cfg(feature = "otel")]
 use crate::trace::TraceParent;
 
-/// The receiver of one actor's decoded messages, which never waits.
+/// A non-blocking receiver of an actor's decoded messages.
 ///
-/// Implemented for [`mpsc::Sender`], for closures `Fn(M)`, and for the built-in
-/// [`MailboxSender`](crate::node::MailboxSender). It is called on the task that reads the peer's
-/// link, or on one that delivers what had to wait for room, so it must not block. A panic loses
-/// only the message at hand.
+/// The trait is implemented for [`mpsc::Sender`], for closures `Fn(M)`, and for the built-in
+/// [`MailboxSender`](crate::node::MailboxSender).
+///
+/// The methods must not block, because they run on the task that reads the peer's link, or on the
+/// task that delivers messages from the backlog. If a method panics, only the message being
+/// delivered is lost.
 pub trait Mailbox<M>: Send + Sync + 'static {
-    /// Takes one message.
+    /// Attempts to deliver a single message without waiting.
     ///
     /// # Errors
-    /// [`Refused`] gives the message back. One refused as `Full` is offered again when there is
-    /// room, unless the registration says [`WhenFull::Refuse`]; any other becomes a dead letter, an
-    /// ask is answered with the reason.
+    ///
+    /// Returns [`Refused`], containing the message, if the mailbox cannot accept the message. A
+    /// message refused as `Full` is offered again when the mailbox has capacity, unless the
+    /// registration uses [`WhenFull::Refuse`]. Any other refused message becomes a dead letter, and
+    /// an ask fails with the dead letter's reason.
     fn try_deliver(&self, delivery: Delivery<M>) -> Result<(), Refused<M>>;
 
-    /// Takes messages from the front of `batch` until it is empty, and puts what is refused into
-    /// `refused`.
+    /// Delivers messages from the front of `batch` until `batch` is empty, and appends the refused
+    /// messages to `refused`.
     ///
-    /// One call brings everything that one read from the link had for the mailbox. The
-    /// default calls [`try_deliver`](Self::try_deliver) for each.
+    /// A batch contains all messages for this mailbox from a single read of the link. The default
+    /// implementation calls [`try_deliver`](Self::try_deliver) for each message.
     fn try_deliver_batch(&self, batch: &mut VecDeque<Delivery<M>>, refused: &mut Vec<Refused<M>>) {
         while let Some(delivery) = batch.pop_front() {
             if let Err(refusal) = self.try_deliver(delivery) {
@@ -58,39 +64,49 @@ pub trait Mailbox<M>: Send + Sync + 'static {
         }
     }
 
-    /// Returns whether nobody takes messages from here any more, if that can be told: whoever
-    /// watches the path is told then, and another mailbox may take its place.
+    /// Returns `true` if the receiver is known to be gone. The default is `false`.
+    ///
+    /// Once the receiver is gone, watchers of the path are notified, and another mailbox can be
+    /// registered at the path.
     fn is_gone(&self) -> bool {
         false
     }
 
-    /// Returns whether all that it has taken is handled, if that can be told: a node that shuts
-    /// down waits for that.
+    /// Returns `false` if accepted messages are known to be unhandled. The default is `true`.
+    ///
+    /// A graceful shutdown waits for the mailbox to become idle.
     fn is_idle(&self) -> bool {
         true
     }
 
-    /// Returns a future that ends when a full mailbox has room again, or is gone. With `None`, the
-    /// default, a message that was refused as `Full` is offered again every 2 ms.
+    /// Returns a future that completes when a full mailbox has capacity again or is gone.
+    ///
+    /// The default is `None`, in which case a message refused as `Full` is retried every 2 ms.
     fn room(&self) -> Option<Room> {
         None
     }
 }
 
-/// A future that ends when a mailbox has room again; it is dropped when the registration ends.
+/// A future that completes when a mailbox has capacity again.
+///
+/// The future is dropped when the registration ends.
 pub type Room = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// What happens to messages for a full mailbox; chosen at registration.
+/// The overflow policy for a full mailbox, chosen at registration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WhenFull {
-    /// Back-pressure: messages wait in front of the mailbox, and peers send no more than may wait
-    /// there. Beyond that, `tell` to this actor returns `Full` and `send` waits. Nothing is lost.
+    /// Applies backpressure, so that no message is lost.
+    ///
+    /// Messages wait in a backlog in front of the mailbox, and peers send no more than the backlog
+    /// can hold. Beyond that limit, `tell` to this actor returns `Full`, and `send` waits.
     #[default]
     HoldBack,
-    /// Refusal of new messages: each becomes a dead letter with `Reason::MailboxFull`, and senders
-    /// are not slowed down. Nothing ever waits in front of the mailbox, so large messages are
-    /// decoded by the task that reads the link, which delays the peer's other messages for as long.
+    /// Refuses new messages without slowing senders down. Each refused message becomes a dead
+    /// letter with `Reason::MailboxFull`.
+    ///
+    /// The mailbox has no backlog, so large messages are decoded on the task that reads the link.
+    /// The peer's other messages are delayed during the decoding.
     Refuse,
 }
 
@@ -104,59 +120,59 @@ pub struct Delivery<M> {
     pub envelope: Envelope,
 }
 
-/// The sender of a message, and the handle to reply with.
+/// The metadata of a message: the sender and the reply handle.
 ///
-/// It is moved and stored with every message, so it is only four machine words long; what few
-/// messages have is behind a pointer.
+/// An envelope is moved and stored with every message, so its size is kept to four machine words.
+/// Rarely used data is stored behind pointers.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Envelope {
-    /// The actor that sent it, if it said so.
+    /// The path of the sending actor, if the message names a sender.
     pub sender: Option<Arc<ActorPath>>,
-    /// The handle to reply with, if it is an ask. Dropping it ends the ask with
+    /// The reply handle, if the message is an ask. Dropping the handle fails the ask with
     /// [`Reason::NoReply`].
     pub reply: Option<ReplyTo>,
     /// The size of the encoded message in bytes.
     pub(crate) bytes: usize,
-    /// The route of a message that an actor's mailbox holds decoded, in case the actor stops before
-    /// it has handled the message.
+    /// The route of a message that is queued in decoded form. Used to reject the message if the
+    /// actor stops before handling the message.
     pub(crate) source: Option<Arc<TellSource>>,
-    /// The key of the entity that it is for, if it is for one.
+    /// The key of the target entity, if the message is for an entity.
     #[cfg(feature = "entities")]
     pub(crate) key: Option<Arc<str>>,
-    /// The trace that it belongs to: one more word, with the feature `otel`.
+    /// The trace context. Adds a machine word when the `otel` feature is enabled.
     pub(crate) trace: Trace,
 }
 
-/// A message that a mailbox did not take, and why.
+/// A message that a mailbox refused, together with the cause.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Refused<M> {
-    /// A message that there is no room for at the moment.
+    /// The mailbox is temporarily full.
     Full(Delivery<M>),
-    /// A message that nobody will ever take: the actor is gone.
+    /// The actor is gone, so the message can never be delivered.
     Gone(Delivery<M>),
-    /// A message that there is no room for, and that shall not wait for some: those behind it may
-    /// be for others.
+    /// The mailbox has no capacity for this message, and the message must not wait, because later
+    /// messages may be for other recipients.
     Overflow(Delivery<M>),
 }
 
 impl<M> Delivery<M> {
-    /// Makes a delivery of a message and its envelope.
+    /// Creates a delivery from a message and its envelope.
     #[must_use]
     pub fn new(message: M, envelope: Envelope) -> Self {
         Self { message, envelope }
     }
 
-    /// Turns the message into another one with the same envelope.
+    /// Converts the message with `convert`, keeping the envelope.
     pub fn map<N>(self, convert: impl FnOnce(M) -> N) -> Delivery<N> {
         Delivery { message: convert(self.message), envelope: self.envelope }
     }
 }
 
 impl Envelope {
-    /// Ends what came with a message of which only the message was taken, so that nobody can reply:
-    /// an ask has no reply.
+    /// Completes a message that was delivered without its envelope. The receiver cannot reply, so
+    /// an ask ends without a reply.
     fn close(self) {
         if let Some(reply) = self.reply {
             reply.confirm();
@@ -175,13 +191,13 @@ impl Envelope {
         self.reply.as_ref().is_some_and(ReplyTo::is_paused)
     }
 
-    /// Skips an expired ask: it becomes one dead letter with [`Reason::Expired`].
+    /// Skips an expired ask, and reports the ask as a single dead letter with [`Reason::Expired`].
     #[cold]
     pub(crate) fn drop_expired(self) {
         self.reject(Reason::Expired);
     }
 
-    /// Reports the message as a dead letter, and lets its asker or sender know.
+    /// Reports the message as a dead letter, and notifies the caller or sender.
     pub(crate) fn reject(mut self, reason: Reason) {
         if let Some(source) = self.source.take() {
             source.reject(reason, self);
@@ -190,15 +206,17 @@ impl Envelope {
         }
     }
 
-    /// Returns the span that it was sent in, if that is in a trace. An actor of the node needs
-    /// none of this: what it does is in the trace already.
+    /// Returns the span in which the message was sent, if the span is part of a trace.
+    ///
+    /// Built-in actors do not need this method, because their handlers already run within the
+    /// trace.
     #[cfg(feature = "otel")]
     #[must_use]
     pub fn trace_parent(&self) -> Option<&TraceParent> {
         self.trace.parent()
     }
 
-    /// Returns whether there is nothing but the size, and so nothing to drop.
+    /// Returns whether the envelope contains only the size, and therefore needs no drop.
     #[inline]
     pub(crate) fn is_bare(&self) -> bool {
         let has_trace = self.trace.bytes().is_some();
@@ -211,7 +229,7 @@ impl Envelope {
 }
 
 impl<M> Refused<M> {
-    /// Splits into the reason and the message.
+    /// Returns the dead letter reason and the refused message.
     pub fn into_parts(self) -> (Reason, Delivery<M>) {
         match self {
             Self::Full(delivery) | Self::Overflow(delivery) => (Reason::MailboxFull, delivery),
@@ -219,7 +237,9 @@ impl<M> Refused<M> {
         }
     }
 
-    /// Turns the message back into what it was made from.
+    /// Converts the refused message with `convert`, keeping the variant and the envelope.
+    ///
+    /// A mailbox that wraps another mailbox can use this method to restore the original message.
     pub fn map<N>(self, convert: impl FnOnce(M) -> N) -> Refused<N> {
         match self {
             Self::Full(delivery) => Refused::Full(delivery.map(convert)),
@@ -252,8 +272,8 @@ impl<M: Send + 'static> Mailbox<M> for mpsc::Sender<M> {
 
     fn room(&self) -> Option<Room> {
         let sender = self.clone();
-        // The permit only shows that there is room. It is released at once, as `try_deliver` takes
-        // one of its own.
+        // The permit only signals free capacity. Release the permit immediately, because
+        // `try_deliver` acquires its own.
         Some(Box::pin(async move { drop(sender.reserve().await) }))
     }
 }
@@ -272,8 +292,8 @@ impl<M: Send + 'static> Mailbox<M> for mpsc::Sender<Delivery<M>> {
 
     fn room(&self) -> Option<Room> {
         let sender = self.clone();
-        // The permit only shows that there is room. It is released at once, as `try_deliver` takes
-        // one of its own.
+        // The permit only signals free capacity. Release the permit immediately, because
+        // `try_deliver` acquires its own.
         Some(Box::pin(async move { drop(sender.reserve().await) }))
     }
 }

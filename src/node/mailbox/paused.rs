@@ -1,12 +1,12 @@
-//! Messages that an actor has set aside because their peer does not read its replies fast enough.
+//! Paused messages: backpressure on peers that read replies too slowly.
 //!
-//! An ask does not start while the outbox towards its asker is backed up (`outbox/overflow.rs`).
-//! The ask waits here, and the peer's later messages to the actor wait behind it to keep their
-//! order. The actor goes on with the messages of other peers.
+//! An ask does not start while the outbox to the caller's node is backed up (`outbox/overflow.rs`).
+//! The ask waits here, and the peer's later messages to the same actor queue behind the ask to
+//! preserve their order. The actor continues to handle messages from other peers.
 //!
-//! The peer gets no new credit for the actor while it has messages here, so it can add only what it
-//! was granted before. Against a peer that ignores its credit, the messages also count towards
-//! `inbound.max_held_bytes`.
+//! While a peer has paused messages, the peer gets no new credit for the actor, and can only use up
+//! credit granted earlier. To guard against a peer that ignores its credit, paused messages also
+//! count towards `inbound.max_held_bytes`.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -22,18 +22,18 @@ use crate::node::mailbox::{Delivery, Envelope, Room};
 use crate::node::peer::Peer;
 use crate::node::peer::reply_to::ReplyTo;
 
-/// The messages that one actor has set aside, by peer.
+/// The paused messages of an actor, grouped by peer.
 pub(crate) struct Paused<T> {
-    /// No queue is empty.
+    /// Invariant: every queue contains at least one message.
     queues: VecDeque<PeerQueue<T>>,
 }
 
-/// The messages of one peer. Credit is withheld for as long as the queue exists.
+/// The paused messages from a single peer. Credit is withheld for as long as the queue exists.
 struct PeerQueue<T> {
     peer: Arc<Peer>,
     /// The route of the first message, which leads to the actor's registration.
     source: Arc<TellSource>,
-    /// Each message with the bytes that it is accounted as.
+    /// The messages, each with the number of bytes charged against the limits.
     messages: VecDeque<(Delivery<T>, u64)>,
 }
 
@@ -47,9 +47,11 @@ impl<T> Paused<T> {
         self.queues.is_empty()
     }
 
-    /// Returns the next message from the mailbox if the actor may handle it now, and sets it aside
-    /// otherwise. `has_room` says whether the node may hold more messages of a peer; if not, the
-    /// message becomes a dead letter.
+    /// Returns `delivery` if the actor may handle the message now, and pauses the message
+    /// otherwise.
+    ///
+    /// `has_room` reports whether the node can hold more messages from a peer. A message that must
+    /// be paused but exceeds the limits becomes a dead letter.
     pub(crate) fn admit(
         &mut self,
         delivery: Delivery<T>,
@@ -75,7 +77,8 @@ impl<T> Paused<T> {
         None
     }
 
-    /// Takes a message that need not wait any longer; it may be an expired ask. Peers take turns.
+    /// Removes and returns a message that no longer has to wait, possibly an expired ask. Peers are
+    /// served round-robin.
     pub(crate) fn pop(&mut self) -> Option<Delivery<T>> {
         let at = self.queues.iter().position(PeerQueue::is_ready)?;
         let mut queue = self.queues.remove(at)?;
@@ -92,12 +95,12 @@ impl<T> Paused<T> {
             return Box::pin(std::future::ready(()));
         }
         let asks = self.queues.iter().filter_map(|queue| queue.front()?.reply.as_ref());
-        // A reply may go to another peer than the sender, if the ask has moved with its shard.
+        // If an ask has moved with its shard, the reply may go to a peer other than the sender.
         let peers = asks.clone().map(|ask| Arc::clone(ask.peer())).collect();
         Box::pin(wait_for_any(peers, asks.filter_map(ReplyTo::expires_at).min()))
     }
 
-    /// Takes all messages, those of each peer in order.
+    /// Removes and returns all messages, preserving the order of each peer's messages.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = Delivery<T>> {
         self.queues.drain(..).flat_map(|mut queue| std::iter::from_fn(move || queue.pop()))
     }
@@ -141,9 +144,9 @@ impl<T> Drop for PeerQueue<T> {
     }
 }
 
-/// Waits until the outbox of one of the peers has room again, at most until `expiry`.
+/// Waits until the outbox of any of `peers` has capacity again, or until `expiry`.
 async fn wait_for_any(peers: Vec<Arc<Peer>>, expiry: Option<Instant>) {
-    // Created before the check, so that no wake-up is missed.
+    // Create the futures before the check, so that no wakeup is missed.
     let mut rooms: Vec<_> = peers.iter().map(|peer| Box::pin(peer.outbox.room())).collect();
     if peers.iter().any(|peer| !peer.outbox.is_backed_up()) {
         return;
@@ -158,7 +161,7 @@ async fn wait_for_any(peers: Vec<Arc<Peer>>, expiry: Option<Instant>) {
     }
 }
 
-/// Returns whether the message is an ask that [`Paused::admit`] would not let start now.
+/// Returns whether the message is an ask that [`Paused::admit`] would currently pause.
 pub(crate) fn must_wait(envelope: &Envelope) -> bool {
     let has_peer = || envelope.source.as_ref().is_some_and(|source| source.origin.peer().is_some());
     envelope.is_paused() && !envelope.is_expired() && has_peer()

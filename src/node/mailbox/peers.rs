@@ -1,4 +1,4 @@
-//! Which peers may send to an actor.
+//! Access control: the rules for which peers may send to an actor.
 
 use std::fmt;
 
@@ -6,9 +6,10 @@ use crate::event::{OneLine, Reason};
 use crate::node::mailbox::sink::{DeliverError, GossipSink};
 use crate::node::peer::Peer;
 
-/// Which peers may send messages to an actor.
+/// An access rule that selects the peers that may send messages to an actor.
 ///
-/// Without it every peer may that was let in. The actors of the node itself always may.
+/// An actor without a rule accepts messages from every admitted peer. Actors on the same node are
+/// always allowed.
 ///
 /// ```standalone_crate
 /// use tellwire::Node;
@@ -25,35 +26,38 @@ use crate::node::peer::Peer;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Peers {
-    /// Every node that was let in.
+    /// Every admitted peer.
     Any,
     /// Members of this node's cluster.
     Members,
-    /// Nodes that have shown a certificate, or proved to know the
-    /// [shared secret](crate::SharedSecret).
+    /// Nodes that have presented a certificate or proved knowledge of the [shared
+    /// secret](crate::SharedSecret).
     Authenticated,
-    /// Nodes on this machine, by any of its own addresses, a Unix socket or in this process. Behind
-    /// a proxy on this machine every node is one, so there take
-    /// [`Authenticated`](Self::Authenticated).
+    /// Nodes on this machine, whether connected through any of the machine's own addresses, through
+    /// a Unix socket, or within this process.
+    ///
+    /// Behind a proxy on this machine, every node appears to be local. Use
+    /// [`Authenticated`](Self::Authenticated) in that case.
     Local,
-    /// Nodes that are one of the three: members, authenticated, or on this machine. To a node that
-    /// does not listen on `tcp://`, the last is not enough for one that it has dialled so: any user
-    /// of the machine may have taken that port.
+    /// Nodes that are members, authenticated, or on this machine.
+    ///
+    /// If this node does not listen on `tcp://` but has dialed a peer over `tcp://`, being on this
+    /// machine is not sufficient, because any user of the machine could have bound the peer's port.
     Trusted,
-    /// Nodes whose certificate has one of these names, as subject alternative name. A `*` at the
-    /// end stands for any rest.
+    /// Nodes whose certificate has any of these subject alternative names. A trailing `*` matches
+    /// any suffix.
     Named(Vec<String>),
-    /// No other node: only the actors of this one.
+    /// No peers. Only actors on the same node may send.
     Nobody,
 }
 
 impl Peers {
-    /// Returns the nodes whose certificate has one of these names.
+    /// Returns a rule that allows nodes whose certificate has any of `names`.
     pub fn named<N: Into<String>>(names: impl IntoIterator<Item = N>) -> Self {
         Self::Named(names.into_iter().map(Into::into).collect())
     }
 
-    /// Refuses a peer that is none of them.
+    /// Returns an error if the rule does not allow `peer`.
     pub(crate) fn check(&self, peer: &Peer, cluster: &dyn GossipSink) -> Result<(), DeliverError> {
         let includes = || {
             let view = peer.view();
@@ -76,7 +80,8 @@ impl Peers {
         if peer.inputs.is_none() || includes() {
             return Ok(());
         }
-        // The address of a client says nothing of who has tried.
+        // A client's address does not identify the client, so the detail includes the certificate's
+        // owner where relevant.
         let view = peer.view();
         let detail = match (self, &view.peer_names) {
             (Self::Trusted, _) if view.is_local => format!(

@@ -1,16 +1,18 @@
-//! The message queue of a built-in mailbox, which holds most messages still encoded.
+//! Message queue of the built-in mailbox, with lazy decoding.
 //!
-//! Memory that one thread allocates and another frees costs several times what it costs one thread
-//! alone, and more than everything else that a small tell costs here. So the task that reads a link
-//! only copies the encoded bytes into the mailbox, and the actor's task decodes each message right
-//! before it handles it. Decoding some messages ahead of the actor gains nothing.
+//! Allocating memory on one thread and freeing the memory on another costs several times as much as
+//! doing both on the same thread, and more than all other work for a small tell. The task that
+//! reads a link therefore only copies the encoded bytes into the mailbox, and the actor's task
+//! decodes each message immediately before handling the message. Decoding several messages ahead
+//! does not improve performance.
 //!
 //! ```text
 //!  runs:     Encoded(from A, 3) | One(decoded, with its envelope) | Encoded(from A, 2) | ..
 //!  encoded:  .. taken .. | frame | frame | frame | frame | ..
 //!                        begin
 //! ```
-//! Encoded messages stay in their frames, so that many are copied at once.
+//!
+//! Encoded messages stay in their frames, so that many messages can be copied at once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,39 +25,43 @@ use crate::node::mailbox::sink::DeliverError;
 use crate::node::mailbox::{Delivery, Envelope};
 use crate::wire::PlainTells;
 
-/// A queue of messages, decoded and encoded ones in one order.
+/// A FIFO queue that holds both decoded and encoded messages in a single order.
 pub(crate) struct MessageQueue<T> {
     runs: VecDeque<Run<T>>,
     /// The encoded messages of all runs, in their frames.
     encoded: Vec<u8>,
-    /// The offset of the first encoded message that is not taken yet.
+    /// The offset in `encoded` of the first message that is still queued.
     begin: usize,
-    /// The route of the message that was popped last, if that was the last one of a run.
+    /// The route of the most recently popped message, if the message was the last of an encoded
+    /// run.
     last: Option<Arc<TellSource>>,
     messages: usize,
     /// The encoded size of all messages, decoded ones included.
     bytes: usize,
 }
 
-/// A run of messages that can be taken without looking at the next run.
+/// A sequence of consecutive messages that are stored in the same way.
 enum Run<T> {
     One(Delivery<T>),
-    /// The next so many encoded messages, all for the same decoder; true once one was popped.
+    /// Encoded messages that share a decoder: the decoder, the number of messages, and whether a
+    /// message has already been popped from the run.
     Encoded(Arc<LazyDecoder<T>>, usize, bool),
 }
 
-/// The decoder of one route's messages, which runs when the actor takes them.
+/// The decoder for a route's messages, invoked when the actor takes a message from the queue.
 pub(crate) struct LazyDecoder<T> {
-    /// The function that decodes a message and converts it into the type that the actor handles.
+    /// Decodes a message and converts the result to the type that the actor handles.
     decode: Box<DecodeInto<T>>,
     source: Arc<TellSource>,
 }
 
-/// Puts the message where its caller wants it: returned, it would be moved once more.
+/// A decoding function that writes to an output parameter, because returning the message would cost
+/// an extra move.
 type DecodeInto<T> = dyn Fn(&[u8], &mut Option<T>) -> Result<(), Box<DeliverError>> + Send + Sync;
 
 impl<T> LazyDecoder<T> {
-    /// Makes the decoder of messages `M` of one route; `from_bytes` is what its codec has for them.
+    /// Creates a decoder for a route's messages of type `M`. `from_bytes` is the decoding function
+    /// of the route's codec.
     pub(crate) fn new<M: RemoteMessage>(
         from_bytes: Decode<M>,
         convert: impl Convert<M, T>,
@@ -63,7 +69,8 @@ impl<T> LazyDecoder<T> {
     ) -> Self {
         let codec = source.codec;
         let decode = if codec.is_own_of::<M>() {
-            // Not through a pointer, so that the compiler sees where the message goes.
+            // Call the codec directly instead of through a function pointer, so that the compiler
+            // can see the message's destination.
             decode_into(codec, |bytes| M::Codec::decode(bytes).map_err(Box::new), convert)
         } else {
             decode_into(codec, from_bytes, convert)
@@ -71,7 +78,7 @@ impl<T> LazyDecoder<T> {
         Self { decode, source }
     }
 
-    /// Returns the route of its messages.
+    /// Returns the route by which the messages arrived.
     pub(crate) fn source(&self) -> &Arc<TellSource> {
         &self.source
     }
@@ -86,7 +93,8 @@ impl<T> LazyDecoder<T> {
 
     #[cold]
     fn reject(&self, why: DeliverError, bytes: usize) {
-        // The message was counted as delivered when the mailbox took it; this count is subtracted.
+        // The message was counted as delivered when the mailbox accepted the message. `undecoded`
+        // is subtracted from that count.
         self.source.origin.observers().counters.undecoded.fetch_add(1, Ordering::Release);
         self.source.reject(why, Envelope { bytes, ..Envelope::default() });
     }
@@ -105,15 +113,16 @@ impl<T> MessageQueue<T> {
         self.runs.push_back(Run::One(delivery));
     }
 
-    /// Adds an encoded message that has neither sender nor ask. Its length fits a u32, since it
-    /// came in a frame.
+    /// Appends an encoded tell that has no sender and is not an ask.
+    ///
+    /// The payload's length fits in a `u32`, because the payload arrived in a frame.
     #[inline]
     pub(crate) fn push_encoded(&mut self, decoder: &Arc<LazyDecoder<T>>, payload: &[u8]) {
         PlainTells::append_nameless(payload, &mut self.encoded);
         self.note_encoded(decoder, 1, payload.len());
     }
 
-    /// Adds the same of many tells at once.
+    /// Appends several encoded tells with a single copy.
     #[inline]
     pub(crate) fn push_tells(&mut self, decoder: &Arc<LazyDecoder<T>>, tells: &PlainTells<'_>) {
         self.encoded.extend_from_slice(tells.frames);
@@ -130,9 +139,11 @@ impl<T> MessageQueue<T> {
         }
     }
 
-    /// Moves everything from `others` to the end of this queue. Where this queue is empty the two
-    /// are swapped, which copies nothing, unless a burst has made its buffers large: those stay
-    /// here, as the link behind `others` may never need so much.
+    /// Moves all messages from `others` to the end of this queue.
+    ///
+    /// If this queue is empty, the queues are swapped to avoid copying. The exception is a queue
+    /// whose buffers have grown large in a burst: large buffers stay here, because the link that
+    /// owns `others` may never need that much memory.
     pub(crate) fn append(&mut self, others: &mut Self) {
         if self.runs.is_empty()
             && self.encoded.capacity() <= KEPT
@@ -147,7 +158,7 @@ impl<T> MessageQueue<T> {
         others.reset();
     }
 
-    /// Moves the first message to the end of `others` without decoding it.
+    /// Moves the first message to the end of `others`, without decoding.
     pub(crate) fn move_first(&mut self, others: &mut Self) {
         match self.take_first() {
             Some(First::One(delivery)) => others.push(delivery),
@@ -159,8 +170,9 @@ impl<T> MessageQueue<T> {
         self.reset_if_empty();
     }
 
-    /// Takes the first message, decodes it into `message`, and returns what came with it. One that
-    /// cannot be decoded is reported, and leaves `message` as it was.
+    /// Removes the first message, decodes the message into `message`, and returns the envelope.
+    ///
+    /// If decoding fails, a dead letter is reported and `message` is left unchanged.
     #[inline]
     pub(crate) fn pop(&mut self, message: &mut Option<T>) -> Option<Envelope> {
         let envelope = match self.runs.front_mut()? {
@@ -188,8 +200,8 @@ impl<T> MessageQueue<T> {
         Some(envelope)
     }
 
-    /// Returns the route of the message that was popped last, if it was still encoded; otherwise
-    /// its envelope has that.
+    /// Returns the route of the most recently popped message, if the message was queued in encoded
+    /// form. A decoded message carries its route in its envelope.
     pub(crate) fn source_of_last(&self) -> Option<&Arc<TellSource>> {
         match self.runs.front() {
             Some(Run::Encoded(decoder, _, true)) => Some(&decoder.source),
@@ -197,7 +209,7 @@ impl<T> MessageQueue<T> {
         }
     }
 
-    /// Returns the same as [`source_of_last`](Self::source_of_last), and forgets it.
+    /// Returns and clears the route that [`source_of_last`](Self::source_of_last) would return.
     pub(crate) fn take_source_of_last(&mut self) -> Option<Arc<TellSource>> {
         let last = self.last.take();
         match self.runs.front_mut() {
@@ -209,7 +221,7 @@ impl<T> MessageQueue<T> {
         }
     }
 
-    /// Takes the first message without decoding it; returns its envelope.
+    /// Removes the first message without decoding, and returns the envelope.
     pub(crate) fn pop_unread(&mut self) -> Option<Envelope> {
         let first = match self.take_first()? {
             First::One(delivery) => delivery.envelope,
@@ -236,8 +248,8 @@ impl<T> MessageQueue<T> {
         self.messages == 0
     }
 
-    /// Takes the first message out of the counts and the runs. The bytes of an encoded one stay in
-    /// the buffer until the next reset.
+    /// Removes the first message from the runs and the counters. The bytes of an encoded message
+    /// remain in the buffer until the next reset.
     fn take_first(&mut self) -> Option<First<T>> {
         let first = match self.runs.pop_front()? {
             Run::One(delivery) => {
@@ -273,7 +285,8 @@ impl<T> MessageQueue<T> {
         }
     }
 
-    /// Empties the buffer for encoded messages, and shrinks it where a past burst needed much more.
+    /// Clears the buffer for encoded messages, and shrinks the buffer if an earlier burst left far
+    /// more capacity than was just used.
     fn reset(&mut self) {
         let used = self.encoded.len();
         self.encoded.clear();
@@ -284,7 +297,7 @@ impl<T> MessageQueue<T> {
     }
 }
 
-/// Makes the function that decodes messages `M` for an actor that handles `T`.
+/// Creates a function that decodes messages of type `M` for an actor that handles `T`.
 fn decode_into<M: RemoteMessage, T>(
     codec: &'static CodecEntry,
     from_bytes: impl Fn(&[u8]) -> Result<M, Box<CodecFault>> + Send + Sync + 'static,
@@ -295,10 +308,10 @@ fn decode_into<M: RemoteMessage, T>(
     })
 }
 
-/// The first message, taken out of its run.
+/// A message that `take_first` has removed from its run.
 enum First<T> {
     One(Delivery<T>),
-    /// An encoded message: its decoder, and the range of its bytes in `encoded`.
+    /// An encoded message: the decoder, and the payload's range in `encoded`.
     Encoded(Arc<LazyDecoder<T>>, std::ops::Range<usize>),
 }
 
@@ -310,13 +323,13 @@ fn next(encoded: &[u8], begin: &mut usize) -> std::ops::Range<usize> {
     payload
 }
 
-/// Bytes of buffer that an empty queue keeps in any case: what one read of a link brings, rounded
-/// up as a growing vector does.
+/// The buffer capacity in bytes that an empty queue may always retain: the size of a single read
+/// from a link, rounded up by vector growth.
 const KEPT: usize = 128 * 1024;
-/// Bytes of buffer that an empty queue keeps at most, if it has just used that much: a full mailbox
-/// of small tells.
+/// The maximum buffer capacity in bytes that an empty queue retains after heavy use: enough for a
+/// full mailbox of small tells.
 const KEPT_IN_USE: usize = 1024 * 1024;
-/// The capacity in runs up to which an empty queue may be swapped with another.
+/// The maximum capacity, in runs, of an empty queue that may be swapped with another queue.
 const KEPT_RUNS: usize = 1024;
 
 #[cfg(test)]
@@ -345,7 +358,7 @@ mod tests {
         builder.listen("mem://queue:1").start().await.unwrap()
     }
 
-    /// Makes a decoder of messages for an actor.
+    /// Registers `path` and creates a decoder for its messages.
     fn decoder(node: &Node, path: &str) -> Arc<LazyDecoder<Number>> {
         let registered =
             node.core().directory.insert(&path.parse().unwrap(), Vec::new(), None, None).unwrap().0;
@@ -361,7 +374,7 @@ mod tests {
         bytes
     }
 
-    /// Returns the messages that can be decoded, to the last.
+    /// Drains the queue and returns the messages that decode successfully.
     fn open_all(queue: &mut MessageQueue<Number>) -> Vec<u32> {
         let pop = || {
             let mut message = None;
@@ -376,7 +389,7 @@ mod tests {
         let (one, other) = (decoder(&node, "/user/one"), decoder(&node, "/user/other"));
         for seed in 0..300 {
             let mut random = fastrand::Rng::with_seed(seed);
-            // What is on the right is behind what is on the left.
+            // The messages in `right` come after the messages in `left`.
             let (mut left, mut right, mut next, mut seen) =
                 (MessageQueue::new(), MessageQueue::new(), 0, 0);
             for _ in 0..200 {

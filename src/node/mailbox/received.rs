@@ -1,4 +1,5 @@
-//! Messages that an actor decodes by itself: it knows their types by name alone.
+//! Untyped delivery: encoded messages for actors that know message types only by name and do their
+//! own decoding.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,34 +16,37 @@ use crate::node::mailbox::{Delivery, Mailbox};
 use crate::node::observers::Observers;
 use crate::node::peer::Peer;
 
-/// A message as it came.
+/// A received message in its encoded form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Received {
-    /// The name of its format, such as `json`.
+    /// The name of the serialization format, such as `json`.
     pub codec: &'static str,
-    /// The name of its type, such as `shop.v1.AddItem`.
+    /// The name of the message type, such as `shop.v1.AddItem`.
     pub manifest: &'static str,
-    /// The message in that format.
+    /// The message, encoded in the format `codec`.
     pub payload: Vec<u8>,
 }
 
 impl Delivery<Received> {
-    /// Makes a dead letter of a message that its mailbox has taken and its actor has not handled:
-    /// [`Reason::Undecodable`], say, or [`Reason::ActorStopped`]. `why` says more; an asker learns
-    /// the reason.
+    /// Reports a message as a dead letter after the mailbox has accepted the message.
+    ///
+    /// Use this method when the actor cannot handle the message, for example with
+    /// [`Reason::Undecodable`] or [`Reason::ActorStopped`]. `why` becomes the detail of the dead
+    /// letter. If the message is an ask, the caller receives `reason`.
     pub fn reject(self, reason: Reason, why: impl fmt::Display) {
         let Self { mut envelope, .. } = self;
         let Some(source) = envelope.source.take() else { return };
         if reason == Reason::Undecodable {
-            // It was counted as delivered when the mailbox took it; this count is subtracted.
+            // The message was counted as delivered when the mailbox accepted the message.
+            // `undecoded` is subtracted from that count.
             source.origin.observers().counters.undecoded.fetch_add(1, Ordering::Release);
         }
         source.reject(DeliverError { reason, detail: Some(why.to_string()) }, envelope);
     }
 }
 
-/// Makes the acceptor for messages of these names.
+/// Creates an acceptor that delivers messages with any of `wire_names` in encoded form.
 pub(crate) fn acceptor(
     wire_names: Vec<String>,
     mailbox: Arc<dyn Mailbox<Received>>,

@@ -1,4 +1,5 @@
-//! Rejected messages: why they did not reach their actor, and who is told.
+//! Rejected messages: reporting inbound messages that did not reach their actor, and notifying the
+//! senders.
 
 use std::sync::{Arc, Weak};
 
@@ -13,15 +14,15 @@ use crate::node::observers::Observers;
 use crate::node::peer::Peer;
 use crate::path::ActorPath;
 
-/// A message that its actor did not get.
+/// A message that was not delivered to its actor.
 #[derive(Debug)]
 pub(crate) struct Rejected {
     pub(crate) why: DeliverError,
-    /// The envelope; if the message was an ask, the asker is told the reason through it.
+    /// The envelope. For an ask, the envelope's reply handle reports the reason to the caller.
     pub(crate) envelope: Envelope,
 }
 
-/// A rejected message with its target and its wire name.
+/// A rejected message, together with the target path and wire name.
 #[derive(Debug)]
 pub(crate) struct RejectedTell {
     pub(crate) target: String,
@@ -29,17 +30,18 @@ pub(crate) struct RejectedTell {
     pub(crate) rejected: Rejected,
 }
 
-/// The route that a tell came by: what it takes to reject the tell after its mailbox has taken it.
+/// The route by which a tell arrived. Contains the data needed to reject the tell after a mailbox
+/// has accepted the tell.
 pub(crate) struct TellSource {
     pub(crate) codec: &'static CodecEntry,
     pub(crate) registered: Arc<Registered>,
     pub(crate) origin: TellOrigin,
 }
 
-/// The peer that sent the tells of a route, for those that are rejected after they were read.
+/// The sending peer of a route, used to report tells that are rejected after being read.
 ///
-/// It stays in mailboxes after the link has ended. So it holds the peer weakly, and an unused peer
-/// can still be forgotten.
+/// This value can remain in a mailbox after the link has closed. The reference to the peer is weak,
+/// so that an unused peer can still be evicted.
 pub(crate) struct TellOrigin {
     observers: Arc<Observers>,
     peer: Weak<Peer>,
@@ -66,14 +68,14 @@ impl<T> From<Refused<T>> for Rejected {
 }
 
 impl RejectedTell {
-    /// Reports the tell from `peer` as a dead letter and tells an asker the reason. Returns whether
-    /// it was an ask.
+    /// Reports the tell from `peer` as a dead letter, and fails an ask with the same reason.
+    /// Returns whether the message was an ask.
     pub(crate) fn report(&mut self, observers: &Observers, peer: &Address) -> bool {
         observers.dead_letter(self.reason(), 1, || self.describe(&observers.local, peer));
         self.answer()
     }
 
-    /// Tells an asker the reason; returns whether there is one.
+    /// Fails the ask with the rejection's reason. Returns `false` if the message is not an ask.
     pub(crate) fn answer(&mut self) -> bool {
         let (reason, reply) = (self.reason(), self.rejected.envelope.reply.take());
         let is_ask = reply.is_some();
@@ -83,7 +85,7 @@ impl RejectedTell {
         is_ask
     }
 
-    /// Returns whether it is an ask for a service, of the node or of its user.
+    /// Returns whether the message is an ask to a built-in or custom service.
     pub(crate) fn asks_a_service(&self) -> bool {
         self.rejected.envelope.reply.is_some() && self.target.starts_with(SYSTEM)
     }
@@ -92,7 +94,7 @@ impl RejectedTell {
         self.rejected.why.reason
     }
 
-    /// Returns the dead letter of a tell from `peer` to this node at `local`.
+    /// Builds the dead letter for a tell from `peer` to this node, whose address is `local`.
     fn describe(&self, local: &Address, peer: &Address) -> DeadLetter {
         let target = self.target.parse::<ActorPath>().ok();
         let mut letter = DeadLetter::new(self.reason());
@@ -105,7 +107,7 @@ impl RejectedTell {
 }
 
 impl TellSource {
-    /// Returns whether its messages are those of a client.
+    /// Returns whether the route's messages come from a client.
     #[cfg(feature = "entities")]
     pub(crate) fn is_of_client(&self) -> bool {
         self.origin
@@ -114,7 +116,7 @@ impl TellSource {
             .is_some_and(|peer| peer.inputs.is_some() && peer.address.is_nowhere())
     }
 
-    /// Reports a tell that came by this route as a dead letter, and lets its sender know.
+    /// Reports a tell that arrived by this route as a dead letter, and notifies the sender.
     pub(crate) fn reject(&self, why: impl Into<DeliverError>, envelope: Envelope) {
         let rejected = Rejected::new(why, envelope);
         self.origin.report(self.registered.rejected(self.codec.wire_name(), rejected));
@@ -133,7 +135,7 @@ impl TellOrigin {
         }
     }
 
-    /// Returns the peer, unless the node has forgotten it.
+    /// Returns the peer, unless the node has evicted the peer.
     pub(crate) fn peer(&self) -> Option<Arc<Peer>> {
         self.peer.upgrade()
     }
@@ -147,7 +149,8 @@ impl TellOrigin {
         &self.observers
     }
 
-    /// Reports the tell as a dead letter, and lets the peer know unless it has restarted since.
+    /// Reports the tell as a dead letter, and notifies the peer unless the peer has restarted since
+    /// sending.
     pub(crate) fn report(&self, mut tell: RejectedTell) {
         let is_ask = tell.report(&self.observers, &self.address);
         let Some(peer) = self.peer.upgrade().filter(|_| !is_ask) else { return };

@@ -1,4 +1,6 @@
-//! What the services of a node take part in, whatever is registered.
+//! Service registry: the message types, access rules and lifecycle hooks of a node's services.
+//!
+//! These apply to the whole node, regardless of which paths are registered.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,42 +19,46 @@ use crate::node::mailbox::route::{Acceptor, Route};
 use crate::node::observers::Observers;
 use crate::node::peer::Peer;
 
-/// The services of a node, and what they do as its actors end and it leaves.
+/// A node's services, with their hooks for stopped actors and for leaving the cluster.
 #[derive(Default)]
 pub(crate) struct Services {
     started: OnceLock<Vec<StartedService>>,
     on_end: Calls<OnEnd>,
-    /// What the services of users hand over first, while all actors run.
+    /// The handoff hooks of custom services. These hooks run first, while all actors are still
+    /// running.
     handing_over: Calls<BeforeLeaving>,
-    /// Whether one of the node's own could not.
+    /// Whether a built-in service failed to complete its handoff.
     is_undone: AtomicBool,
     before_leaving: Calls<BeforeLeaving>,
 }
 
-/// A service that its node began with.
+/// A service that was started together with the node.
 pub(crate) struct StartedService {
-    /// Where it is on each node, if others speak to it.
+    /// The path of the service on each node, if peers send messages to the service.
     pub(crate) path: Option<&'static str>,
-    /// Its own messages.
+    /// The service's message types.
     pub(crate) codecs: &'static [CodecEntry],
-    /// Who may send them, wherever to.
+    /// The peers that may send the service's message types, to any path.
     pub(crate) from: Peers,
-    /// Takes them at any path, so that they keep their place behind others that the same peer has
-    /// sent there.
+    /// Accepts the service's messages at any path, so that they stay ordered behind earlier
+    /// messages from the same peer to that path.
     pub(crate) acceptor: Option<Box<dyn Acceptor>>,
 }
 
-/// Functions that are called in turn, outside of the lock: they may lead back here.
+/// A list of callbacks. The callbacks are invoked in sequence without holding the lock, because a
+/// callback may use the registry.
 type Calls<F> = RwLock<Arc<Vec<Arc<F>>>>;
 
-/// A call for each registration that ends: with it, and whether by a panic.
+/// A callback for each registration that ends. Receives the registration and whether the actor
+/// panicked.
 pub(crate) type OnEnd = dyn Fn(&Registered, bool) + Send + Sync;
-/// What is done before the node leaves its cluster, within a time.
+/// A hook that runs before the node leaves its cluster. Receives a time limit.
 pub(crate) type BeforeLeaving = dyn Fn(Duration) -> Farewell + Send + Sync;
 pub(crate) type Farewell = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl Services {
-    /// Takes the services that the node begins with; once, before anything is registered.
+    /// Sets the services that start with the node. Must be called once, before any path is
+    /// registered.
     pub(crate) fn begin(&self, started: Vec<StartedService>) {
         self.started.get_or_init(|| started);
     }
@@ -69,19 +75,20 @@ impl Services {
         Arc::make_mut(&mut self.before_leaving.write()).push(call);
     }
 
-    /// Tells all of a registration that has ended.
+    /// Notifies all `on_end` callbacks that a registration has ended.
     pub(crate) fn ended(&self, registered: &Registered, has_panicked: bool) {
         let calls = Arc::clone(&self.on_end.read());
         calls.iter().for_each(|call| call(registered, has_panicked));
     }
 
-    /// Has the services of users hand over what this node alone has; returns whether all did, in
-    /// time.
+    /// Runs the hooks through which custom services hand off data that only this node holds.
+    ///
+    /// Returns whether all hooks completed within a total of `wait`.
     pub(crate) async fn hand_over(&self, wait: Duration) -> bool {
         let (calls, until) = (Arc::clone(&self.handing_over.read()), Instant::now() + wait);
         let mut is_whole = true;
         for call in calls.iter().map(Arc::clone) {
-            // In a task of its own: a panic ends no shutdown.
+            // Run the hook in a separate task, so that a panic cannot abort the shutdown.
             let mut work = JoinSet::new();
             let working: Farewell = Box::pin(async move { call(wait).await });
             work.spawn(working);
@@ -96,19 +103,23 @@ impl Services {
         is_whole
     }
 
-    /// Returns whether a service of the node's own could not hand over all.
+    /// Returns whether a built-in service failed to complete its handoff.
     pub(crate) fn is_undone(&self) -> bool {
         self.is_undone.load(Ordering::Relaxed)
     }
 
-    /// Notes that a service could not hand over all, and has said why.
+    /// Records that a service failed to complete its handoff. The service reports the cause
+    /// separately.
     #[cfg(feature = "entities")]
     pub(crate) fn leave_undone(&self) {
         self.is_undone.store(true, Ordering::Relaxed);
     }
 
-    /// Has them do what they do before the node leaves its cluster: the later ones first, which
-    /// leave work to those that they stand on. Each has `wait`, or half of the time until `end`.
+    /// Runs the hooks that precede leaving the cluster.
+    ///
+    /// Hooks run in reverse order of registration, because a later service may leave work for the
+    /// services that it depends on. Each hook's time limit is `wait`, or half of the time remaining
+    /// until `end` if that is shorter.
     pub(crate) async fn take_leave(&self, wait: Duration, end: Option<Instant>) {
         let calls = Arc::clone(&self.before_leaving.read());
         for call in calls.iter().rev() {
@@ -117,34 +128,38 @@ impl Services {
         }
     }
 
-    /// Returns whether a local path is that of a service, which other nodes have too.
+    /// Returns whether `local` is the path of a service. A service has the same path on every node.
     fn has_path(&self, local: &str) -> bool {
         local.starts_with(SYSTEM) && self.all().any(|service| service.path == Some(local))
     }
 
-    /// Returns whether a message is of a service, wherever it is told to.
+    /// Returns whether a message is service traffic: any message to a service's path, or a
+    /// service's message type sent to an entity path.
     pub(crate) fn is_theirs(&self, local: &str, wire_name: &str) -> bool {
         self.has_path(local) || local.starts_with(ENTITIES) && self.say(wire_name)
     }
 
-    /// Returns whether a wire name is that of one of their own messages.
+    /// Returns whether `wire_name` names a message type of a service.
     pub(crate) fn say(&self, wire_name: &str) -> bool {
         wire_name.split_once(':').is_some_and(|(codec, manifest)| self.own(codec, manifest))
     }
 
-    /// The same for the two parts of a wire name.
+    /// Returns whether `codec` and `manifest`, the two parts of a wire name, name a message type of
+    /// a service.
     pub(crate) fn own(&self, codec: &str, manifest: &str) -> bool {
         let mut codecs = self.all().flat_map(|service| service.codecs);
         codecs.any(|it| it.manifest() == manifest && it.codec() == codec)
     }
 
-    /// Returns who alone may send the messages of a type, wherever to, if a service says so.
+    /// Returns the peers that may send a message type to any path, if the type belongs to a
+    /// service.
     pub(crate) fn speakers(&self, codec: &CodecEntry) -> Option<&Peers> {
         let is_of = |it: &&StartedService| it.codecs.iter().any(|own| own.is_alike(codec));
         self.all().find(is_of).map(|service| &service.from)
     }
 
-    /// Makes a route for a message of one of them, if `codec` is of such a one.
+    /// Creates a route for a service message. Returns `None` if no service has an acceptor for
+    /// `codec`.
     pub(crate) fn route(
         &self,
         codec: &'static CodecEntry,
@@ -163,7 +178,7 @@ impl Services {
 
 debug_by!(Services, |it| services: it.all().count());
 
-/// How the paths of services begin.
+/// The path prefix of services.
 pub(crate) const SYSTEM: &str = "/system/";
-/// How those of kinds of entities do.
+/// The path prefix of entity kinds.
 const ENTITIES: &str = "/entity/";

@@ -1,4 +1,4 @@
-//! The sinks: traits through which inbound tells and gossip leave the links.
+//! Sinks: the traits through which links deliver inbound tells and gossip.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,86 +11,94 @@ use crate::path::ActorPath;
 #[cfg(feature = "otel")]
 use crate::trace::TraceParent;
 
-/// The receiver of every inbound tell of a node, still encoded.
+/// A receiver of all inbound tells of a node, in encoded form.
 ///
-/// The default is the [`Directory`](crate::node::Directory), which leads to mailboxes; replace it
-/// with [`NodeBuilder::sink`](crate::node::NodeBuilder::sink). A sink is called on the task that
-/// reads the peer's link, one tell after the other, so it must not block: a slow sink stalls that
-/// peer's tells. A panic loses only the tell at hand.
+/// The default sink is the [`Directory`](crate::node::Directory), which delivers to mailboxes. Use
+/// [`NodeBuilder::sink`](crate::node::NodeBuilder::sink) to replace the default.
+///
+/// A sink must not block. The task that reads the peer's link calls the sink for each tell in
+/// sequence, so a slow sink stalls all tells from that peer. If the sink panics, only the tell
+/// being delivered is lost.
 pub trait RemoteMessageSink: Send + Sync + 'static {
-    /// Takes one tell.
+    /// Delivers a single tell.
     ///
     /// # Errors
-    /// [`DeliverError`] turns the tell into one dead letter with its reason; an ask is answered
-    /// with it.
+    ///
+    /// Returns [`DeliverError`] if the sink refuses the tell. The tell becomes a single dead letter
+    /// with the error's reason, and an ask fails with the same reason.
     fn deliver(&self, tell: InboundTell<'_>) -> Result<(), DeliverError>;
 }
 
-/// The receiver of the gossip PDUs that share the associations with the tells.
+/// A receiver of gossip PDUs, which travel on the same associations as tells.
 ///
-/// Called like a [`RemoteMessageSink`]; `from` is the verified peer of the association.
+/// A gossip sink is called in the same way as a [`RemoteMessageSink`], and must not block.
 pub trait GossipSink: Send + Sync + 'static {
-    /// Takes one PDU.
+    /// Receives a PDU. `from` is the verified peer of the association.
     fn receive(&self, from: &UniqueAddress, pdu: &[u8]);
 
-    /// Returns whether a node is a member of the cluster that the sink keeps, for actors that take
-    /// messages of [members](crate::node::Peers::Members) only. By default nobody is.
+    /// Returns whether `node` is a member of the cluster that the sink maintains. The default is
+    /// `false`.
+    ///
+    /// The result controls access to actors that accept only
+    /// [members](crate::node::Peers::Members).
     fn is_member(&self, node: &UniqueAddress) -> bool {
         let _ = node;
         false
     }
 
-    /// Returns whether a member is at an address: no client is let in under that. By default none
-    /// is.
+    /// Returns whether a member has `address`. The default is `false`.
+    ///
+    /// No client is admitted under a member's address.
     fn has_member_at(&self, address: &Address) -> bool {
         let _ = address;
         false
     }
 
-    /// Returns a number that is another one after each change of the members, so that a link looks
-    /// again what its peer may send. Without one, which is the default, it looks whenever it has
-    /// read something.
+    /// Returns a number that changes whenever the membership changes.
+    ///
+    /// When the number changes, each link checks its peer's permissions again. With the default,
+    /// `None`, a link checks the permissions after every read.
     fn generation(&self) -> Option<u64> {
         None
     }
 }
 
-/// A tell as it came in.
+/// An inbound tell in its encoded form.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct InboundTell<'a> {
-    /// The local path it is for, such as `/user/echo`; checked against the grammar.
+    /// The local target path, such as `/user/echo`. The syntax has already been validated.
     pub target: &'a str,
     /// The wire name of the payload, `codec:manifest`.
     pub wire_name: &'a str,
-    /// The encoded message: a slice of the link's buffer.
+    /// The encoded message, borrowed from the link's buffer.
     pub payload: &'a [u8],
-    /// The actor that sent it, if it said so.
+    /// The path of the sending actor, if the message names a sender.
     pub sender: Option<Arc<ActorPath>>,
-    /// The handle to reply with, if it is an ask. Dropping it ends the ask with
+    /// The reply handle, if the message is an ask. Dropping the handle fails the ask with
     /// [`Reason::NoReply`].
     pub reply: Option<ReplyTo>,
-    /// The span that it was sent in, if that is in a trace.
+    /// The span in which the message was sent, if the span is part of a trace.
     #[cfg(feature = "otel")]
     pub trace_parent: Option<TraceParent>,
-    /// The node it came from.
+    /// The sending node.
     pub peer: &'a UniqueAddress,
-    /// The names in that node's certificate, none if its link has no certificates.
+    /// The names in the sending node's certificate. Empty if the link uses no certificates.
     pub peer_names: &'a [String],
 }
 
-/// Why a sink refused a tell.
+/// The error returned when a sink refuses a tell.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct DeliverError {
     /// The reason that the dead letter carries.
     pub reason: Reason,
-    /// The details in words, for people.
+    /// A human-readable explanation.
     pub detail: Option<String>,
 }
 
 impl DeliverError {
-    /// Returns the error for `reason`, without details.
+    /// Creates an error with `reason` and no detail.
     #[must_use]
     pub fn new(reason: Reason) -> Self {
         Self { reason, detail: None }

@@ -1,8 +1,10 @@
-//! The route to a built-in mailbox, which takes messages encoded: the actor decodes them.
+//! Routes to built-in mailboxes, which queue messages in encoded form for the actor to decode.
 //!
-//! Three kinds of messages are decoded on the reading task all the same: those with a sender or an
-//! ask, so that the asker learns at once if decoding fails; those that are costly to copy; and
-//! those that have to wait in the backlog.
+//! Three kinds of messages are still decoded on the task that reads the link:
+//!
+//! - messages with a sender, and asks, so that the caller learns immediately if decoding fails;
+//! - messages that are expensive to copy;
+//! - messages that have to wait in the backlog.
 
 use std::sync::{Arc, Weak};
 
@@ -19,9 +21,9 @@ use crate::node::mailbox::rejected::{Rejected, TellSource};
 use crate::node::mailbox::{Delivery, Envelope, Mailbox, Refused};
 use crate::wire::PlainTells;
 
-/// A route for the messages of one type to one built-in mailbox.
+/// A route to a built-in mailbox for a single message type.
 pub(super) struct EncodedRoute<M, T, F> {
-    /// The route for messages that are decoded before the mailbox takes them.
+    /// The route for messages that are decoded before delivery to the mailbox.
     typed: TypedRoute<M, T, F>,
     inbox: Weak<MailboxSender<T>>,
     decoder: Arc<LazyDecoder<T>>,
@@ -29,7 +31,7 @@ pub(super) struct EncodedRoute<M, T, F> {
 }
 
 impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> EncodedRoute<M, T, F> {
-    /// Makes a route to a mailbox; `None` if the codec decodes another type.
+    /// Creates a route to a mailbox. Returns `None` if the codec decodes a type other than `M`.
     pub(super) fn new(
         inbox: &Arc<MailboxSender<T>>,
         source: TellSource,
@@ -43,13 +45,15 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> EncodedRoute<M, T, F
         Some(Self { typed, inbox, decoder: Arc::new(decoder), batch: MessageQueue::new() })
     }
 
-    /// Adds the route to the envelope of a message that the mailbox gets decoded.
+    /// Attaches the route to the envelope of a message that is delivered in decoded form.
     fn sourced(&self, envelope: Envelope) -> Envelope {
         Envelope { source: Some(Arc::clone(self.decoder.source())), ..envelope }
     }
 
-    /// Empties the batch: decodes each message and hands it to `on_leftover`, wrapped by `why`.
-    /// Returns how many there were, without the undecodable ones.
+    /// Drains the batch, decoding each message, wrapping the message with `why`, and passing the
+    /// result to `on_leftover`.
+    ///
+    /// Returns the number of messages, excluding messages that failed to decode.
     fn drain_batch(
         &mut self,
         on_leftover: &mut dyn FnMut(Leftover),
@@ -70,7 +74,7 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Route for EncodedRou
     #[inline]
     fn push(&mut self, payload: &[u8], envelope: Envelope) -> Result<(), Rejected> {
         if payload.len() <= MAX_ENCODED && envelope.is_bare() {
-            // Spares each tell a call that drops nothing.
+            // A bare envelope owns no resources, so skip the call to its destructor.
             std::mem::forget(envelope);
             self.batch.push_encoded(&self.decoder, payload);
             return Ok(());
@@ -125,8 +129,10 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Route for EncodedRou
     }
 }
 
-/// The largest message, in bytes, that is queued encoded. Copying a larger one costs more than
-/// letting the actor's thread free memory that this thread allocated.
+/// The maximum size in bytes of a message that is queued in encoded form.
+///
+/// Copying a larger message costs more than letting the actor's thread free memory that the reading
+/// thread allocated.
 pub(crate) const MAX_ENCODED: usize = 4 * 1024;
-/// Bytes of buffer that a route keeps when its link has many routes.
+/// The buffer capacity in bytes that a route retains when its link has many routes.
 const KEPT: usize = 4 * 1024;

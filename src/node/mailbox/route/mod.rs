@@ -1,8 +1,9 @@
-//! Routes: each leads from one link to one actor's mailbox, for messages of one type.
+//! Inbound routes: the delivery path from a link to an actor's mailbox for a single message type.
 //!
-//! A link resolves a (path, manifest) pair once into a [`Route`], which collects a batch of
-//! messages and delivers it in one call. A route is valid as long as its registration. Most routes
-//! decode the messages; one to a built-in mailbox leaves that to the actor (`encoded.rs`).
+//! A link resolves each (path, manifest) pair once into a [`Route`], which collects a batch of
+//! messages and delivers the batch in a single call. A route is valid for as long as its
+//! registration exists. Most routes decode the messages; a route to a built-in mailbox leaves
+//! decoding to the actor (`encoded.rs`).
 
 mod encoded;
 
@@ -29,10 +30,10 @@ use crate::node::observers::Observers;
 use crate::node::peer::Peer;
 use crate::wire::PlainTells;
 
-/// The factory of routes for one message type of a registration, whatever its mailbox is.
+/// A factory of routes for a message type of a registration. Hides the type of the mailbox.
 pub(crate) trait Acceptor: Send + Sync {
-    /// Makes a route for messages from `peer` that `codec` decodes; `None` if they are of another
-    /// type.
+    /// Creates a route for messages from `peer` that `codec` decodes. Returns `None` if the
+    /// acceptor does not handle the message type.
     fn route(
         &self,
         codec: &'static CodecEntry,
@@ -41,77 +42,80 @@ pub(crate) trait Acceptor: Send + Sync {
         peer: &Arc<Peer>,
     ) -> Option<Box<dyn Route>>;
 
-    /// Finds the codec entry of a type that no registry has, since it is made of others.
+    /// Finds the codec entry of a composite type. Codec registries do not contain composite types.
     fn entry(&self, _wire_name: &str) -> Option<&'static CodecEntry> {
         None
     }
 
-    /// Returns whether the actor has handled every message, apart from one that the task `asking`
-    /// handles; mailboxes of users say it themselves.
+    /// Returns whether the actor has handled every message, ignoring a message that the task
+    /// `asking` is handling. Custom mailboxes report their own state.
     fn is_idle(&self, _asking: Option<task::Id>) -> bool {
         true
     }
 
-    /// Returns how often the actor has taken messages; of mailboxes of users nothing is known.
+    /// Returns how many times the actor has fetched messages, or 0 for a custom mailbox.
     fn turns(&self) -> u64 {
         0
     }
 
-    /// Returns how often the actor has taken messages, if some wait for it; of mailboxes of users
-    /// nothing is known.
+    /// Returns how many times the actor has fetched messages, if messages are queued. Always
+    /// returns `None` for a custom mailbox.
     #[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "operators alone ask"))]
     fn turns_if_awaited(&self) -> Option<u64> {
         None
     }
 
-    /// Returns whether the actor is known to have ended.
+    /// Returns whether the actor is known to have stopped.
     fn is_gone(&self) -> bool {
         false
     }
 }
 
-/// A route for the messages of one type to one actor.
+/// A route to an actor for a single message type.
 pub(crate) trait Route: Send {
     /// Adds a message to the batch.
     fn push(&mut self, payload: &[u8], envelope: Envelope) -> Result<(), Rejected>;
-    /// Adds plain tells to the batch at once, none larger than [`MAX_ENCODED`]. Returns false if it
-    /// does not do that: each has to be pushed then.
+    /// Adds several plain tells to the batch at once. No tell may be larger than [`MAX_ENCODED`].
+    ///
+    /// Returns `false` if the route does not support this operation, in which case the caller must
+    /// push each tell separately.
     fn push_tells(&mut self, _: &PlainTells<'_>) -> bool {
         false
     }
-    /// Splits a large message into a placeholder for the backlog and the work of decoding it. The
-    /// batch must be empty.
+    /// Splits a large message into a placeholder for the backlog and a decoding job. The batch must
+    /// be empty.
     fn defer(&self, encoded: EncodedFrame, envelope: Envelope) -> (Box<dyn Parked>, Decoding);
-    /// Delivers the batch; returns how many messages the mailbox took, and passes the others to
-    /// `on_leftover`.
+    /// Delivers the batch, and returns the number of messages that the mailbox accepted. Passes the
+    /// remaining messages to `on_leftover`.
     fn flush(&mut self, on_leftover: &mut dyn FnMut(Leftover)) -> u64;
     /// Returns the registration that the route leads to.
     fn registered(&self) -> &Arc<Registered>;
-    /// Frees the memory that a past burst needed. The batch must be empty.
+    /// Releases memory left over from an earlier burst. The batch must be empty.
     fn shrink(&mut self) {}
 }
 
-/// A route as a peer was granted it.
+/// A route that a peer has been authorized to use.
 pub(crate) struct Grant {
     pub(crate) route: Box<dyn Route>,
-    /// Whether not all peers get it: then it holds for as long as the members are the same.
+    /// Whether the route is restricted to certain peers. A restricted grant is valid only until the
+    /// membership changes.
     pub(crate) is_limited: bool,
 }
 
-/// A message of a batch that the mailbox did not take.
+/// A message from a batch that the mailbox did not accept.
 pub(crate) enum Leftover {
-    /// A message that was rejected for good.
+    /// The message was rejected permanently.
     Rejected(Rejected),
-    /// A message that is to wait in the backlog of the registration.
+    /// The message must wait in the registration's backlog.
     Waits(Box<dyn Parked>),
 }
 
-/// Makes the acceptor for the messages of a mailbox.
+/// Creates an acceptor for a mailbox of messages of type `M`.
 pub(crate) fn acceptor<M: RemoteMessage>(mailbox: Arc<dyn Mailbox<M>>) -> Box<dyn Acceptor> {
     Box::new(MailboxAcceptor { mailbox, names_source: false })
 }
 
-/// The same for a mailbox that may reject a message after it has taken it.
+/// Creates an acceptor for a mailbox that may reject a message after accepting the message.
 #[cfg(feature = "entities")]
 pub(crate) fn rejecting_acceptor<M: RemoteMessage>(
     mailbox: Arc<dyn Mailbox<M>>,
@@ -119,10 +123,10 @@ pub(crate) fn rejecting_acceptor<M: RemoteMessage>(
     Box::new(MailboxAcceptor { mailbox, names_source: true })
 }
 
-/// The acceptor for the messages of a mailbox that is not built in.
+/// The acceptor for a custom mailbox.
 struct MailboxAcceptor<M> {
     mailbox: Arc<dyn Mailbox<M>>,
-    /// Whether each message comes with its route.
+    /// Whether each message carries its route in its envelope.
     names_source: bool,
 }
 
@@ -152,7 +156,7 @@ impl<M: RemoteMessage> Acceptor for MailboxAcceptor<M> {
     }
 }
 
-/// Makes the acceptor for messages `M` that go into a built-in mailbox as `T`.
+/// Creates an acceptor that converts messages of type `M` to `T` for a built-in mailbox.
 pub(crate) fn inbox_acceptor<M: RemoteMessage, T: Send + 'static>(
     mailbox: MailboxSender<T>,
     convert: impl Convert<M, T>,
@@ -160,7 +164,7 @@ pub(crate) fn inbox_acceptor<M: RemoteMessage, T: Send + 'static>(
     Box::new(InboxAcceptor { inbox: Arc::new(mailbox), convert, message: PhantomData })
 }
 
-/// The acceptor for messages `M` of an actor that handles `T`.
+/// The acceptor for messages of type `M` to a built-in actor that handles `T`.
 struct InboxAcceptor<M, T, F> {
     inbox: Arc<MailboxSender<T>>,
     convert: F,
@@ -202,10 +206,11 @@ pub(in crate::node::mailbox) struct TypedRoute<M, T, F> {
     decode: Decode<M>,
     convert: F,
     registered: Arc<Registered>,
-    /// The mailbox; weak, so that it is dropped with its registration and not with the last link
-    /// that used it.
+    /// The mailbox. The reference is weak, so that the mailbox is dropped with its registration
+    /// instead of with the last link that used the route.
     mailbox: Weak<dyn Mailbox<T>>,
-    /// What comes with each message, if its mailbox may reject it later.
+    /// The route to attach to each envelope, if the mailbox may reject messages after accepting
+    /// them.
     source: Option<Arc<TellSource>>,
     batch: VecDeque<Delivery<T>>,
     refused: Vec<Refused<T>>,
@@ -257,7 +262,7 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> Route for TypedRoute<M, T,
 }
 
 impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
-    /// Makes a route to a mailbox; `None` if `codec` decodes another type.
+    /// Creates a route to a mailbox. Returns `None` if `codec` decodes a type other than `M`.
     fn new(
         codec: &'static CodecEntry,
         registered: &Arc<Registered>,
@@ -267,7 +272,8 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
         Some(Self::by(codec.decoder()?, codec, registered, mailbox, convert))
     }
 
-    /// Makes a route on which `decode` reads the messages, whatever type `codec` has for them.
+    /// Creates a route that decodes messages with `decode`, regardless of the type that `codec`
+    /// decodes.
     pub(in crate::node::mailbox) fn by(
         decode: Decode<M>,
         codec: &'static CodecEntry,
@@ -287,7 +293,7 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
         }
     }
 
-    /// Has each message come with its route, for a mailbox that may reject it later.
+    /// Attaches the route to each envelope, so that the mailbox can reject a message later.
     pub(in crate::node::mailbox) fn with_source(
         self,
         observers: &Arc<Observers>,
@@ -298,8 +304,9 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
         Self { source: Some(Arc::new(source)), ..self }
     }
 
-    /// Offers the batch until it is empty; returns how many messages the mailbox left or lost in a
-    /// panic.
+    /// Offers the batch to the mailbox until the batch is empty.
+    ///
+    /// Returns the number of messages that the mailbox left in the batch or lost in a panic.
     fn deliver(
         &mut self,
         mailbox: &dyn Mailbox<T>,
@@ -313,7 +320,7 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
                 mailbox.try_deliver_batch(batch, refused);
             }));
             if self.batch.len() == before {
-                // The mailbox takes nothing at all: offering again would never end.
+                // The mailbox made no progress, so retrying would loop forever.
                 lost += before;
                 let untaken = self.batch.drain(..).map(|delivery| untaken(&outcome, delivery));
                 untaken.for_each(|rejected| on_leftover(Leftover::Rejected(rejected)));
@@ -328,8 +335,8 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
         lost
     }
 
-    /// Decides what becomes of a refused message: it waits if the mailbox is full and the
-    /// registration has a backlog, otherwise it is rejected.
+    /// Moves a refused message to the backlog if the mailbox is full and the registration has a
+    /// backlog. Rejects the message otherwise.
     fn refusal(&self, refused: Refused<T>) -> Leftover {
         match refused {
             Refused::Full(delivery) if self.registered.backlog().is_some() => {
@@ -384,7 +391,7 @@ impl<T: Send + 'static> Parked for TypedParked<T> {
     }
 }
 
-/// Makes the rejection of a message that its mailbox left in the batch.
+/// Creates the rejection for a message that its mailbox left in the batch.
 fn untaken<T>(outcome: &std::thread::Result<()>, delivery: Delivery<T>) -> Rejected {
     match outcome {
         Ok(()) => Rejected::new(Reason::MailboxGone, delivery.envelope),
