@@ -1,24 +1,24 @@
-//! The acknowledgement tracking of one peer: which written frames arrived, and which were lost with
-//! a broken link.
+//! Acknowledgement tracking: determines which frames written to a peer arrived, and which were lost
+//! with a broken link.
 //!
-//! Frames are counted from 1 for each incarnation of the peer. Links are ordered and only one is
-//! active at a time, so the peer's count of received frames says everything: what was written
-//! before the present link and is not in that count is lost.
+//! Frames are counted from 1 for each incarnation of the peer. Links preserve order and only one
+//! link is active at a time, so the peer's cumulative receive count is sufficient: a frame that was
+//! written before the current link and is not included in the count was lost.
 //!
-//! A frame is identified by its position in its lane, since nobody can say beforehand how the lanes
-//! will be interleaved. For the bulk lane the tracker records where among all written frames each
-//! one came.
+//! A frame is identified by its *position* in its lane, because the interleaving of the lanes is
+//! not known in advance. A frame's *place* is its number among the written frames of both lanes.
+//! The tracker records the place of each bulk frame.
 
 use std::collections::{BTreeSet, VecDeque};
 
-/// The number of a frame in its lane, from 1, over the outbox's life.
+/// The sequence number of a frame in its lane, counted from 1 over the lifetime of the outbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Position {
     Ordinary(u64),
     Bulk(u64),
 }
 
-/// The number of frames of each lane that were taken or discarded.
+/// The number of frames that have left each lane, whether taken by the writer or discarded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Passed {
     pub(crate) ordinary: u64,
@@ -26,7 +26,8 @@ pub(crate) struct Passed {
 }
 
 impl Passed {
-    /// Adds the frame at `position` and those before it.
+    /// Advances the count to include the frame at `position` and all earlier frames in the same
+    /// lane.
     pub(crate) fn add(&mut self, position: Option<Position>) {
         match position {
             Some(Position::Ordinary(number)) => self.ordinary = self.ordinary.max(number),
@@ -35,7 +36,7 @@ impl Passed {
         }
     }
 
-    /// Returns true if the frame at `position` is among them.
+    /// Returns whether the counts include the frame at `position`.
     pub(crate) fn covers(&self, position: Position) -> bool {
         match position {
             Position::Ordinary(number) => number <= self.ordinary,
@@ -44,43 +45,44 @@ impl Passed {
     }
 }
 
-/// What the end of a frame is that nobody misses.
+/// How to account for the loss of an *unmissed* frame: a frame whose sender retries or has already
+/// been notified, so that no message disappears silently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Loss {
-    /// It counts as lost.
+    /// The frame is included in the count of lost frames.
     Counts,
-    /// It does not even count.
+    /// The frame is excluded from the count of lost frames.
     IsNone,
 }
 
-/// The frames written to the peer's present incarnation, and how many of them were acknowledged or
+/// Tracks the frames written to the peer's current incarnation, and how many were acknowledged or
 /// lost.
 #[derive(Debug, Default)]
 pub(crate) struct AckTracker {
     written: Passed,
-    /// For each of the last bulk frames, its number among all written frames.
+    /// The places of the most recent bulk frames.
     places: VecDeque<u64>,
-    /// How many ordinary frames were written before the last bulk frame that was dropped from
+    /// The number of ordinary frames written before the last bulk frame that was evicted from
     /// `places`.
     forgotten: Option<u64>,
     received: u64,
-    /// Frames already reported as lost; after a settlement, exactly those that the peer did not
-    /// count.
+    /// The number of frames already reported as lost. After `settle`, exactly the number of frames
+    /// that the peer did not count.
     reported: u64,
-    /// Frames in the peer's count that were written before this tracker began.
+    /// The number of frames in the peer's count that were written before this tracker was created.
     earlier: u64,
-    /// Frames written before the present link was activated, which are those that a settlement is
-    /// about.
+    /// The number of frames written before the current link was activated. `settle` applies only to
+    /// these frames.
     before_link: u64,
-    /// The frames that nobody misses if they are lost, by their numbers among those that are
-    /// written to this incarnation in their lane.
+    /// The unmissed frames; see `Loss`. These positions count only the frames written to this
+    /// incarnation.
     unmissed: Vec<(Position, Loss)>,
-    /// How many of those are among the lost ones that were reported since the last look.
+    /// The number of unmissed frames that were reported as lost since the last `take_unmissed`.
     unmissed_of_lost: u64,
 }
 
 impl AckTracker {
-    /// Starts the counts for another incarnation of the peer.
+    /// Resets the counts for a new incarnation of the peer.
     pub(crate) fn begin_anew(&mut self) {
         *self = Self { unmissed_of_lost: self.unmissed_of_lost, ..Self::default() };
     }
@@ -90,7 +92,7 @@ impl AckTracker {
         self.written.ordinary += frames;
     }
 
-    /// Records that bulk frames were handed to a link to the last chunk.
+    /// Records that bulk frames were handed to a link completely, including their last chunk.
     pub(crate) fn write_bulk(&mut self, frames: u64) {
         for _ in 0..frames {
             self.written.bulk += 1;
@@ -102,12 +104,12 @@ impl AckTracker {
         }
     }
 
-    /// Records that another link is active from here on.
+    /// Records that a new link has become active.
     pub(crate) fn begin_link(&mut self) {
         self.before_link = self.written();
     }
 
-    /// Records the peer's acknowledgement: how many frames it has received over all links.
+    /// Records the peer's acknowledgement. `received` is the cumulative count over all links.
     pub(crate) fn acknowledge(&mut self, received: u64) {
         let received = received.saturating_sub(self.earlier);
         self.note_received(received);
@@ -117,10 +119,12 @@ impl AckTracker {
         self.received = self.received.max(received.min(self.written()));
     }
 
-    /// Records that the peer has answered the frame at `position`, and so has received it and those
-    /// before it. `passed` is how many frames left each lane in all; those that were not written to
-    /// this incarnation are taken to be the first ones. Where they are not, too few frames count as
-    /// received, never too many.
+    /// Records an answer to the frame at `position`, which implicitly acknowledges that frame and
+    /// all earlier frames.
+    ///
+    /// `passed` is the total number of frames that have left each lane. Frames that were not
+    /// written to this incarnation are assumed to be the earliest. If the assumption is wrong, too
+    /// few frames count as received, never too many.
     pub(crate) fn answer(&mut self, position: Position, passed: Passed) {
         let here = |number: u64, passed: u64, written: u64| {
             number.saturating_sub(passed.saturating_sub(written)).min(written)
@@ -135,8 +139,9 @@ impl AckTracker {
         self.note_received(place.saturating_sub(self.reported));
     }
 
-    /// Records that nobody misses the frame at `position`, written or not, if it is lost: its
-    /// sender says it again, or was told. `passed` is as for `answer`.
+    /// Marks the frame at `position` as unmissed, because its sender retries or has been notified.
+    ///
+    /// The frame need not have been written yet. `passed` has the same meaning as in `answer`.
     pub(crate) fn note_unmissed(&mut self, position: Position, passed: Passed, loss: Loss) {
         if self.unmissed.len() == self.unmissed.capacity() {
             self.forget_unmissed(self.received + self.reported);
@@ -155,18 +160,19 @@ impl AckTracker {
         self.unmissed.push((position, loss));
     }
 
-    /// Returns how many of the frames that were reported as lost since the last call nobody misses.
+    /// Returns the number of unmissed frames that were reported as lost since the last call.
     pub(crate) fn take_unmissed(&mut self) -> u64 {
         std::mem::take(&mut self.unmissed_of_lost)
     }
 
-    /// Forgets the unmissed frames that were not written, and never will be at their positions.
+    /// Removes the marks of unmissed frames that have not been written, and will never be written
+    /// at their recorded positions.
     pub(crate) fn forget_unwritten(&mut self) {
         let written = self.written;
         self.unmissed.retain(|(position, _)| written.covers(*position));
     }
 
-    /// Returns where an unmissed frame is among all written ones; none if it is not written yet.
+    /// Returns the place of an unmissed frame, or `None` if the frame has not been written yet.
     fn place_of_unmissed(&self, position: Position) -> Option<u64> {
         self.written.covers(position).then(|| match position {
             Position::Ordinary(number) => self.place_of_ordinary(number),
@@ -174,21 +180,24 @@ impl AckTracker {
         })
     }
 
-    /// Forgets the unmissed frames among the first `written` ones.
+    /// Removes the marks of unmissed frames among the first `written` frames.
     fn forget_unmissed(&mut self, written: u64) {
         let mut unmissed = std::mem::take(&mut self.unmissed);
         unmissed.retain(|(it, _)| self.place_of_unmissed(*it).is_none_or(|place| place > written));
         self.unmissed = unmissed;
     }
 
-    /// Settles all links before the present one by the peer's final count of what they brought;
-    /// returns how many frames were lost.
+    /// Reconciles all earlier links with the peer's final receive count, and returns the number of
+    /// lost frames.
     ///
-    /// From here on the peer's count is taken as it is. A count that went back comes from a peer
-    /// that forgot this node and counts from 0 again; one beyond what was written, from a peer that
-    /// this node forgot; and frames that were reported as lost because nobody knew may have arrived
-    /// after all. In each case the next losses are exactly the frames that are missing from then
-    /// on.
+    /// The peer's count becomes the new baseline, even if the count disagrees with the tracker:
+    ///
+    /// - The count has decreased if the peer evicted this node and restarted counting from 0.
+    /// - The count exceeds the number of written frames if this node evicted the peer.
+    /// - Frames that were reported as lost for lack of an acknowledgement may have arrived after
+    ///   all.
+    ///
+    /// In each case, later reports cover exactly the frames that are lost from this point on.
     pub(crate) fn settle(&mut self, received: u64) -> u64 {
         self.earlier = if received < self.earlier { 0 } else { self.earlier };
         self.earlier += (received - self.earlier).saturating_sub(self.before_link);
@@ -200,8 +209,8 @@ impl AckTracker {
         lost
     }
 
-    /// Gives up every written frame without an acknowledgement, and returns how many are lost by
-    /// that.
+    /// Treats every unacknowledged written frame as lost, and returns the number of newly lost
+    /// frames.
     pub(crate) fn settle_unknown(&mut self) -> u64 {
         self.report(self.written())
     }
@@ -211,17 +220,20 @@ impl AckTracker {
         self.received + self.reported >= self.written()
     }
 
-    /// Marks everything written as received, after both sides have said goodbye.
+    /// Marks all written frames as received. Called after both sides have sent a goodbye.
     pub(crate) fn settle_drained(&mut self) {
         self.received = self.written();
     }
 
-    /// Returns how many of the first `written` frames were neither received nor reported as lost
-    /// before, but for those whose loss does not count.
+    /// Marks as lost the frames among the first `written` that were neither received nor already
+    /// reported.
+    ///
+    /// Returns the number of these frames, excluding frames marked with `Loss::IsNone`.
     fn report(&mut self, written: u64) -> u64 {
         let lost = written.saturating_sub(self.received).saturating_sub(self.reported);
         let is_lost = |place: &u64| (self.received + self.reported + 1..=written).contains(place);
-        // An ask of a service is noted once more if its link ends before it does.
+        // Deduplicate, because a service's ask is marked a second time if the link closes while the
+        // ask is pending.
         let mut counted = BTreeSet::new();
         let mut count = |loss: Loss| {
             let unmissed = self.unmissed.iter().filter(|(_, it)| *it == loss);
@@ -239,20 +251,18 @@ impl AckTracker {
         self.written.ordinary + self.written.bulk
     }
 
-    /// Returns how many frames were written up to an ordinary one, or fewer if it is too old to
-    /// know.
+    /// Returns the place of the ordinary frame `number`, or a lower bound if the frame is too old.
     fn place_of_ordinary(&self, number: u64) -> u64 {
         if self.forgotten.is_some_and(|before| number <= before) {
             return number;
         }
         let first = self.written.bulk - self.places.len() as u64;
-        // The bulk frame numbered `bulk` at `place` has `place - bulk` ordinary ones before it.
+        // The bulk frame numbered `bulk` at `place` is preceded by `place - bulk` ordinary frames.
         let places = self.places.iter().zip(first + 1..);
         number + first + places.take_while(|(place, bulk)| **place - bulk < number).count() as u64
     }
 
-    /// Returns how many frames were written up to one of the bulk lane, or fewer if it is too old
-    /// to know.
+    /// Returns the place of the bulk frame `number`, or a lower bound if the frame is too old.
     fn place_of_bulk(&self, number: u64) -> u64 {
         let first = self.written.bulk - self.places.len() as u64;
         let index = number.checked_sub(first + 1).and_then(|index| usize::try_from(index).ok());
@@ -260,8 +270,8 @@ impl AckTracker {
     }
 }
 
-/// The number of bulk frames whose places are kept, at 8 bytes each; answers to older ones count
-/// fewer frames as received.
+/// The number of bulk frames whose places are retained, at 8 bytes each. An answer to an older
+/// frame acknowledges fewer frames than were actually received.
 const PLACES: usize = 1024;
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! The bulk lane: large messages in chunks, first in, first out, and the small ones behind them
-//! that must not overtake them.
+//! Bulk lane: a FIFO queue of large, chunked messages, and of later small messages to the same
+//! targets, which must not overtake the large messages.
 //!
-//! A message stays here until its last chunk is taken, so that it can be sent again from its first
-//! chunk if its link breaks before.
+//! A message stays in the lane until its last chunk is taken, so that the message can be resent
+//! from its first chunk if the link breaks during the transfer.
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::{Deref, Range};
@@ -11,37 +11,37 @@ use std::sync::Arc;
 use super::{OfferError, QUANTUM};
 use crate::wire::{self, ChunkHeader, ChunkStart, FrameKind};
 
-/// The messages of the bulk lane.
+/// The queue of the bulk lane.
 #[derive(Debug, Default)]
 pub(super) struct Bulk {
-    /// Oldest first.
+    /// The queued items, oldest first.
     items: VecDeque<BulkItem>,
-    /// The bytes of the first item that are taken already.
+    /// The number of bytes of the first item that have already been taken.
     at: usize,
     bytes: usize,
     frames: usize,
-    /// Bytes of messages that are admitted and still being cut into chunks.
+    /// The size in bytes of messages that have been admitted but are still being split into chunks.
     reserved: usize,
-    /// Frames taken or discarded, over the outbox's life.
+    /// The number of frames taken or discarded over the lifetime of the outbox.
     passed: u64,
-    /// The number of the last message that was cut into chunks.
+    /// The id of the most recently chunked message.
     message: u32,
-    /// The number of the last frame to each target; later frames to that target wait here only
-    /// until it has been taken.
+    /// The position of the last frame for each target. New frames for a target use this lane only
+    /// until that frame has been taken.
     targets: HashMap<Box<str>, u64>,
 }
 
-/// One message in chunks, or some whole frames that follow one.
+/// A single chunked message, or a run of small frames queued behind a chunked message.
 #[derive(Debug)]
 struct BulkItem {
     bytes: Arc<Vec<u8>>,
     frames: usize,
     kind: BulkKind,
-    /// The size of a message in chunks.
+    /// The payload size of a chunked message, or 0 for small frames.
     payload: usize,
-    /// The number of ordinary frames that must be taken before the last chunk of this may be.
+    /// The number of ordinary frames that must be taken before this item's last chunk.
     after: u64,
-    /// The number of links that have broken while this was being written.
+    /// The number of links that broke while this item was being written.
     breaks: u32,
 }
 
@@ -51,7 +51,7 @@ enum BulkKind {
     Followers,
 }
 
-/// A piece of the bulk lane for one write.
+/// The slice of the bulk lane that is sent in a single write.
 #[derive(Debug)]
 pub(crate) struct Piece {
     bytes: Arc<Vec<u8>>,
@@ -67,7 +67,8 @@ impl Deref for Piece {
 }
 
 impl Bulk {
-    /// Reserves room for a message that is about to be cut, and returns the number of the message.
+    /// Reserves capacity for a message that is about to be split into chunks, and returns the
+    /// message id.
     pub(super) fn reserve(&mut self, bytes: usize) -> u32 {
         self.reserved += bytes;
         self.message = self.message.wrapping_add(1);
@@ -79,8 +80,9 @@ impl Bulk {
         self.reserved = self.reserved.saturating_sub(bytes);
     }
 
-    /// Appends a message of `payload` bytes in chunks; `ordinary` is the number of ordinary frames
-    /// that came before it. Returns its number in this lane.
+    /// Appends a chunked message of `payload` bytes, and returns its position in this lane.
+    ///
+    /// `ordinary` is the number of ordinary frames that were queued before the message.
     pub(super) fn push(
         &mut self,
         chunks: Vec<u8>,
@@ -95,7 +97,7 @@ impl Bulk {
         self.pushed(target)
     }
 
-    /// Appends the small frame that `write` encodes, behind what waits for the same target.
+    /// Appends the small frame that `write` encodes, behind the queued frames for the same target.
     pub(super) fn follow(
         &mut self,
         target: &str,
@@ -123,11 +125,14 @@ impl Bulk {
         Ok(self.pushed(Some(target)))
     }
 
-    /// Takes the next piece and returns it with the number of frames that it completes; `None` if
-    /// the lane is empty, or has to wait until more of the `ordinary` frames were taken.
+    /// Takes the next piece, and returns the piece with the number of frames that the piece
+    /// completes.
+    ///
+    /// `ordinary` is the number of ordinary frames taken so far. Returns `None` if the lane is
+    /// empty or must wait for more ordinary frames to be taken.
     pub(super) fn take(&mut self, ordinary: u64) -> Option<(Piece, u64)> {
-        // An emptied item waits for its `after` too: the frames behind it have none of their own
-        // and rely on it.
+        // An emptied item also waits for its `after` count, because the frames behind the item have
+        // no such count and rely on the item for ordering.
         while self.items.front().is_some_and(|item| item.is_void() && item.after <= ordinary) {
             self.pop();
         }
@@ -143,8 +148,10 @@ impl Bulk {
         Some((piece, completed))
     }
 
-    /// Restarts a message of which only a part was taken. After too many attempts it removes and
-    /// returns it instead: it may be the message that breaks the links.
+    /// Restarts a partially taken message from its first chunk.
+    ///
+    /// After `MAX_TRIES` broken links, removes and returns the message instead, because the message
+    /// may be the cause of the failures.
     pub(super) fn rewind(&mut self) -> Option<Arc<Vec<u8>>> {
         if std::mem::take(&mut self.at) == 0 {
             return None;
@@ -156,14 +163,18 @@ impl Bulk {
         Some(void)
     }
 
-    /// Removes the messages of more than `limit` bytes and returns them. Their empty items remain,
-    /// since the positions of the frames behind them are known already.
+    /// Removes and returns the messages larger than `limit` bytes.
+    ///
+    /// Empty items remain as placeholders, because later frames have already been assigned their
+    /// positions.
     pub(super) fn void_above(&mut self, limit: usize) -> Vec<Arc<Vec<u8>>> {
         self.void(|item| item.payload > limit)
     }
 
-    /// Removes and returns every item that `picks` selects by its bytes, and leaves empty items
-    /// too. Call it only while no link is active.
+    /// Removes and returns the contents of every item that `picks` selects, leaving empty items as
+    /// placeholders.
+    ///
+    /// Must be called only while no link is active.
     pub(super) fn void_where(&mut self, picks: impl Fn(&[u8]) -> bool) -> Vec<Arc<Vec<u8>>> {
         self.at = 0;
         self.void(|item| !item.is_void() && picks(&item.bytes))
@@ -176,7 +187,7 @@ impl Bulk {
         void
     }
 
-    /// Empties the lane, counts its frames as discarded and returns their bytes, item by item.
+    /// Empties the lane, counts its frames as discarded, and returns the bytes of each item.
     pub(super) fn drain(&mut self) -> Vec<Arc<Vec<u8>>> {
         self.passed = self.offered();
         let items = std::mem::take(&mut self.items);
@@ -185,12 +196,12 @@ impl Bulk {
         items.into_iter().map(|item| item.bytes).collect()
     }
 
-    /// Iterates over the bytes of the waiting items, each one frame behind the other.
+    /// Iterates over the queued items. Each slice contains consecutive frames.
     pub(super) fn messages(&self) -> impl Iterator<Item = &[u8]> {
         self.items.iter().map(|item| item.bytes.as_slice())
     }
 
-    /// Returns true if a frame to `target` waits here.
+    /// Returns whether a frame for `target` is queued in this lane.
     pub(super) fn holds(&self, target: &str) -> bool {
         !self.is_empty() && self.targets.get(target).is_some_and(|last| *last > self.passed)
     }
@@ -200,7 +211,8 @@ impl Bulk {
         self.passed
     }
 
-    /// Returns how many frames that will never be written wait in front of the one with a number.
+    /// Returns the number of removed frames whose placeholders are queued ahead of the frame at
+    /// position `number`.
     pub(super) fn void_before(&self, number: u64) -> u64 {
         let (mut at, mut void) = (self.passed, 0);
         for item in &self.items {
@@ -213,12 +225,12 @@ impl Bulk {
         void
     }
 
-    /// Returns how many bytes wait here or are reserved.
+    /// Returns the number of queued and reserved bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes + self.reserved
     }
 
-    /// Returns how many bytes wait here.
+    /// Returns the number of queued bytes, excluding reservations.
     pub(super) fn waiting_bytes(&self) -> usize {
         self.bytes
     }
@@ -231,7 +243,7 @@ impl Bulk {
         self.items.is_empty()
     }
 
-    /// Frees the memory of a past burst, if nothing waits.
+    /// Releases memory left over from an earlier burst, if the lane is empty.
     pub(super) fn shrink(&mut self) {
         if self.is_empty() {
             (self.items, self.targets) = (VecDeque::new(), HashMap::new());
@@ -242,9 +254,11 @@ impl Bulk {
         self.passed + self.frames as u64
     }
 
-    /// Returns how many ordinary frames must be taken before a message to `target` may be complete:
-    /// all earlier ones for the first message to it here; none for the others, which come after
-    /// that one.
+    /// Returns the number of ordinary frames that must be taken before a message to `target` may
+    /// complete.
+    ///
+    /// The first message for a target in this lane waits for all earlier ordinary frames. Later
+    /// messages need no such constraint, because they are queued behind the first.
     fn lead(&self, target: Option<&str>, ordinary: u64) -> u64 {
         if target.is_some_and(|target| !self.holds(target)) { ordinary } else { 0 }
     }
@@ -287,12 +301,13 @@ impl BulkItem {
         self.bytes.is_empty()
     }
 
-    /// Returns true if another small frame fits into the write that takes this item.
+    /// Returns whether another small frame fits into this item without exceeding a single write.
     fn has_room(&self, payload: usize) -> bool {
         self.kind == BulkKind::Followers && self.bytes.len() + payload <= QUANTUM
     }
 
-    /// Returns where the piece that begins at `at` ends: with its chunk, or with all small frames.
+    /// Returns the end offset of the piece that starts at `at`. A piece is either a single chunk or
+    /// all small frames of the item.
     fn end_of_piece(&self, at: usize) -> usize {
         let len = self.bytes.len();
         match self.kind {
@@ -305,8 +320,8 @@ impl BulkItem {
     }
 }
 
-/// Cuts the frame of `kind`, whose body is `header` and `payload`, into chunks; the first one has
-/// the whole header.
+/// Splits a frame of `kind`, whose body is `header` followed by `payload`, into chunks. The first
+/// chunk contains the whole header.
 pub(super) fn cut(
     message: u32,
     kind: FrameKind,
@@ -332,8 +347,8 @@ pub(super) fn cut(
     Ok(out)
 }
 
-/// The number of links that may break while a message is being written before it is given up as
-/// lost.
+/// The number of links that may break during the transfer of a message before the message is
+/// dropped as lost.
 pub(super) const MAX_TRIES: u32 = 5;
-/// The most bytes that a chunk has in front of those of its message.
+/// The maximum framing overhead of a chunk, in bytes.
 const CHUNK_HEADER: usize = 16;

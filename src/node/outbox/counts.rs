@@ -1,6 +1,6 @@
-//! The counts of what went through an outbox and what waits in it, for statistics.
+//! Outbox metrics: traffic counters and queue sizes.
 
-/// The counts of one outbox.
+/// A snapshot of the metrics of an outbox.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Counts {
     pub(crate) tells: u64,
@@ -10,27 +10,27 @@ pub(crate) struct Counts {
     pub(crate) ordinary: Queued,
     pub(crate) bulk: Queued,
     pub(crate) held: Queued,
-    /// The replies among `ordinary` and `bulk` that exceed the limits of these lanes.
+    /// The overflow replies: the part of `ordinary` and `bulk` beyond the lane limits.
     pub(crate) overflow: Queued,
 }
 
-/// The bytes and frames that wait in one lane.
+/// The size of an outbound queue, in bytes and frames.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Queued {
-    /// Bytes that wait to be written, headers included.
+    /// The number of bytes waiting to be written, including headers.
     pub bytes: usize,
-    /// Frames that wait to be written; a message in chunks counts as one.
+    /// The number of frames waiting to be written. A chunked message counts as a single frame.
     pub frames: usize,
 }
 
 impl Counts {
-    /// Returns how many tells and replies wait.
+    /// Returns the number of queued tells and replies.
     pub(crate) fn queued_frames(&self) -> usize {
         self.ordinary.frames + self.bulk.frames + self.held.frames
     }
 
-    /// Returns how many bytes wait.
+    /// Returns the number of queued bytes.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.control.bytes + self.ordinary.bytes + self.bulk.bytes + self.held.bytes
     }

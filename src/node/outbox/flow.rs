@@ -1,11 +1,13 @@
-//! The sender's flow control: tells with credit from the receiver go into their lane, the others
-//! are held.
+//! Credit-based flow control on the sender: tells with credit enter their lane, and tells without
+//! credit are held.
 //!
-//! A tell without credit waits in a table of its own, and later ones to the same target behind it,
-//! so that the lanes stay free for all other targets. After a grant, held tells move into their
-//! lane when the writer comes for more: at most a quantum each time, so that a lane never grows
-//! beyond what the writer can divide fairly. Holding a tell costs more than twice what its way
-//! through a lane does, so a sender that can wait gets `Full` instead, and is woken by a grant.
+//! A tell without credit waits in a separate table, followed by later tells to the same target, so
+//! that the lanes stay free for other targets. After a grant, held tells move into their lane when
+//! the writer requests the next batch. At most a quantum moves at a time, so that a lane never
+//! grows beyond what the writer can schedule fairly.
+//!
+//! Holding a tell costs more than twice as much as passing the tell through a lane. A sender that
+//! can wait (a *patient* sender) therefore receives `Full` instead, and is woken by the next grant.
 
 use std::collections::VecDeque;
 
@@ -20,35 +22,37 @@ use crate::node::outbox::send_window::{AccountId, SendWindow};
 use crate::settings::OutboxSettings;
 use crate::wire::{self, FrameKind, RawFrame};
 
-/// The credit of each target, and the tells that wait for some.
+/// The credit of each target, and the tells that are waiting for credit.
 #[derive(Debug, Default)]
 pub(super) struct Flow {
     pub(super) credit: SendWindow,
     pub(super) held: Held,
-    /// Accounts whose held tells may have got credit.
+    /// The accounts whose held tells may have received credit.
     ready: VecDeque<AccountId>,
-    /// Since the senders were last woken, a tell was refused because the table of held tells is
-    /// full.
+    /// Whether a tell was refused because the table of held tells was full, since senders were last
+    /// woken.
     has_refused: bool,
-    /// Since then, a patient sender was refused for lack of credit.
+    /// Whether a patient sender was refused for lack of credit, since senders were last woken.
     has_refused_patient: bool,
-    /// Since then, some target has got rid of all its held tells.
+    /// Whether any target has released all of its held tells, since senders were last woken.
     has_emptied: bool,
 }
 
 impl Flow {
-    /// Returns true if held tells may have got credit.
+    /// Returns whether any held tells may have received credit.
     pub(super) fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Returns true if senders wait for credit, and resets that.
+    /// Returns whether any sender is waiting for credit, and clears the flags.
     pub(super) fn has_credit_again(&mut self) -> bool {
         std::mem::take(&mut self.has_refused_patient) | std::mem::take(&mut self.has_refused)
     }
 
-    /// Returns true if waiting senders should try again, and resets that: half of the room for held
-    /// tells is free, or some target has none held any more, however much others hold.
+    /// Returns whether waiting senders should retry, and clears the corresponding flags.
+    ///
+    /// Senders retry when the table of held tells is at most half full, or when any target has
+    /// released all of its held tells, regardless of how much is held for other targets.
     pub(super) fn has_room_again(&mut self, settings: &OutboxSettings) -> bool {
         let has_emptied = std::mem::take(&mut self.has_emptied);
         let is_half = self.held.bytes() <= settings.max_held_bytes / 2
@@ -60,7 +64,7 @@ impl Flow {
         has_room || was_left
     }
 
-    /// Checks that there is room to hold another tell.
+    /// Checks that the table has capacity for another held tell.
     fn admit(&mut self, settings: &OutboxSettings) -> Result<(), OfferError> {
         if self.has_room(settings) {
             return Ok(());
@@ -86,7 +90,7 @@ impl Flow {
 }
 
 impl Lanes {
-    /// Checks the bounds for a large message.
+    /// Checks the outbox limits for a large message.
     pub(super) fn admit_large<M: Message>(
         &mut self,
         message: &M,
@@ -101,8 +105,9 @@ impl Lanes {
         }
     }
 
-    /// Checks that a tell may be held; refuses it if its sender would rather wait and a link may
-    /// bring credit.
+    /// Checks that a tell may be held.
+    ///
+    /// Refuses the tell if its sender prefers to wait and an active link can deliver credit.
     pub(super) fn admit_held<M: Message>(
         &mut self,
         message: &M,
@@ -115,7 +120,7 @@ impl Lanes {
         self.flow.admit(settings)
     }
 
-    /// Appends a frame to its lane if it has credit, and holds it otherwise.
+    /// Appends a frame to its lane if the target has credit, and holds the frame otherwise.
     #[inline]
     pub(super) fn append<M: Message>(
         &mut self,
@@ -157,7 +162,8 @@ impl Lanes {
         Ok(())
     }
 
-    /// Returns the chunks of a message if it has credit, and holds them otherwise.
+    /// Spends credit and returns the chunks if the target has credit. Otherwise, holds the chunks
+    /// and returns `None`.
     pub(super) fn pay_or_hold<M: Message>(
         &mut self,
         chunks: Vec<u8>,
@@ -172,7 +178,7 @@ impl Lanes {
         None
     }
 
-    /// Removes the held messages of more than `limit` bytes and returns them.
+    /// Removes and returns the held messages larger than `limit` bytes.
     pub(super) fn void_held_above(&mut self, limit: usize) -> Vec<Vec<u8>> {
         let is_above = |chunks: &[u8]| {
             let first = wire::split_frame(chunks).and_then(|(raw, _)| WaitingTell::parse(raw));
@@ -205,9 +211,10 @@ impl Lanes {
         }
     }
 
-    /// Moves the tells in the lanes back among the held ones, since their credit was granted by
-    /// another incarnation of the peer. Returns the correlations of the asks among them. Call it
-    /// only while no link is active.
+    /// Moves all tells from the lanes back to the held table, because their credit was granted by a
+    /// previous incarnation of the peer.
+    ///
+    /// Returns the correlation ids of the moved asks. Must be called only while no link is active.
     pub(super) fn hold_all(&mut self) -> Vec<u64> {
         let (mut earlier, mut asks) = (Held::default(), Vec::new());
         for slab in self.ordinary.drain() {
@@ -230,7 +237,8 @@ impl Lanes {
                 asks.extend(tell.correlation);
                 let id = AccountId::of(tell.target);
                 match raw.kind {
-                    // The first chunk of a message; the item holds the others too.
+                    // This is the first chunk of a message. The item also contains the remaining
+                    // chunks.
                     FrameKind::CHUNK => earlier.push_chunks(id, item.to_vec()),
                     _ => earlier.push_frame(id, frame),
                 }
@@ -243,20 +251,20 @@ impl Lanes {
         asks
     }
 
-    /// Restarts the credit of all accounts for another incarnation of the peer.
+    /// Resets the credit of all accounts for a new incarnation of the peer.
     pub(super) fn begin_credit(&mut self) {
         let waiting = self.waiting();
         self.flow.credit.begin(waiting.into_iter());
         self.flow.ready_all();
     }
 
-    /// Restarts the counts of this link for another link to the same incarnation.
+    /// Resets the per-link counts for a new link to the same incarnation.
     pub(super) fn renew_credit(&mut self) {
         let waiting = self.waiting();
         self.flow.credit.begin_link(waiting.into_iter());
     }
 
-    /// Returns the credit of what waits in the lanes, which is about to be discarded.
+    /// Refunds the credit spent on the tells in the lanes, which are about to be discarded.
     pub(super) fn refund(&mut self) {
         for (id, bytes) in self.waiting() {
             self.flow.credit.refund(id, bytes);
@@ -267,8 +275,8 @@ impl Lanes {
         self.flow.ready.clear();
     }
 
-    /// Moves held tells that have credit into their lanes, about a quantum of them; adds the
-    /// positions of asks to `asks`.
+    /// Moves about a quantum of held tells that have credit into their lanes. Appends the positions
+    /// of released asks to `asks`.
     pub(super) fn release(&mut self, asks: &mut Vec<(u64, Position)>) {
         let mut released = 0;
         while released < QUANTUM {
@@ -282,12 +290,12 @@ impl Lanes {
                 self.flow.ready.pop_front();
             }
         }
-        // The next call begins with another account.
+        // Start the next call with a different account, for fairness.
         self.flow.ready.rotate_left(1);
     }
 
-    /// Moves the first held tells of an account into their lane as far as they have credit; returns
-    /// their size in bytes.
+    /// Moves an account's first held tells into their lane, as far as credit allows. Returns the
+    /// number of bytes moved.
     fn release_some(&mut self, id: AccountId, asks: &mut Vec<(u64, Position)>) -> usize {
         let Some(item) = self.flow.held.lend_first(id) else { return 0 };
         let (gone, rest) = match item {
@@ -367,7 +375,7 @@ impl Lanes {
     }
 }
 
-/// Iterates over frames that lie one behind the other: each parsed, and its raw bytes.
+/// Iterates over consecutive frames, yielding each parsed frame with its raw bytes.
 fn frames(mut bytes: &[u8]) -> impl Iterator<Item = (RawFrame<'_>, &[u8])> {
     std::iter::from_fn(move || {
         let (raw, behind) = wire::split_frame(bytes)?;

@@ -1,6 +1,7 @@
-//! The table of tells that wait for credit, encoded, by target.
+//! Held tells: encoded tells that are waiting for flow control credit, grouped by target.
 //!
-//! It only stores them: the outbox checks the bounds and decides when the tells of a target may go.
+//! This table only stores the tells. The outbox enforces the limits and decides when to release a
+//! target's tells.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -8,11 +9,11 @@ use std::convert::Infallible;
 use crate::node::outbox::send_window::AccountId;
 use crate::node::outbox::undecided::Undecided;
 
-/// The tells that wait for credit.
+/// The tells that are waiting for credit.
 #[derive(Debug, Default)]
 pub(super) struct Held {
-    /// The tells of each account, indexed by its number; a peer has some two thousand accounts at
-    /// most.
+    /// The queue of each account, indexed by account number. A peer has at most about two thousand
+    /// accounts.
     queues: Vec<VecDeque<HeldItem>>,
     frames: usize,
     bytes: usize,
@@ -21,15 +22,16 @@ pub(super) struct Held {
 /// A run of tells to one account.
 #[derive(Debug)]
 pub(super) enum HeldItem {
-    /// Whole frames, one behind the other; those before `begin` have already left.
+    /// Consecutive complete frames. The frames before the offset `begin` have already been
+    /// released.
     Frames { bytes: Vec<u8>, begin: usize },
-    /// One large message, in chunks.
+    /// A single large message, split into chunks.
     Chunks(Vec<u8>),
-    /// One message that cannot go before its form is decided.
+    /// A single message that cannot be sent until its version and format have been chosen.
     Undecided(Undecided),
 }
 
-/// The number and size of tells that left the table.
+/// The number and total size of tells that were removed from the table.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Gone {
     pub(super) frames: usize,
@@ -45,8 +47,8 @@ impl Held {
         self.bytes
     }
 
-    /// Appends the frame that `encode` writes behind the tells of the account. An `encode` that
-    /// fails must leave its buffer as it was.
+    /// Appends the frame that `encode` writes to the account's queue. On failure, `encode` must
+    /// leave the buffer unchanged.
     pub(super) fn push<E>(
         &mut self,
         id: AccountId,
@@ -83,13 +85,13 @@ impl Held {
         self.push_item(id, HeldItem::Chunks(chunks));
     }
 
-    /// Appends one message.
+    /// Appends an item that contains a single message.
     pub(super) fn push_item(&mut self, id: AccountId, item: HeldItem) {
         self.count(item.bytes());
         self.queue(id).push_back(item);
     }
 
-    /// Puts another item in the place of each message whose form is not decided.
+    /// Replaces each undecided message with the result of `change`.
     pub(super) fn change_undecided(&mut self, change: impl Fn(Undecided) -> HeldItem) {
         for item in self.queues.iter_mut().flatten() {
             let before = item.bytes();
@@ -100,7 +102,7 @@ impl Held {
         }
     }
 
-    /// Puts the tells that `earlier` holds in front of those here.
+    /// Inserts the tells of `earlier` in front of the tells in this table.
     pub(super) fn put_before(&mut self, earlier: Self) {
         self.frames += earlier.frames;
         self.bytes += earlier.bytes;
@@ -111,19 +113,19 @@ impl Held {
         }
     }
 
-    /// Returns true if an account has tells here.
+    /// Returns whether the account has held tells.
     pub(super) fn has(&self, id: AccountId) -> bool {
         self.queues.get(id.index()).is_some_and(|queue| !queue.is_empty())
     }
 
-    /// Takes the first tells of an account out; call [`settle`](Self::settle) with what became of
-    /// them.
+    /// Removes the first item of an account without updating the counters. The caller must pass the
+    /// outcome to [`settle`](Self::settle).
     pub(super) fn lend_first(&mut self, id: AccountId) -> Option<HeldItem> {
         self.queues.get_mut(id.index())?.pop_front()
     }
 
-    /// Puts back the rest of what [`lend_first`](Self::lend_first) gave, and subtracts what has
-    /// gone from the counts.
+    /// Puts back the unreleased remainder of the item from [`lend_first`](Self::lend_first), and
+    /// subtracts `gone` from the counters.
     pub(super) fn settle(&mut self, id: AccountId, gone: Gone, rest: Option<HeldItem>) {
         self.frames -= gone.frames;
         self.bytes -= gone.bytes;
@@ -132,7 +134,7 @@ impl Held {
         }
     }
 
-    /// Removes the large messages that `is_void` selects and returns them.
+    /// Removes and returns the large messages that `is_void` selects.
     pub(super) fn void(&mut self, is_void: impl Fn(&[u8]) -> bool) -> Vec<Vec<u8>> {
         let mut void = Vec::new();
         for queue in &mut self.queues {
@@ -149,13 +151,13 @@ impl Held {
         void
     }
 
-    /// Returns the accounts that have tells here.
+    /// Returns the accounts that have held tells.
     pub(super) fn accounts(&self) -> Vec<AccountId> {
         let filled = self.queues.iter().zip(0..).filter(|(queue, _)| !queue.is_empty());
         filled.filter_map(|(_, number)| AccountId::new(number)).collect()
     }
 
-    /// Empties the table and returns the tells, those of each target in order.
+    /// Empties the table and returns the tells, preserving the order for each target.
     pub(super) fn drain(&mut self) -> Vec<Vec<u8>> {
         let taken = std::mem::take(self);
         taken.queues.into_iter().flatten().map(HeldItem::into_bytes).collect()
@@ -165,7 +167,7 @@ impl Held {
         if self.queues.len() <= id.index() {
             self.queues.resize_with(id.index() + 1, VecDeque::new);
         }
-        // Within bounds by the line above.
+        // The resize above guarantees that the index is in bounds.
         &mut self.queues[id.index()]
     }
 
@@ -176,7 +178,7 @@ impl Held {
 }
 
 impl HeldItem {
-    /// Returns the frames from `at` on; `None` if there are none.
+    /// Returns an item with the frames from offset `at` onwards, or `None` if no frames remain.
     pub(super) fn rest(mut bytes: Vec<u8>, at: usize) -> Option<Self> {
         if at == bytes.len() {
             return None;
@@ -184,12 +186,13 @@ impl HeldItem {
         if at <= bytes.len() / 2 {
             return Some(Self::Frames { bytes, begin: at });
         }
-        // Only done when the rest is the smaller part, so each frame is moved once at most.
+        // Compact only when the remainder is the smaller part, so that the amortized cost is at
+        // most one move per frame.
         bytes.drain(..at);
         Some(Self::Frames { bytes, begin: 0 })
     }
 
-    /// Returns how many bytes are left of it.
+    /// Returns the number of bytes that have not been released yet.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Frames { bytes, begin } => bytes.len() - begin,
@@ -241,7 +244,7 @@ mod tests {
         held.push(id(account), push).unwrap();
     }
 
-    /// Takes the tells of an account one by one, and returns the last byte of each.
+    /// Removes an account's tells individually, and returns the last byte of each tell.
     fn pop_all(held: &mut Held, account: u16) -> Vec<u8> {
         let mut seen = Vec::new();
         while let Some(item) = held.lend_first(id(account)) {

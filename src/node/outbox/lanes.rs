@@ -1,4 +1,6 @@
-//! The lanes under the outbox's lock: which one a frame goes to, and what is written next.
+//! Lane scheduling: selects the lane for each frame, and the frames for each write.
+//!
+//! The outbox's lock protects all state in this module.
 
 use std::sync::Arc;
 
@@ -15,7 +17,7 @@ use crate::node::schedule::cork::Cork;
 use crate::settings::OutboxSettings;
 use crate::wire::FrameKind;
 
-/// The lanes of one outbox, and the counts of what left them.
+/// The lanes of an outbox, with their counters.
 #[derive(Debug, Default)]
 pub(super) struct Lanes {
     pub(super) control: Vec<u8>,
@@ -24,14 +26,14 @@ pub(super) struct Lanes {
     pub(super) bulk: Bulk,
     pub(super) overflow: Overflow,
     is_bulk_next: bool,
-    /// Whether the lane has refused a frame since the senders were last woken.
+    /// Whether the ordinary lane has refused a frame since senders were last woken.
     has_refused_ordinary: bool,
     has_refused_bulk: bool,
     pub(super) flow: Flow,
     pub(super) names: NameTable,
     pub(super) active: Option<(LinkId, Arc<Cork>)>,
     pub(super) is_closed: bool,
-    /// The largest message that the peer takes, in bytes, once it has said so.
+    /// The peer's maximum message size in bytes, once the peer has announced the limit.
     pub(super) largest: Option<usize>,
     pub(super) tells: u64,
     pub(super) replies: u64,
@@ -39,23 +41,25 @@ pub(super) struct Lanes {
     pub(super) lost: u64,
 }
 
-/// The content of one write: control frames, and a quantum of one other lane.
+/// The content of a single write: all control frames, and up to a quantum from either the ordinary
+/// or the bulk lane.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) control: Vec<u8>,
     pub(crate) ordinary: Vec<u8>,
     pub(crate) bulk: Option<Piece>,
-    /// The correlations and positions of asks that waited for credit until now.
+    /// The correlation ids and positions of the held asks that were released while this batch was
+    /// taken.
     pub(crate) asks: Vec<(u64, Position)>,
 }
 
 impl Lanes {
-    /// Returns true if `link` is the active one, whose writer takes frames.
+    /// Returns whether `link` is the active link. Only the active link's writer takes frames.
     pub(super) fn is_active(&self, link: LinkId) -> bool {
         self.active.as_ref().is_some_and(|(active, _)| *active == link)
     }
 
-    /// Checks that a lane has room.
+    /// Checks that a lane has capacity.
     #[inline]
     pub(super) fn admit(
         &mut self,
@@ -77,7 +81,7 @@ impl Lanes {
         self.admit_beside_overflow(lane, max_bytes, settings.max_frames)
     }
 
-    /// Checks again without the replies that exceed the limits of the lane.
+    /// Repeats the capacity check, excluding the overflow replies in the lane.
     #[cold]
     fn admit_beside_overflow(
         &mut self,
@@ -94,8 +98,10 @@ impl Lanes {
         Err(OfferError::Full)
     }
 
-    /// Appends a frame that has credit to its lane: the ordinary one, unless it would overtake a
-    /// frame to the same target in the bulk lane.
+    /// Appends a frame whose credit has been spent.
+    ///
+    /// The frame goes to the ordinary lane, unless the frame would then overtake a frame for the
+    /// same target in the bulk lane.
     #[inline]
     pub(super) fn append_paid<M: Message>(
         &mut self,
@@ -117,8 +123,10 @@ impl Lanes {
         })
     }
 
-    /// Appends a message that was cut into chunks, unless the outbox was closed meanwhile; holds it
-    /// if it has no credit.
+    /// Appends a chunked message, or holds the message if the target has no credit.
+    ///
+    /// Fails if the outbox was closed during chunking, or if the message exceeds the peer's size
+    /// limit.
     pub(super) fn push<M: Message>(
         &mut self,
         chunks: Result<Vec<u8>, OfferError>,
@@ -139,15 +147,16 @@ impl Lanes {
         Ok(Some(Position::Bulk(number)))
     }
 
-    /// Moves all of Control and a quantum of one other lane into `batch`, and reuses the buffers
-    /// that it still has.
+    /// Moves the whole control lane and up to a quantum of another lane into `batch`. Recycles the
+    /// buffers that `batch` still owns.
     pub(super) fn take(
         &mut self,
         batch: &mut Batch,
         defined: &mut usize,
         settings: &OutboxSettings,
     ) {
-        // Others fill the lane up to its limit, and must not keep these out for ever.
+        // Other senders can keep the lane filled to its limit. Allow held tells to exceed the
+        // limit, so that held tells are not starved.
         let limit = settings.max_bytes.saturating_add(2 * QUANTUM);
         if self.flow.is_ready() && self.load(Lane::Ordinary).bytes < limit {
             self.release(&mut batch.asks);
@@ -171,8 +180,10 @@ impl Lanes {
         }
     }
 
-    /// Returns true if a lane that has refused a frame is down to half its bounds, or held tells
-    /// have made room; resets the refusals.
+    /// Returns whether waiting senders should retry, and clears the corresponding refusal flags.
+    ///
+    /// Senders retry when a lane that refused a frame has drained to half of its limits, or when
+    /// released tells have freed capacity in the held table.
     pub(super) fn has_room_again(&mut self, settings: &OutboxSettings) -> bool {
         let is_half_empty = |lane, max_bytes: usize| {
             let load = self.load(lane);
@@ -194,7 +205,7 @@ impl Lanes {
         }
     }
 
-    /// Records that nobody misses the frame at `position` if it is lost.
+    /// Marks the frame at `position` as unmissed, because its sender retries or has been notified.
     pub(super) fn note_unmissed(&mut self, position: Position, loss: Loss) {
         let mut passed = self.passed();
         if let Position::Bulk(number) = position {
@@ -215,7 +226,7 @@ impl Lanes {
             && !self.flow.is_ready()
     }
 
-    /// Returns how many bytes wait for the writer.
+    /// Returns the number of bytes that are ready for the writer.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         self.control.len() + self.ordinary.bytes() + self.bulk.waiting_bytes()

@@ -1,5 +1,6 @@
-//! The encoding of tells and replies for the outbox: headers with dictionary ids, and what a dead
-//! letter needs to know of a frame.
+//! Frame encoding for outbound tells and replies.
+//!
+//! Writes headers with dictionary ids, and parses queued frames for flow control and dead letters.
 
 use std::any::TypeId;
 use std::collections::HashMap;
@@ -15,25 +16,25 @@ use crate::wire::{
     self, ChunkHeader, Define, Definitions, Extensions, FrameKind, RawFrame, TextId, TextRef,
 };
 
-/// A tell or ask on its way out, encoded.
+/// An outbound tell or ask with an encoded payload.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Outgoing<'a> {
     pub(crate) target: &'a str,
-    /// The caller's cache of the target's dictionary id; 0 means not known yet.
+    /// The caller's cache of the target's dictionary id, or 0 if the id is not known yet.
     pub(crate) target_id: &'a AtomicU16,
     pub(crate) manifest: WireName,
     pub(crate) sender: Option<&'a str>,
     pub(crate) ask: Option<AskHeader<'a>>,
     pub(crate) trace: &'a Trace,
-    /// The key of the entity that it is for.
+    /// The key of the target entity.
     pub(crate) key: Option<&'a str>,
-    /// The sender would rather get `Full` than have the tell held for lack of credit, as long as a
-    /// link may bring some.
+    /// Whether the sender prefers `Full` to having the tell held for lack of credit. Applies only
+    /// while an active link can deliver credit.
     pub(crate) can_wait: bool,
     pub(crate) payload: &'a [u8],
 }
 
-/// A reply on its way out, encoded.
+/// An outbound reply with an encoded payload.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OutgoingReply<'a> {
     pub(crate) correlation: u64,
@@ -46,7 +47,7 @@ pub(crate) struct OutgoingReply<'a> {
 pub(crate) enum ReplyName<'a> {
     /// The name of a type that this node encoded.
     Own(WireName),
-    /// The name under which the reply came from another node.
+    /// The wire name of a reply that is relayed from another node.
     Relayed(&'a str),
 }
 
@@ -55,12 +56,15 @@ pub(crate) enum ReplyName<'a> {
 pub(crate) struct AskHeader<'a> {
     pub(crate) correlation: u64,
     pub(crate) wait: Duration,
-    /// The formats that its first asker reads, if it is handed on: then it has a sender.
+    /// The reply formats that the original caller accepts, if the ask is forwarded. A forwarded ask
+    /// always has a sender.
     pub(crate) formats: Option<&'a str>,
 }
 
-/// The name of a message type for the dictionary: its identity, the number of its encoding, and the
-/// text for the first use.
+/// The dictionary key of a message type.
+///
+/// `type_id` and `form`, the index of the encoding, identify the entry. `codec` and `manifest`
+/// provide the text on first use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WireName {
     pub(crate) type_id: TypeId,
@@ -73,27 +77,27 @@ pub(crate) struct WireName {
 pub(super) trait Message {
     const KIND: FrameKind;
 
-    /// Returns the path whose messages it must stay in order with, if any.
+    /// Returns the target path, if any. Messages to the same path must stay in order.
     fn target(&self) -> Option<&str>;
 
-    /// Returns the flow-control account that it is charged to; a reply needs no credit.
+    /// Returns the flow control account to charge, or `None` for a reply, which needs no credit.
     fn account(&self, names: &mut NameTable) -> Option<AccountId>;
 
-    /// Returns true if its sender would rather wait for credit than have it held.
+    /// Returns whether the sender prefers waiting for credit to having the message held.
     fn can_wait(&self) -> bool;
 
     fn payload(&self) -> &[u8];
 
-    /// Appends the header; an error may leave half a header in `out`.
+    /// Appends the header. On error, `out` may contain a partial header.
     fn header(&self, names: &mut NameTable, out: &mut Vec<u8>) -> Result<(), OfferError>;
 
-    /// Appends the whole frame; an error leaves `out` as it was.
+    /// Appends the whole frame. On error, `out` is unchanged.
     #[inline]
     fn frame(&self, names: &mut NameTable, out: &mut Vec<u8>) -> Result<(), OfferError> {
         self.frame_with_header(names, out)
     }
 
-    /// Appends the whole frame with any kind of header; `frame` has shortcuts for common ones.
+    /// Appends the whole frame with any kind of header. `frame` adds fast paths for common headers.
     fn frame_with_header(
         &self,
         names: &mut NameTable,
@@ -117,7 +121,8 @@ impl Message for Outgoing<'_> {
         Some(self.target)
     }
 
-    // Left to the compiler, changes far from here decide whether every tell pays for a call.
+    // Force inlining. Otherwise, unrelated changes determine whether every tell pays for a function
+    // call.
     #[inline(always)]
     fn account(&self, names: &mut NameTable) -> Option<AccountId> {
         let id = names.intern_cached(self.target, self.target_id);
@@ -132,8 +137,8 @@ impl Message for Outgoing<'_> {
         self.payload
     }
 
-    // In a program that also asks, the compiler would not inline this, and every tell would pay for
-    // a call.
+    // Force inlining. In a program that also sends asks, the compiler would not inline this
+    // function, and every tell would pay for a call.
     #[inline(always)]
     fn frame(&self, names: &mut NameTable, out: &mut Vec<u8>) -> Result<(), OfferError> {
         let is_plain = self.key.is_none() && self.trace.bytes().is_none();
@@ -240,19 +245,21 @@ impl Message for OutgoingReply<'_> {
     }
 }
 
-/// The dictionary ids of paths and manifests; they stay valid for the life of the outbox.
+/// The dictionary ids of paths and manifests. An id stays valid for the lifetime of the outbox.
 #[derive(Debug, Default)]
 pub(super) struct NameTable {
     definitions: Definitions,
     manifests: HashMap<(TypeId, u16), Option<TextId>, BuildHasherDefault<IdHasher>>,
-    /// The entry of `manifests` that was found last: messages of one type often follow one another.
+    /// A cache of the most recent lookup in `manifests`, because consecutive messages often have
+    /// the same type.
     last: Option<((TypeId, u16), TextId)>,
-    /// The manifests that are of the node's own services.
+    /// The manifests that belong to built-in services.
     of_services: Vec<TextId>,
 }
 
 impl NameTable {
-    /// Appends the definitions that a link lacks, if it has seen the first `defined` ones.
+    /// Appends the definitions after the first `defined`, which the link has already seen, and
+    /// updates `defined`.
     pub(super) fn define(&self, defined: &mut usize, out: &mut Vec<u8>) {
         for (id, text) in self.definitions.since(*defined) {
             let written = frame::encode_define(Define { id, text }, out);
@@ -261,7 +268,7 @@ impl NameTable {
         *defined = self.definitions.len();
     }
 
-    /// Returns the text that a reference stands for.
+    /// Resolves a dictionary id or a literal to its text.
     pub(super) fn text<'a>(&'a self, text: TextRef<'a>) -> &'a str {
         match text {
             TextRef::Literal(text) => text,
@@ -271,14 +278,14 @@ impl NameTable {
         }
     }
 
-    /// Notes that a manifest is that of a service's own message.
+    /// Records that a manifest belongs to a built-in service.
     pub(super) fn note_of_service(&mut self, name: WireName) {
         if let TextRef::Id(id) = self.find_manifest(name, &mut String::new()) {
             self.of_services.extend(Some(id).filter(|id| !self.of_services.contains(id)));
         }
     }
 
-    /// Returns whether a tell is a service's own message.
+    /// Returns whether the tell's manifest belongs to a built-in service.
     pub(super) fn is_of_service(&self, tell: &WaitingTell<'_>) -> bool {
         matches!(tell.manifest, TextRef::Id(id) if self.of_services.contains(&id))
     }
@@ -308,7 +315,7 @@ impl NameTable {
         }
     }
 
-    /// Returns the id of the manifest if it is the one that was found last.
+    /// Returns the manifest's id if the manifest matches the most recent lookup.
     #[inline]
     fn last_manifest(&self, name: WireName) -> Option<TextId> {
         self.last.filter(|(last, _)| *last == (name.type_id, name.form)).map(|(_, id)| id)
@@ -329,7 +336,7 @@ impl NameTable {
     }
 }
 
-/// A user frame that was never written.
+/// A tell or reply that was never written to a link.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Undelivered<'a> {
     /// A tell or ask.
@@ -339,12 +346,12 @@ pub(crate) enum Undelivered<'a> {
 }
 
 impl<'a> Undelivered<'a> {
-    /// Returns whether somebody waits for a reply, and is told.
+    /// Returns whether the message is an ask, whose caller is notified of the failure.
     pub(crate) fn is_ask(&self) -> bool {
         matches!(self, Self::Tell { ask: Some(_), .. })
     }
 
-    /// Parses a frame that waited; `None` for a chunk that only continues a message.
+    /// Parses a queued frame. Returns `None` for a continuation chunk.
     pub(super) fn parse(raw: RawFrame<'a>, texts: &'a [String]) -> Option<Self> {
         let resolve = |text: TextRef<'a>| match text {
             TextRef::Literal(text) => text,
@@ -364,18 +371,18 @@ impl<'a> Undelivered<'a> {
     }
 }
 
-/// The part of a waiting tell that flow control needs.
+/// The fields of a queued tell that flow control needs.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WaitingTell<'a> {
     pub(super) target: TextRef<'a>,
     manifest: TextRef<'a>,
-    /// The size of the whole payload in bytes, all chunks together.
+    /// The total payload size in bytes, over all chunks.
     pub(super) payload: usize,
     pub(super) correlation: Option<u64>,
 }
 
 impl<'a> WaitingTell<'a> {
-    /// Parses a frame, or the first chunk of one; `None` if it is no tell.
+    /// Parses a frame or a first chunk. Returns `None` if the message is not a tell.
     pub(super) fn parse(raw: RawFrame<'a>) -> Option<Self> {
         let frame = whole(raw)?;
         if frame.kind != FrameKind::TELL {
@@ -397,14 +404,16 @@ impl<'a> WaitingTell<'a> {
     }
 }
 
-/// Returns the size of the body that a first chunk begins.
+/// Returns the total body size that a first chunk announces.
 fn total(raw: RawFrame<'_>) -> Option<usize> {
     let (header, _) = ChunkHeader::parse(raw.body).ok()?;
     usize::try_from(header.start?.total).ok()
 }
 
-/// Returns the frame that a first chunk begins, cut off where the chunk ends; its header is always
-/// complete.
+/// Unwraps a first chunk into the frame that the chunk starts, truncated at the end of the chunk.
+/// The frame's header is always complete.
+///
+/// Returns other frames unchanged, and `None` for a continuation chunk.
 fn whole(raw: RawFrame<'_>) -> Option<RawFrame<'_>> {
     if raw.kind != FrameKind::CHUNK {
         return Some(raw);
@@ -413,7 +422,7 @@ fn whole(raw: RawFrame<'_>) -> Option<RawFrame<'_>> {
     header.start.map(|start| RawFrame { kind: start.kind, body })
 }
 
-/// A hasher for `TypeId`, whose bits are random already and are taken as they are.
+/// A pass-through hasher for `TypeId`, whose bits are already well distributed.
 #[derive(Debug, Default)]
 struct IdHasher(u64);
 

@@ -1,21 +1,21 @@
-//! The outbox of one peer: frames that wait to be sent, in lanes that are each bounded by bytes and
+//! Outbox: the send queues for a peer, organized in lanes that are each bounded in bytes and
 //! frames.
 //!
-//! Callers append whole frames under one short lock. The one writer of the active link takes
-//! everything in Control, and with it at most one quantum of Ordinary or Bulk, which take turns; so
-//! a control frame never waits behind more than that. The writer is woken when the outbox was
-//! empty. Frames carry dictionary ids; definitions that a link has not seen yet are
-//! written before the frames that use them.
+//! Callers append whole frames under a single, briefly held lock. For each write, the active link's
+//! writer takes the whole control lane and at most a quantum from either the ordinary or the bulk
+//! lane, which alternate. A control frame therefore never waits behind more than a quantum. The
+//! writer is woken when a frame is added to an empty outbox. Frames carry dictionary ids, and
+//! definitions that a link has not seen are written before the frames that use them.
 //!
-//! A tell for which the receiver has granted no flow-control credit waits beside the lanes
-//! (`outbox/flow.rs`), and so does one whose form nobody can choose yet (`outbox/undecided.rs`).
-//! A reply that finds its lane full exceeds the bound, and pauses the peer's asks
-//! (`outbox/overflow.rs`).
+//! A tell is held outside the lanes if the receiver has granted no flow control credit
+//! (`outbox/flow.rs`), or if the tell's version and format cannot be chosen yet
+//! (`outbox/undecided.rs`). A reply is appended even if its lane is full, and the excess pauses the
+//! peer's asks (`outbox/overflow.rs`).
 //!
-//! Every accepted frame is either written to a link, and then tracked until it is acknowledged or
-//! lost (`acks.rs`), or discarded as a dead letter. A large message counts as written when its last
-//! chunk is taken; if its link breaks before that, it is sent again from its first chunk on the
-//! next link, a few times.
+//! Every accepted frame is either discarded as a dead letter, or written to a link and then tracked
+//! until acknowledged or lost (`acks.rs`). A large message counts as written when its last chunk is
+//! taken. If the link breaks earlier, the message is resent from its first chunk on the next link,
+//! up to a retry limit.
 
 pub(crate) mod acks;
 mod bulk;
@@ -56,47 +56,48 @@ use crate::settings::OutboxSettings;
 use crate::wire::Failure;
 use crate::{frame, wire};
 
-/// The frames that wait to be sent to one peer.
+/// The frames waiting to be sent to a peer.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     inner: Mutex<Lanes>,
     settings: OutboxSettings,
-    /// Senders that wait for room.
+    /// Wakes senders that are waiting for capacity.
     room: Notify,
-    /// The driver of the association, woken when something waits and no link is active.
+    /// Wakes the association's driver when frames are queued and no link is active.
     demand: Notify,
-    /// Whether the peer's asks are paused; written only under the lock.
+    /// Whether the peer's asks are paused. Written only under the lock.
     is_backed_up: AtomicBool,
 }
 
-/// Why the outbox refused a message.
+/// The reason why the outbox refused a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OfferError {
-    /// A lane or the table of held tells is full, or a patient sender has to wait for credit.
+    /// A lane or the table of held tells is full, or a sender that can wait has no credit.
     Full,
     /// The association has ended.
     Closed,
     /// The message does not fit the wire format.
     Unframeable,
-    /// The peer takes no more than `limit` bytes.
+    /// The message exceeds the peer's maximum size of `limit` bytes.
     TooLarge { limit: usize },
 }
 
-/// Whether a link is the first one to the peer's incarnation.
+/// Whether a link is the first link to the peer's current incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IsFirst {
-    /// Nothing was sent to this incarnation before.
+    /// No message has been sent to this incarnation yet.
     Yes,
-    /// The receiver will report what it has received over earlier links.
+    /// The peer will report how much it received over earlier links.
     No,
 }
 
-/// What the change to another incarnation of the peer did to the outbox.
+/// The effect on the outbox of switching to a new incarnation of the peer.
 #[derive(Debug)]
 pub(crate) struct Renewed {
-    /// Frames that the old incarnation may not have received.
+    /// The number of frames that the old incarnation may not have received.
     pub(crate) lost: u64,
-    /// Correlations of asks that were taken out of their lane, so their positions are void.
+    /// The correlation ids of asks that were removed from their lane, and whose positions are no
+    /// longer valid.
     pub(crate) asks: Vec<u64>,
 }
 
@@ -111,24 +112,28 @@ impl Outbox {
         }
     }
 
-    /// Appends a tell or ask and returns its position; `None` if it is held for lack of credit and
-    /// gets its position later.
+    /// Appends a tell or ask, and returns its position.
+    ///
+    /// Returns `Ok(None)` if the message is held for lack of credit. A held message gets its
+    /// position when released.
     pub(crate) fn offer_tell(&self, tell: &Outgoing<'_>) -> Result<Option<Position>, OfferError> {
         self.offer(tell)
     }
 
-    /// Appends a tell or ask of a service. It says again what was lost, so that is no dead letter.
+    /// Appends a tell or ask of a built-in service. Services retry lost messages, so a loss is not
+    /// reported as a dead letter.
     pub(crate) fn offer_of_service(
         &self,
         tell: &Outgoing<'_>,
     ) -> Result<Option<Position>, OfferError> {
-        // Before, since it may be held and released at once.
+        // Record the manifest first, because the message may be held and then released immediately.
         self.inner.lock().names.note_of_service(tell.manifest);
         self.offer(tell)
             .inspect(|position| position.iter().for_each(|it| self.note_of_service(*it)))
     }
 
-    /// Appends a reply to an ask of the peer.
+    /// Appends a reply to an ask from the peer. If the lane is full, the reply is appended as
+    /// overflow.
     pub(crate) fn offer_reply(
         &self,
         reply: &OutgoingReply<'_>,
@@ -139,20 +144,22 @@ impl Outbox {
         }
     }
 
-    /// Appends a control PDU; refused when the control lane is full.
+    /// Appends a control PDU. Fails if the control lane is full.
     pub(crate) fn offer_control(&self, pdu: &ControlPdu) -> Result<(), OfferError> {
         let limit = self.settings.max_control_bytes;
         self.append_control(limit, |out| frame::encode_control(pdu, out))
     }
 
-    /// Appends the failure of an ask of the peer. It may fill the control lane up to the byte limit
-    /// for replies, since it stands for one: an asker who is not told waits until its deadline.
+    /// Appends the failure of an ask from the peer.
+    ///
+    /// A failure replaces a reply, so failures may fill the control lane up to the byte limit for
+    /// replies. A caller that is not notified would wait until its timeout.
     pub(crate) fn offer_failure(&self, correlation: u64, reason: Reason) -> Result<(), OfferError> {
         let pdu = ControlPdu::AskFailed { correlation, reason };
         self.append_control(self.failures_limit(), |out| frame::encode_control(&pdu, out))
     }
 
-    /// Appends the failure of an ask of the peer in the words of its actor.
+    /// Appends the actor's error message for a failed ask from the peer.
     pub(crate) fn offer_failure_text(&self, failure: Failure<'_>) -> Result<(), OfferError> {
         self.append_control(self.failures_limit(), |out| frame::encode_failure(failure, out))
     }
@@ -170,20 +177,24 @@ impl Outbox {
         self.append_control(limit, |out| frame::encode_gossip(pdu, out))
     }
 
-    /// Returns a future that waits for room; create it before an offer that may be refused, so that
-    /// no wake-up is missed. It completes when a lane that has refused a frame is down to half its
-    /// bounds, and when there is credit for what was refused.
+    /// Returns a future that completes when a refused offer should be retried.
+    ///
+    /// The future completes when a lane that refused a frame has drained to half of its limits, or
+    /// when credit arrives for a refused tell. Create the future before the offer, so that no
+    /// wakeup is missed.
     pub(crate) fn room(&self) -> Notified<'_> {
         self.room.notified()
     }
 
-    /// Waits until something is offered while no link is active.
+    /// Waits until a frame is offered while no link is active.
     pub(crate) fn demand(&self) -> Notified<'_> {
         self.demand.notified()
     }
 
-    /// Moves what is written next into `batch` and returns true if `link` is the active one.
-    /// `defined` counts the dictionary definitions that the link has seen.
+    /// Moves the frames for the next write into `batch`. Returns `false`, without taking any
+    /// frames, if `link` is not the active link.
+    ///
+    /// `defined` is the number of dictionary definitions that the link has seen.
     pub(crate) fn take(&self, link: LinkId, batch: &mut Batch, defined: &mut usize) -> bool {
         let mut inner = self.inner.lock();
         if !inner.is_active(link) {
@@ -194,7 +205,7 @@ impl Outbox {
         true
     }
 
-    /// Moves what comes next into `batch` for delivery on this node, where definitions are looked
+    /// Moves the next frames into `batch` for delivery on this node, where definitions are looked
     /// up directly.
     pub(crate) fn take_local(&self, batch: &mut Batch, defined: &mut usize) {
         let mut inner = self.inner.lock();
@@ -202,7 +213,8 @@ impl Outbox {
         self.wake_if_room(inner);
     }
 
-    /// Moves what waits in the control lane to `out` and returns true if `link` is the active one.
+    /// Moves the contents of the control lane to `out`. Returns `false`, without taking any frames,
+    /// if `link` is not the active link.
     pub(crate) fn take_control_for(&self, link: LinkId, out: &mut Vec<u8>) -> bool {
         let mut inner = self.inner.lock();
         if !inner.is_active(link) {
@@ -213,7 +225,7 @@ impl Outbox {
         true
     }
 
-    /// Takes what is left in the control lane, for the end of the link.
+    /// Takes the remaining control frames, to be written as the link closes.
     pub(crate) fn take_control(&self) -> Vec<u8> {
         let mut inner = self.inner.lock();
         inner.control_frames = 0;
@@ -234,14 +246,14 @@ impl Outbox {
         self.wake_for_credit(inner);
     }
 
-    /// Wakes the writer, or the driver where no link is active, for something to send that is not
-    /// in the lanes.
+    /// Wakes the writer, or the driver if no link is active, to send data that is stored outside
+    /// the lanes.
     pub(crate) fn wake_writer(&self) {
         self.wake_now(self.inner.lock());
     }
 
-    /// Refuses messages of more than `limit` bytes from here on, and passes those that wait to
-    /// `dead`.
+    /// Sets the maximum message size to `limit` bytes. Removes larger queued messages and passes
+    /// them to `dead`.
     pub(crate) fn limit(&self, limit: usize, dead: impl FnMut(Undelivered<'_>)) {
         let mut inner = self.inner.lock();
         inner.largest = Some(limit);
@@ -254,7 +266,7 @@ impl Outbox {
         visit_frames(void.iter().map(Arc::as_ref).chain(&held), &texts, dead);
     }
 
-    /// Makes `link` the active one: only its writer takes frames from here on.
+    /// Makes `link` the active link. From now on, only the writer of `link` takes frames.
     pub(crate) fn activate(&self, link: LinkId, writer: Arc<Cork>, is_first: IsFirst) {
         let mut inner = self.inner.lock();
         inner.acks.begin_link();
@@ -266,7 +278,8 @@ impl Outbox {
         inner.active = Some((link, writer));
     }
 
-    /// Ends the active link, so that nobody takes frames; returns how many were taken.
+    /// Deactivates the active link, so that no writer takes frames. Returns the number of frames
+    /// that have left each lane.
     pub(crate) fn deactivate(&self) -> Passed {
         let mut inner = self.inner.lock();
         inner.active = None;
@@ -274,14 +287,16 @@ impl Outbox {
             self.demand.notify_one();
         }
         if inner.flow.has_credit_again() {
-            // Without a link no grant can arrive, so nobody may wait for one.
+            // No grant can arrive without a link, so wake the senders that are waiting for credit.
             self.room.notify_waiters();
         }
         inner.passed()
     }
 
-    /// Restarts the large message that a broken link cut short, or passes it to `dead` after too
-    /// many attempts. Call it only while no link is active.
+    /// Restarts a large message whose transfer was interrupted by a broken link. After too many
+    /// attempts, passes the message to `dead` instead.
+    ///
+    /// Must be called only while no link is active.
     pub(crate) fn rewind(&self, dead: impl FnMut(Undelivered<'_>)) {
         let mut inner = self.inner.lock();
         let Some(void) = inner.bulk.rewind() else { return };
@@ -290,14 +305,16 @@ impl Outbox {
         visit_frames([void.as_ref()].into_iter(), &texts, dead);
     }
 
-    /// Records the peer's acknowledgement: how many frames it has received.
+    /// Records the peer's acknowledgement. `received` is the peer's cumulative count of frames.
     pub(crate) fn acknowledge(&self, received: u64) {
         self.inner.lock().acks.acknowledge(received);
     }
 
-    /// Records that the peer has received the frames up to `reached` in each lane, and everything
-    /// written before them, as far as they were written to its present incarnation. A count of 0
-    /// says nothing about its lane.
+    /// Records that the peer has received the frames up to `reached` in each lane, and all frames
+    /// written before them.
+    ///
+    /// Only frames written to the peer's current incarnation are affected. A count of 0 carries no
+    /// information about its lane.
     pub(crate) fn answered(&self, reached: Passed) {
         if reached == Passed::default() {
             return;
@@ -308,74 +325,80 @@ impl Outbox {
         last.into_iter().for_each(|position| inner.acks.answer(position, passed));
     }
 
-    /// Records that nobody misses these frames if they are lost: their senders were told.
+    /// Marks frames as unmissed, because their senders have already been notified of a failure.
     pub(crate) fn note_unmissed(&self, positions: &[Position]) {
         let mut inner = self.inner.lock();
         positions.iter().for_each(|position| inner.note_unmissed(*position, Loss::Counts));
     }
 
-    /// Records that a frame is the library's own: if it is lost, that is not worth a word, as it is
-    /// said again, or its asker is told that the link has broken.
+    /// Marks a frame as internal to tellwire, so that its loss is not reported.
+    ///
+    /// The service either resends the message or, for an ask, is notified that the link broke.
     pub(crate) fn note_of_service(&self, position: Position) {
         self.inner.lock().note_unmissed(position, Loss::IsNone);
     }
 
-    /// Returns how many of the frames that were settled as lost since the last call nobody misses.
+    /// Returns the number of unmissed frames that were reported as lost since the last call.
     pub(crate) fn take_unmissed(&self) -> u64 {
         self.inner.lock().acks.take_unmissed()
     }
 
-    /// Settles which frames of all earlier links have arrived, by the peer's count; returns how
-    /// many were lost.
+    /// Reconciles all earlier links with the peer's receive count, and returns the number of lost
+    /// frames.
     pub(crate) fn settle(&self, received: u64) -> u64 {
         let mut inner = self.inner.lock();
         let lost = inner.acks.settle(received);
         inner.count_lost(lost)
     }
 
-    /// Gives up every written frame without an acknowledgement, and returns how many are lost by
-    /// that.
+    /// Treats every unacknowledged written frame as lost, and returns the number of newly lost
+    /// frames.
     pub(crate) fn settle_unknown(&self) -> u64 {
         let mut inner = self.inner.lock();
         let lost = inner.acks.settle_unknown();
         inner.count_lost(lost)
     }
 
-    /// Returns how many frames the peer has not taken, after it has said which ones it has: so none
-    /// of them counts as possibly lost.
+    /// Returns the number of written frames that the peer did not accept, after the peer has sent
+    /// its final receive count.
+    ///
+    /// The outcome of these frames is known, so they are not counted as possibly lost.
     pub(crate) fn settle_untaken(&self) -> u64 {
         self.inner.lock().acks.settle_unknown()
     }
 
-    /// Marks everything written as received, after both sides have said goodbye.
+    /// Marks all written frames as received. Called after both sides have sent a goodbye.
     pub(crate) fn settle_drained(&self) {
         self.inner.lock().acks.settle_drained();
     }
 
-    /// Starts new acknowledgement counts for another incarnation of the peer, and takes the waiting
-    /// tells out of the lanes until it has granted credit for them.
+    /// Resets acknowledgement tracking for a new incarnation of the peer, and holds the queued
+    /// tells until the new incarnation grants credit.
     pub(crate) fn new_incarnation(&self) -> Renewed {
         let lost = self.settle_unknown();
         let mut inner = self.inner.lock();
         inner.acks.begin_anew();
         let asks = inner.hold_all();
         inner.begin_credit();
-        // The new incarnation would take acknowledgements and failed asks meant for the old one as
-        // its own.
+        // The new incarnation would misinterpret acknowledgements and ask failures that were meant
+        // for the old incarnation.
         inner.control.clear();
         inner.control_frames = 0;
         Renewed { lost, asks }
     }
 
-    /// Refuses everything from here on; what waits stays for the writer or for `discard`.
+    /// Refuses further tells, replies and gossip. Queued frames remain for the writer or for
+    /// `discard`.
     pub(crate) fn close(&self) {
         self.inner.lock().is_closed = true;
         self.room.notify_waiters();
         self.demand.notify_one();
     }
 
-    /// Empties the outbox and passes each waiting user frame to `dead`, with texts in place of
-    /// dictionary ids; returns how many frames of each lane have been taken or discarded by then.
+    /// Empties the outbox, and passes each queued tell and reply to `dead` with its dictionary ids
+    /// resolved.
+    ///
+    /// Returns the total number of frames that have been taken or discarded from each lane.
     pub(crate) fn discard(&self, dead: impl FnMut(Undelivered<'_>)) -> Passed {
         let mut inner = self.inner.lock();
         inner.refund();
@@ -396,13 +419,13 @@ impl Outbox {
         passed
     }
 
-    /// Returns the text that an id of this outbox stands for.
+    /// Returns the text for a dictionary id of this outbox.
     #[cfg(feature = "admin")]
     pub(crate) fn text(&self, id: wire::TextId) -> Option<String> {
         Some(self.inner.lock().names.text(wire::TextRef::Id(id)).to_owned())
     }
 
-    /// Returns how much went through and how much waits.
+    /// Returns a snapshot of the outbox's metrics.
     pub(crate) fn counts(&self) -> Counts {
         let inner = self.inner.lock();
         Counts {
@@ -417,28 +440,29 @@ impl Outbox {
         }
     }
 
-    /// Returns true if nothing waits, neither in the lanes nor for credit.
+    /// Returns whether the lanes and the table of held tells are all empty.
     pub(crate) fn is_empty(&self) -> bool {
         let inner = self.inner.lock();
         inner.is_empty() && inner.flow.held.frames() == 0
     }
 
-    /// Returns true if nothing waits, and what was written is known to have arrived or to be lost.
+    /// Returns whether the outbox is empty and every written frame has been acknowledged or
+    /// reported as lost.
     pub(crate) fn is_settled(&self) -> bool {
         self.is_empty() && self.inner.lock().acks.is_settled()
     }
 
-    /// Returns how many bytes wait for the writer.
+    /// Returns the number of bytes that are ready for the writer.
     pub(crate) fn writable_bytes(&self) -> usize {
         self.inner.lock().bytes()
     }
 
-    /// Returns true if the writer would find nothing to take; tells may still wait for credit.
+    /// Returns whether the writer has no frames to take. Tells may still be waiting for credit.
     pub(crate) fn is_drained(&self) -> bool {
         self.inner.lock().is_empty()
     }
 
-    /// Frees the memory of a past burst; meant for idle peers.
+    /// Releases memory left over from an earlier burst. Intended for idle peers.
     pub(crate) fn shrink(&self) {
         let mut inner = self.inner.lock();
         inner.ordinary.shrink();
@@ -456,8 +480,8 @@ impl Outbox {
         }
         let was_empty = inner.is_empty();
         let position = inner.append(message, &self.settings)?;
-        // A held tell cannot be written yet, so it wakes only the driver, which has to open a link
-        // for it.
+        // A held tell cannot be written yet, so the writer is not woken. If no link is active, the
+        // driver is woken to open a link.
         let is_wanted = position.is_some() || inner.active.is_none();
         if was_empty && is_wanted {
             self.wake_now(inner);
@@ -465,8 +489,10 @@ impl Outbox {
         Ok(position)
     }
 
-    /// Appends a message in chunks. They are cut outside the lock, since that copies for as long as
-    /// thousands of small tells take; room for them is reserved before.
+    /// Splits a large message into chunks and appends the chunks.
+    ///
+    /// Chunking copies the payload, which takes as long as queueing thousands of small tells. The
+    /// method therefore reserves capacity first, and releases the lock during the copy.
     #[cold]
     fn offer_large<M: Message>(
         &self,
@@ -496,7 +522,8 @@ impl Outbox {
         limit: usize,
         encode: impl FnOnce(&mut Vec<u8>) -> Result<(), frame::FrameFault>,
     ) -> Result<(), OfferError> {
-        // Also when closed: until it has said goodbye, this node owes the peer what it refuses.
+        // Control frames are accepted even after `close`, because the node must keep reporting
+        // refused messages until it has sent its goodbye.
         let mut inner = self.inner.lock();
         if inner.control.len() >= limit {
             return Err(OfferError::Full);
@@ -510,8 +537,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Wakes the writer, or the driver where no link is active. Only needed when the outbox was
-    /// empty.
+    /// Wakes the writer, or the driver if no link is active. Needed only if the outbox was empty.
     #[cold]
     fn wake_now(&self, inner: MutexGuard<'_, Lanes>) {
         let writer = inner.active.as_ref().map(|(_, writer)| Arc::clone(writer));
@@ -522,7 +548,8 @@ impl Outbox {
         }
     }
 
-    /// Wakes the writer if held tells have got credit, and the senders that wait for credit.
+    /// Wakes the writer if held tells have received credit, and wakes the senders that are waiting
+    /// for credit.
     fn wake_for_credit(&self, mut inner: MutexGuard<'_, Lanes>) {
         let (is_ready, has_credit) = (inner.flow.is_ready(), inner.flow.has_credit_again());
         if is_ready {
@@ -535,7 +562,7 @@ impl Outbox {
         }
     }
 
-    /// Wakes the senders that wait for room, if there is some again.
+    /// Wakes waiting senders if capacity is available again.
     fn wake_if_room(&self, mut inner: MutexGuard<'_, Lanes>) {
         let may_resume = !inner.overflow.is_empty() && self.settle_overflow(&mut inner);
         let has_room = inner.has_room_again(&self.settings);
@@ -546,7 +573,7 @@ impl Outbox {
     }
 }
 
-/// Passes each user frame in the unwritten bytes to `dead`.
+/// Passes each tell and reply in `unwritten` to `dead`.
 fn visit_frames<'a>(
     unwritten: impl Iterator<Item = &'a Vec<u8>>,
     texts: &[String],
@@ -561,15 +588,19 @@ fn visit_frames<'a>(
     }
 }
 
-/// The most that is written before Control is looked at again, and the payload size above which a
-/// message is cut into chunks of this size: 64 KiB, and what a message with so many bytes of
-/// content has besides these. That is half a millisecond on a gigabit link, and enough for the cost
-/// of a write to be small beside that of its bytes.
+/// The maximum number of bytes written before the control lane is checked again. Larger payloads
+/// are split into chunks of this size.
+///
+/// The value is 64 KiB, plus an allowance for the other fields of a message with 64 KiB of content.
+/// A quantum takes half a millisecond on a gigabit link, and is large enough to make the fixed cost
+/// of a write small relative to the cost of the bytes.
 const QUANTUM: usize = 68 * 1024;
-/// Bytes that are worth a write of their own, whatever else may follow: 4 KiB. With one thread in
-/// each process, writes of 2 or 3 KiB make 0.87 and 0.93 of the asks that 4 KiB make.
+/// The number of queued bytes that justifies an immediate write, even if more frames may follow.
+///
+/// With a single thread per process, thresholds of 2 KiB and 3 KiB achieve 87 % and 93 % of the ask
+/// throughput of 4 KiB.
 pub(crate) const WORTH_A_WRITE: usize = 4 * 1024;
-/// The capacity that an idle outbox keeps of each buffer, in bytes.
+/// The capacity in bytes that an idle outbox retains in each buffer.
 const KEPT_CAPACITY: usize = 4 * 1024;
 
 #[cfg(test)]

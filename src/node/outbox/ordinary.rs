@@ -1,7 +1,7 @@
-//! The ordinary lane: small frames in slabs of one write quantum.
+//! Ordinary lane: a FIFO queue of small frames, stored in slabs of a write quantum each.
 //!
-//! Callers fill the last slab, the writer takes the first. Emptied slabs come back, so that a lane
-//! in use allocates nothing.
+//! Callers fill the last slab, and the writer takes the first. Emptied slabs are recycled, so that
+//! a lane does not allocate in steady state.
 
 use std::collections::VecDeque;
 
@@ -10,15 +10,15 @@ use super::{OfferError, QUANTUM};
 /// The frames of the ordinary lane.
 #[derive(Debug, Default)]
 pub(super) struct Ordinary {
-    /// Slabs that take no more frames, oldest first.
+    /// The slabs that accept no more frames, oldest first.
     full: VecDeque<Slab>,
     full_bytes: usize,
     full_frames: usize,
     /// The slab that is being filled.
     last: Slab,
-    /// Emptied buffers for new slabs; never more than were in use at once.
+    /// Emptied buffers for new slabs. Their number never exceeds the peak number in use.
     spare: Vec<Vec<u8>>,
-    /// Frames taken or discarded, over the outbox's life.
+    /// The number of frames taken or discarded over the lifetime of the outbox.
     passed: u64,
 }
 
@@ -29,8 +29,8 @@ struct Slab {
 }
 
 impl Ordinary {
-    /// Appends the frame that `write` encodes, whose payload has `payload` bytes; returns its
-    /// number in this lane.
+    /// Appends the frame that `write` encodes, and returns its position in this lane. `payload` is
+    /// the payload size in bytes.
     #[inline]
     pub(super) fn append(
         &mut self,
@@ -54,7 +54,8 @@ impl Ordinary {
         self.last.frames += 1;
     }
 
-    /// Moves the first slab into the empty `into`; returns how many frames it has.
+    /// Moves the first slab into `into`, which must be empty. Returns the number of frames in the
+    /// slab.
     pub(super) fn take(&mut self, into: &mut Vec<u8>) -> u64 {
         let slab = match self.full.pop_front() {
             Some(slab) => {
@@ -72,7 +73,7 @@ impl Ordinary {
         slab.frames as u64
     }
 
-    /// Keeps an emptied buffer for another slab.
+    /// Stores an emptied buffer for reuse as a slab.
     pub(super) fn give_back(&mut self, mut buffer: Vec<u8>) {
         if buffer.capacity() > 0 {
             buffer.clear();
@@ -80,7 +81,7 @@ impl Ordinary {
         }
     }
 
-    /// Empties the lane, counts its frames as discarded and returns its slabs.
+    /// Empties the lane, counts the frames as discarded, and returns the slabs.
     pub(super) fn drain(&mut self) -> Vec<Vec<u8>> {
         self.passed = self.offered();
         let last = std::mem::take(&mut self.last);
@@ -89,12 +90,12 @@ impl Ordinary {
         slabs.map(|slab| slab.bytes).collect()
     }
 
-    /// Iterates over the slabs that wait, each one frame behind the other.
+    /// Iterates over the queued slabs. Each slab contains consecutive frames.
     pub(super) fn slabs(&self) -> impl Iterator<Item = &[u8]> {
         self.full.iter().chain([&self.last]).map(|slab| slab.bytes.as_slice())
     }
 
-    /// Frees the memory of a past burst, if nothing waits.
+    /// Releases memory left over from an earlier burst, if the lane is empty.
     pub(super) fn shrink(&mut self) {
         if self.is_empty() {
             self.full = VecDeque::new();
@@ -134,8 +135,7 @@ impl Ordinary {
         if self.last.frames == 0 {
             return;
         }
-        // A lane that fills more than one slab is busy, so the next one gets its full capacity at
-        // once.
+        // A lane that fills more than one slab is busy, so allocate the next slab at full capacity.
         let bytes = self.spare.pop().unwrap_or_else(|| Vec::with_capacity(QUANTUM));
         let slab = std::mem::replace(&mut self.last, Slab { bytes, frames: 0 });
         self.full_bytes += slab.bytes.len();
@@ -144,8 +144,8 @@ impl Ordinary {
     }
 }
 
-/// The bytes reserved for a frame's header; one with long literal texts may make its slab that much
-/// longer.
+/// The bytes reserved for a frame's header. A header with long literals can exceed the reservation,
+/// and the slab then grows by the excess.
 const HEADER: usize = 256;
 
 #[cfg(test)]

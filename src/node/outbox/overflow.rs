@@ -1,16 +1,17 @@
 //! Backpressure for replies.
 //!
-//! An actor cannot wait when it replies, and its work is done by then. So a reply that finds its
-//! lane full is appended all the same, as *overflow*, and the backpressure is applied earlier:
+//! An actor cannot wait when replying, and has already done its work by then. A reply is therefore
+//! appended even if its lane is full, as *overflow*, and backpressure is applied at an earlier
+//! stage:
 //!
-//! 1. When the overflow reaches `outbox.max_bytes`, the outbox is *backed up*. Actors then set the
-//!    peer's asks aside instead of starting them (`mailbox/paused.rs`), and serve other peers.
-//! 2. While messages are set aside, the peer gets no new credit for that actor.
-//! 3. When half of the overflow is written, the actors resume.
+//! 1. When the overflow reaches `outbox.max_bytes`, the outbox is *backed up*. Actors then pause
+//!    the peer's asks instead of starting them (`mailbox/paused.rs`), and serve other peers.
+//! 2. While an actor has paused messages, the peer gets no new credit for that actor.
+//! 3. When half of the overflow has been written, the actors resume.
 //!
-//! Only asks that have started already can add to a backed-up outbox. `outbox.max_reply_bytes`
-//! bounds their replies. Overflow does not count against the limits of its lane, so it cannot keep
-//! tells out.
+//! Only asks that have already started can add to a backed-up outbox, and `outbox.max_reply_bytes`
+//! bounds their replies. Overflow does not count against the limits of its lane, so overflow cannot
+//! starve tells.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use super::{OfferError, Outbox, OutgoingReply, QUANTUM, Queued, bulk};
 use crate::lane::Lane;
 use crate::settings::OutboxSettings;
 
-/// The replies that are in the lanes beyond their limits.
+/// Tracks the replies that were appended beyond the limits of their lanes.
 #[derive(Debug, Default)]
 pub(super) struct Overflow {
     ordinary: LaneOverflow,
@@ -36,32 +37,32 @@ pub(super) struct Overflow {
 
 #[derive(Debug, Default)]
 struct LaneOverflow {
-    /// Oldest first.
+    /// The overflow replies, oldest first.
     entries: VecDeque<Entry>,
     bytes: usize,
 }
 
 #[derive(Debug)]
 struct Entry {
-    /// The number of the reply in its lane.
+    /// The position of the reply in its lane.
     number: u64,
     bytes: usize,
 }
 
 impl Outbox {
-    /// Counts the overflow of this new outbox in a total that it shares with others.
+    /// Makes a new outbox count its overflow in the node-wide total `node_total`.
     pub(crate) fn share_overflow(&self, node_total: &Arc<AtomicUsize>) {
         self.inner.lock().overflow.node_total = Arc::clone(node_total);
     }
 
-    /// Returns whether so many replies wait that no further ask of the peer should start.
-    /// [`room`](Self::room) completes when that ends.
+    /// Returns whether so many replies are queued that no further ask from the peer should start.
+    /// [`room`](Self::room) completes when the condition clears.
     #[inline]
     pub(crate) fn is_backed_up(&self) -> bool {
         self.is_backed_up.load(Ordering::Acquire)
     }
 
-    /// Appends a reply that its lane has refused.
+    /// Appends a reply as overflow, after the lane has refused the reply.
     #[cold]
     pub(super) fn offer_overflow(&self, reply: &OutgoingReply<'_>) -> Result<Position, OfferError> {
         let size = reply.payload.len();
@@ -88,7 +89,8 @@ impl Outbox {
         Ok(position)
     }
 
-    /// Forgets the overflow that has left the lanes. Returns true if actors may resume.
+    /// Stops tracking the overflow replies that have left the lanes. Returns whether paused actors
+    /// may resume.
     #[cold]
     pub(super) fn settle_overflow(&self, inner: &mut Lanes) -> bool {
         let passed = inner.passed();
@@ -101,7 +103,7 @@ impl Outbox {
 }
 
 impl Lanes {
-    /// Returns what counts against the limits of a lane: all but its overflow.
+    /// Returns the load that counts against a lane's limits, which excludes the overflow.
     pub(super) fn load(&self, lane: Lane) -> Queued {
         let (bytes, frames, overflow) = match lane {
             Lane::Control | Lane::Ordinary => {
@@ -120,8 +122,8 @@ impl Lanes {
             return Err(OfferError::Closed);
         }
         let limit = settings.max_reply_bytes;
-        // The lane itself is checked too: a restart of the peer renumbers the frames in it, which
-        // turns overflow into ordinary load.
+        // Also check the size of the lane, because a restart of the peer renumbers the lane's
+        // frames, which turns overflow into regular load.
         let beyond = match lane {
             Lane::Bulk => self.bulk.bytes().saturating_sub(settings.max_bulk_bytes),
             Lane::Control | Lane::Ordinary => {
@@ -129,14 +131,16 @@ impl Lanes {
             }
         };
         let weight = self.overflow.weight();
-        // However much other peers use, this one can reach the point where its asks are paused.
+        // Every peer may fill its overflow up to the pause threshold, regardless of how much other
+        // peers use.
         let node_has_room = weight < pause_at(settings)
             || self.overflow.node_total.load(Ordering::Relaxed)
                 < limit.saturating_mul(PEERS_IN_ALL);
         if weight.max(beyond) < limit && node_has_room { Ok(()) } else { Err(OfferError::Full) }
     }
 
-    /// Appends a reply: to the bulk lane if it was cut into `chunks`, else to the ordinary one.
+    /// Appends a reply to the bulk lane if the reply was split into `chunks`, and to the ordinary
+    /// lane otherwise.
     fn append_overflow(
         &mut self,
         reply: &OutgoingReply<'_>,
@@ -172,7 +176,7 @@ impl Overflow {
         }
     }
 
-    /// Returns the memory that the overflow takes, in bytes.
+    /// Returns the memory used by the overflow in bytes, including bookkeeping.
     fn weight(&self) -> usize {
         let queued = self.queued();
         queued.bytes + queued.frames * size_of::<Entry>()
@@ -196,7 +200,7 @@ impl Drop for Overflow {
 }
 
 impl LaneOverflow {
-    /// Removes the replies up to number `passed`, and returns their size in bytes.
+    /// Removes the replies up to position `passed`, and returns their size in bytes.
     fn settle(&mut self, passed: u64) -> usize {
         let count = self.entries.partition_point(|entry| entry.number <= passed);
         let freed = self.entries.drain(..count).map(|entry| entry.bytes).sum();
@@ -208,10 +212,10 @@ impl LaneOverflow {
     }
 }
 
-/// Returns the overflow at which the asks of a peer are paused, in bytes.
+/// Returns the overflow size in bytes at which a peer's asks are paused.
 fn pause_at(settings: &OutboxSettings) -> usize {
     settings.max_bytes.min(settings.max_reply_bytes / 2)
 }
 
-/// The overflow of all peers together, as a multiple of the limit for one.
+/// The limit on the total overflow of all peers, as a multiple of the per-peer limit.
 const PEERS_IN_ALL: usize = 4;

@@ -1,10 +1,11 @@
-//! The cooperative budget of senders: how many tells a task may send before it lets other tasks
-//! run, among them the writer of its link.
+//! Cooperative scheduling for senders: limits the number of tells that a task sends before yielding
+//! to other tasks, including the link's writer.
 
 use std::cell::Cell;
 
-/// Counts a send of this thread, and returns true if its task is to yield. tokio's own coop budget
-/// would do, at several times the price.
+/// Counts a send on this thread, and returns whether the calling task should yield.
+///
+/// tokio's cooperative budget would also work, but costs several times as much.
 #[inline]
 pub(crate) fn is_turn_over() -> bool {
     let sends = SENDS.get().wrapping_add(1);
@@ -12,7 +13,8 @@ pub(crate) fn is_turn_over() -> bool {
     sends % SENDS_IN_A_TURN == 0
 }
 
-/// Uses up the budget of this thread but for one send: others have waited for a large message.
+/// Reduces this thread's budget to a single send, because a large message has already delayed other
+/// tasks.
 pub(crate) fn give_way() {
     SENDS.set(SENDS_IN_A_TURN - 1);
 }
@@ -21,7 +23,7 @@ thread_local! {
     static SENDS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Sends of a thread between two yields.
+/// The number of sends on a thread between two yields.
 const SENDS_IN_A_TURN: u32 = 256;
 
 #[cfg(test)]

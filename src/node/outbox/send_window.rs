@@ -1,25 +1,29 @@
-//! The sender's half of flow control: how much may still be sent to each target of a peer.
+//! Send window: the sender's credit accounting for flow control, per target of a peer.
 //!
-//! A plain table without tokio, locks or a clock. It decides, `outbox/mod.rs` holds and releases
-//! tells accordingly, and `peer/recv_window.rs` is the half at the other end.
+//! This is a plain table without tokio, locks or a clock. The table decides whether a tell may be
+//! sent, and `outbox/mod.rs` holds and releases tells accordingly. The receiver's half is
+//! `peer/recv_window.rs`.
 //!
-//! Each target has an account of two running totals since the incarnations met: what was *offered*
-//! (put into a lane for the link) and what the receiver has *granted*. The totals only grow, so a
-//! grant that is repeated, late or lost does no harm. A tell may leave while the offered messages
-//! and the offered bytes are both below those granted, so one message may overshoot the bytes:
-//! otherwise a message larger than the window could never go. Every account begins with a grant of
-//! 256 messages and 64 KiB, for which the receiver need not say anything; it grants more as soon as
-//! it sees that the target is used.
+//! Each target has an account with two cumulative totals, counted since the two incarnations first
+//! connected: the amount *offered* (appended to a lane) and the amount that the receiver has
+//! *granted*. The totals only grow, so a duplicate, late or lost grant is harmless.
 //!
-//! **Accounts.** The number of an account is the target's dictionary id, which means the same text
-//! for the life of an incarnation, so it is found without hashing. Targets that travel as literal
-//! text share 1 024 accounts by their hash: that is bounded without a table that a peer could fill,
-//! and both ends find the same account without negotiating. Two targets in one account may slow
-//! each other down; that begins with more targets than a dictionary holds.
+//! A tell may be sent while both the offered messages and the offered bytes are below the granted
+//! totals. A single message may therefore exceed the byte credit; otherwise, a message larger than
+//! the window could never be sent. Every account starts with an implicit grant of 256 messages and
+//! 64 KiB. The receiver grants more as soon as the target is used.
 //!
-//! **Links.** Frames that are lost with a broken link are never counted by the receiver. So on each
-//! link but the first the receiver reports its totals (`Standing`), and the sender corrects its
-//! own: offered is what was received, plus what waits here or was written to the new link.
+//! **Accounts.** An account's number is derived from the target's dictionary id, which denotes the
+//! same text for the lifetime of an incarnation, so a lookup needs no hashing. Targets sent as
+//! literal text are hashed to 1,024 shared accounts. Hashing bounds memory without a table that a
+//! peer could fill, and both ends find the same account without negotiation. Two targets that share
+//! an account can slow each other down, but only if there are more targets than the dictionary can
+//! hold.
+//!
+//! **Links.** The receiver never counts frames that were lost with a broken link. On every link
+//! after the first, the receiver therefore reports its totals (`Standing`), and the sender corrects
+//! its own: the offered amount becomes the received amount, plus the tells that are queued or were
+//! written to the new link.
 //!
 //! ```text
 //! sender                                receiver
@@ -35,11 +39,11 @@ use crate::association::control::{Amount, Grant, Standing};
 use crate::hash::fnv1a_32;
 use crate::wire::{DICTIONARY_ENTRIES, TextRef};
 
-/// The number of an account, which stands for a target towards one peer.
+/// The number of a flow control account, which represents a target on a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct AccountId(u16);
 
-/// The flow-control windows of all targets of one peer.
+/// The flow control windows of all targets on a peer.
 #[derive(Debug, Default)]
 pub(crate) struct SendWindow {
     accounts: Vec<SendAccount>,
@@ -49,11 +53,11 @@ pub(crate) struct SendWindow {
 struct SendAccount {
     offered: Amount,
     granted: Amount,
-    /// The part of `offered` that the receiver cannot have counted before the present link.
+    /// The part of `offered` that the receiver cannot have counted before the current link.
     on_link: Amount,
-    /// The receiver has not reported its totals on this link yet.
+    /// Whether the receiver has yet to report its totals on the current link.
     is_unsettled: bool,
-    /// Tells to this account are held, so later ones wait behind them.
+    /// Whether the account has held tells, in which case later tells must queue behind them.
     is_held: bool,
 }
 
@@ -67,17 +71,17 @@ impl AccountId {
         }
     }
 
-    /// Returns the account with a number that a peer sent; `None` if there is none.
+    /// Validates an account number received from a peer. Returns `None` if the number is out of
+    /// range.
     pub(crate) fn new(number: u16) -> Option<Self> {
         (usize::from(number) < MAX_ACCOUNTS).then_some(Self(number))
     }
 
-    /// Returns the number.
     pub(crate) fn get(self) -> u16 {
         self.0
     }
 
-    /// Returns the number as an index, from 0, for tables by account.
+    /// Returns the account number as a zero-based table index.
     #[inline]
     pub(crate) fn index(self) -> usize {
         usize::from(self.0)
@@ -85,7 +89,7 @@ impl AccountId {
 }
 
 impl SendWindow {
-    /// Spends credit for a tell that leaves now; returns false if it has to wait.
+    /// Spends credit for a new tell. Returns `false` if the tell must be held.
     #[inline]
     pub(crate) fn spend(&mut self, id: AccountId, bytes: u64) -> bool {
         let account = self.account(id);
@@ -96,13 +100,13 @@ impl SendWindow {
         true
     }
 
-    /// Returns true if a tell could leave now.
+    /// Returns whether a new tell could be sent now.
     pub(crate) fn has_some(&mut self, id: AccountId) -> bool {
         let account = self.account(id);
         !account.is_held && account.offered.is_below(account.granted)
     }
 
-    /// Spends credit for the first held tell; returns false if there is none.
+    /// Spends credit for the account's first held tell. Returns `false` if no credit is available.
     pub(crate) fn spend_for_held(&mut self, id: AccountId, bytes: u64) -> bool {
         let account = self.account(id);
         let has_credit = account.offered.is_below(account.granted);
@@ -112,7 +116,7 @@ impl SendWindow {
         has_credit
     }
 
-    /// Returns the credit of a tell that was never written.
+    /// Refunds the credit of a tell that was never written.
     pub(crate) fn refund(&mut self, id: AccountId, bytes: u64) {
         let account = self.account(id);
         let amount = Amount::one(bytes);
@@ -120,7 +124,7 @@ impl SendWindow {
         account.on_link = account.on_link.minus(amount);
     }
 
-    /// Records whether tells of the account are held.
+    /// Records whether the account has held tells.
     pub(crate) fn hold(&mut self, id: AccountId, is_held: bool) {
         self.account(id).is_held = is_held;
     }
@@ -131,7 +135,8 @@ impl SendWindow {
         account.granted = account.granted.max(granted);
     }
 
-    /// Begins the first link to an incarnation; `waiting` are the tells in the lanes.
+    /// Resets all accounts for the first link to an incarnation. `waiting` yields the tells in the
+    /// lanes.
     pub(crate) fn begin(&mut self, waiting: impl Iterator<Item = (AccountId, u64)>) {
         self.begin_link(waiting);
         for account in &mut self.accounts {
@@ -140,8 +145,10 @@ impl SendWindow {
         }
     }
 
-    /// Begins another link to the same incarnation; `waiting` are the tells in the lanes. What was
-    /// lost before is corrected by `settle`.
+    /// Prepares the accounts for a new link to the same incarnation. `waiting` yields the tells in
+    /// the lanes.
+    ///
+    /// `settle` later restores the credit of tells that were lost on earlier links.
     pub(crate) fn begin_link(&mut self, waiting: impl Iterator<Item = (AccountId, u64)>) {
         for account in &mut self.accounts {
             (account.on_link, account.is_unsettled) = (Amount::default(), true);
@@ -152,7 +159,7 @@ impl SendWindow {
         }
     }
 
-    /// Corrects an account by the totals that the receiver reports.
+    /// Corrects an account using the totals that the receiver reported.
     pub(crate) fn settle(&mut self, standing: &Standing) {
         let Grant { account, granted } = standing.grant;
         let Some(id) = AccountId::new(account) else { return };
@@ -163,7 +170,8 @@ impl SendWindow {
         }
     }
 
-    /// Corrects the accounts that the receiver did not report: none of their tells has arrived.
+    /// Corrects the accounts that the receiver did not report, which means that none of their tells
+    /// arrived.
     pub(crate) fn settle_rest(&mut self) {
         for account in &mut self.accounts {
             if std::mem::take(&mut account.is_unsettled) {
@@ -177,7 +185,7 @@ impl SendWindow {
         if self.accounts.len() <= id.index() {
             self.accounts.resize(id.index() + 1, SendAccount::NEW);
         }
-        // Within bounds by the line above.
+        // The resize above guarantees that the index is in bounds.
         &mut self.accounts[id.index()]
     }
 }
@@ -197,17 +205,16 @@ impl SendAccount {
     }
 }
 
-/// Hashes a literal target to one of the accounts of literals, the same one at both ends.
+/// Hashes a literal target to a shared account. Both ends compute the same result.
 fn hash(text: &str) -> u16 {
     u16::try_from((fnv1a_32(text.bytes()) >> 16) % u32::from(LITERAL_ACCOUNTS)).unwrap_or(0)
 }
 
-/// The grant that every account begins with, before the receiver says anything; part of the
-/// protocol.
+/// The implicit initial grant of every account. This value is part of the protocol.
 pub(crate) const INITIAL: Amount = Amount { messages: 256, bytes: 64 * 1024 };
 /// The number of accounts that literal targets share.
 const LITERAL_ACCOUNTS: u16 = 1024;
-/// The number of accounts of one direction between two nodes.
+/// The number of accounts in each direction between two nodes.
 pub(crate) const MAX_ACCOUNTS: usize = DICTIONARY_ENTRIES as usize + LITERAL_ACCOUNTS as usize;
 
 #[cfg(test)]
@@ -261,7 +268,7 @@ mod tests {
         let mut credit = SendWindow::default();
         assert_eq!(spend_all(&mut credit, id(0), 1), 256);
         assert_eq!(spend_all(&mut credit, id(1), 1), 256);
-        // Of account 0, 6 wait in the lanes and 200 of the 250 written ones have arrived.
+        // Account 0 has 6 tells in the lanes, and 200 of its 250 written tells have arrived.
         credit.begin_link((0..6).map(|_| (id(0), 1)));
         assert!(!credit.spend(id(0), 1), "not before the receiver's word");
         credit.settle(&standing(0, 200, 256));

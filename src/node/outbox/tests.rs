@@ -8,7 +8,7 @@ use crate::association::control::Amount;
 use crate::settings::Settings;
 use crate::trace::Trace;
 
-/// Returns an outbox whose tells have all the credit they want.
+/// Returns an outbox with practically unlimited credit.
 fn outbox() -> Outbox {
     let outbox = Outbox::new(Settings::default().outbox);
     (0..8).for_each(|account| grant(&outbox, account, u64::from(u32::MAX)));
@@ -59,7 +59,7 @@ fn offer_as(
     })
 }
 
-/// Writes everything that waits to a link, and returns the batch of each write.
+/// Writes all queued frames to a new link, and returns the batch of each write.
 fn write(outbox: &Outbox) -> Vec<Batch> {
     activate(outbox);
     let (mut batches, mut defined) = (Vec::new(), 0);
@@ -69,7 +69,7 @@ fn write(outbox: &Outbox) -> Vec<Batch> {
     batches
 }
 
-/// Begins a link, and reports for the receiver that nothing sent to it was lost.
+/// Activates a link, and settles the credit as if the receiver had reported no accounts.
 fn activate(outbox: &Outbox) {
     outbox.activate(LinkId::default(), Arc::default(), IsFirst::No);
     outbox.settle_credit(&[], true);
@@ -194,7 +194,8 @@ fn a_large_tell_is_complete_after_the_earlier_and_before_the_later_ones() {
     let batches = write(&outbox);
     let bulk: Vec<_> = batches.iter().map(|batch| batch.bulk.is_some()).collect();
     let (first, rest) = bulk.split_at(bulk.len() - 2);
-    // One chunk travels at once; the other waits for the ten, and the followers are one write.
+    // The first chunk is sent immediately. The last chunk waits for the ten earlier tells, and the
+    // small tells behind the large tell share a single write.
     assert_eq!(first.iter().filter(|is_bulk| **is_bulk).count(), 1, "{bulk:?}");
     assert_eq!(rest, [true, true]);
     assert_eq!(tell(&outbox, "/a", 1), Ok(Position::Ordinary(12)));
@@ -369,7 +370,8 @@ fn what_its_sender_would_rather_wait_with_is_not_held_while_a_link_may_bring_cre
         assert!(wakes(&outbox, || grant(&outbox, 0, 257)));
         assert!(offer().unwrap().is_some());
 
-        // Behind what others told, it waits until all that has gone.
+        // If other senders' tells are held, a patient sender waits until all held tells have been
+        // released.
         grant(&outbox, 0, 257);
         while offer() != Err(OfferError::Full) {}
         assert!(offer_tell(&outbox, "/slow", 1).unwrap().is_none());
@@ -378,14 +380,15 @@ fn what_its_sender_would_rather_wait_with_is_not_held_while_a_link_may_bring_cre
         assert!(wakes(&outbox, || drop(written_payloads(&outbox))));
         assert!(offer().unwrap().is_some());
 
-        // Without a link, only what waits here can bring one.
+        // Without a link, even a patient sender's tell is held, because only a queued message
+        // triggers a dial.
         while offer() != Err(OfferError::Full) {}
         assert!(wakes(&outbox, || _ = outbox.deactivate()));
         assert_eq!(offer(), Ok(None));
     }
 }
 
-/// Returns true if a sender that waits for room is woken by what `run` does.
+/// Returns whether `run` wakes a sender that is waiting for capacity.
 fn wakes(outbox: &Outbox, run: impl FnOnce()) -> bool {
     let mut room = std::pin::pin!(outbox.room());
     room.as_mut().enable();
@@ -397,7 +400,7 @@ fn wakes(outbox: &Outbox, run: impl FnOnce()) -> bool {
 #[test]
 fn what_is_held_keeps_its_order_across_the_lanes() {
     let outbox = Outbox::new(Settings::default().outbox);
-    // The first takes all the bytes of the initial window.
+    // The first tell uses up the byte credit of the initial window.
     for size in [70_000, 1, 80_000, 2, 3, 90_000, 4] {
         offer_tell(&outbox, "/a", size).unwrap();
     }
@@ -427,8 +430,8 @@ fn what_waits_in_the_lanes_waits_for_the_credit_of_another_incarnation_in_its_or
     assert!(outbox.is_empty());
 }
 
-/// Writes everything that waits to the active link; returns the payload sizes of the tells in the
-/// order in which they begin.
+/// Writes all sendable frames to the active link. Returns the payload sizes of the tells, in the
+/// order of their first frames.
 fn written_payloads(outbox: &Outbox) -> Vec<usize> {
     let mut sizes = Vec::new();
     while !outbox.is_drained() {
@@ -460,7 +463,7 @@ fn what_is_held_is_discarded_with_the_rest_and_its_credit_comes_back() {
     assert_eq!(offer_tell(&outbox, "/a", 1), Ok(Some(Position::Ordinary(257))));
 }
 
-/// Offers a message in forms of these sizes, of which the last is the last resort.
+/// Offers a message with a form of each of `sizes`. The last form is the fallback.
 fn offer_forms(outbox: &Outbox, sizes: &[usize]) -> Result<(), OfferError> {
     let name =
         |(form, manifest)| WireName { type_id: TypeId::of::<u16>(), form, codec: "c", manifest };
@@ -486,7 +489,7 @@ fn offer_forms(outbox: &Outbox, sizes: &[usize]) -> Result<(), OfferError> {
     outbox.offer_undecided(&tell, &forms)
 }
 
-/// Returns the manifests of what waits.
+/// Discards the queued tells and returns their manifests.
 fn waiting(outbox: &Outbox) -> Vec<String> {
     let mut names = Vec::new();
     outbox.discard(|undelivered| match undelivered {

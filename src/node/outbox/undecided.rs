@@ -1,9 +1,10 @@
-//! Messages that were told before anybody knew which of their forms the peer takes.
+//! Deferred version selection: holds messages until the peer's accepted versions and formats are
+//! known.
 //!
-//! A form is one version of a message in one format. Until the peer has said what it takes, on its
-//! first link or on the next one after a break, a message that has several forms waits in all of
-//! them, among the tells that wait for credit. So it keeps its place, and no other message pays for
-//! it.
+//! A *form* is a version of a message in a particular format. The peer announces its accepted forms
+//! on its first link, and again on the next link after a disconnection. Until then, a message with
+//! several forms is stored in all of its forms, among the tells that are waiting for credit. The
+//! message thus keeps its place in the order, and other messages incur no overhead.
 
 use super::held::HeldItem;
 use super::lanes::Lanes;
@@ -13,44 +14,46 @@ use crate::codec::AreTaken;
 use crate::settings::OutboxSettings;
 use crate::wire::{self, FrameKind};
 
-/// One of the ways to send a message.
+/// A version and format in which a message can be sent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Form {
     pub(crate) name: WireName,
     pub(crate) schema: Option<u64>,
-    /// Whether a peer takes all parts of the message, if it is made of others.
+    /// For a composite message, a function that checks whether a peer accepts all parts.
     pub(crate) are_taken: Option<AreTaken>,
-    /// Whether it is sent to a peer that is not known to take any.
+    /// Whether this is the fallback form, sent to a peer that is not known to accept any form.
     pub(crate) is_last_resort: bool,
 }
 
-/// A message in its forms, at least one, the preferred one first.
+/// A message in all of its forms, in order of preference. Contains at least one form.
 #[derive(Debug, Default)]
 pub(super) struct Undecided(Vec<FramedForm>);
 
 #[derive(Debug)]
 struct FramedForm {
     form: Form,
-    /// The size of the message in this form, in bytes.
+    /// The payload size of the message in this form, in bytes.
     payload: usize,
     item: HeldItem,
 }
 
 impl Undecided {
-    /// Returns how many bytes all forms take.
+    /// Returns the total size of all forms, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.0.iter().map(|it| it.item.bytes()).sum()
     }
 
-    /// Returns the first form that the peer `takes`, or the last resort.
+    /// Returns the first form for which `takes` returns `true`, or else the fallback form.
     pub(super) fn decide(self, takes: impl Fn(&Form) -> bool) -> HeldItem {
         let place = |picks: &dyn Fn(&Form) -> bool| self.0.iter().position(|it| picks(&it.form));
         let place = place(&takes).or_else(|| place(&|form| form.is_last_resort)).unwrap_or(0);
         self.0.into_iter().nth(place).map(|it| it.item).unwrap_or_default()
     }
 
-    /// Leaves out the forms of more than `limit` bytes; if that is all of them, the message is
-    /// decided, and too large.
+    /// Removes the forms larger than `limit` bytes.
+    ///
+    /// If all forms are too large, returns the fallback form, which the caller then rejects as too
+    /// large.
     pub(super) fn limit(mut self, limit: usize) -> HeldItem {
         if self.is_above(limit) {
             return self.decide(|_| false);
@@ -65,8 +68,8 @@ impl Undecided {
 }
 
 impl Outbox {
-    /// Holds a message in these forms until one of them is [decided](Self::decide) on; `tell` says
-    /// the rest of it.
+    /// Holds a message in all of `forms` until a form is [chosen](Self::decide). `tell` supplies
+    /// the remaining header fields.
     #[cold]
     pub(crate) fn offer_undecided(
         &self,
@@ -74,7 +77,7 @@ impl Outbox {
         forms: &[(Form, Vec<u8>)],
     ) -> Result<(), OfferError> {
         let headers = self.inner.lock().begin_undecided(tell, forms, &self.settings)?;
-        // Not under the lock: a large message takes long.
+        // Build the frames without holding the lock, because copying a large message is slow.
         let frame = |((form, payload), header): (&(Form, Vec<u8>), Header)| {
             let item = header.frame(payload)?;
             Ok(FramedForm { form: *form, payload: payload.len(), item })
@@ -88,8 +91,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Decides on the form of each message that has waited for it: the first one that the peer
-    /// `takes`.
+    /// Resolves each undecided message to the first form for which `takes` returns `true`.
     pub(crate) fn decide(&self, takes: impl Fn(&Form) -> bool) {
         let mut inner = self.inner.lock();
         inner.flow.held.change_undecided(|message| message.decide(&takes));
@@ -100,9 +102,9 @@ impl Outbox {
     }
 }
 
-/// The beginning of a message in one form.
+/// The encoded header of a message in a single form.
 struct Header {
-    /// The number of the message, if it is cut into chunks.
+    /// The message id, used if the message is split into chunks.
     number: u32,
     bytes: Vec<u8>,
 }
@@ -123,7 +125,7 @@ impl Header {
 }
 
 impl Lanes {
-    /// Checks that the message may be held, and begins it in each form.
+    /// Checks that the message may be held, and encodes the header of each form.
     fn begin_undecided(
         &mut self,
         tell: &Outgoing<'_>,
