@@ -1,4 +1,4 @@
-//! The encoding of messages for a peer, with a buffer for each thread.
+//! Message serialization for a peer, using a thread-local scratch buffer.
 
 use std::cell::RefCell;
 
@@ -9,7 +9,8 @@ use crate::node::outbox::{Form, OfferError, send_budget};
 use crate::node::peer::Peer;
 use crate::node::peer::negotiation::{Chosen, forms};
 
-/// Encodes a reply and puts it into the outbox towards the asker; returns where it is there.
+/// Encodes a reply and appends the reply to the outbox of the caller's node. Returns the reply's
+/// position in the outbox.
 pub(crate) fn encode_reply<R: RemoteMessage>(
     peer: &Peer,
     correlation: u64,
@@ -37,7 +38,7 @@ pub(crate) fn encode_within<M: RemoteMessage>(
     Ok(())
 }
 
-/// Encodes a message in all of its forms, for a peer that may take any of them.
+/// Encodes a message in all of its forms, for a peer whose accepted forms are not known yet.
 pub(crate) fn encode_forms<M: RemoteMessage>(
     message: &M,
     limit: usize,
@@ -48,15 +49,17 @@ pub(crate) fn encode_forms<M: RemoteMessage>(
         match encode_within(message, &chosen, limit, &mut bytes) {
             Ok(()) => encoded.push((form, bytes)),
             Err(why) if form.is_last_resort => return Err(why),
-            // A peer that takes another form need not miss it.
+            // Skip this form, because the peer may accept another.
             Err(_) => {}
         }
     }
     Ok(encoded)
 }
 
-/// Why nothing was sent, in one machine word: every tell reserves room for this error, so it is
-/// boxed.
+/// The reason why a message was not sent.
+///
+/// Every tell reserves space for this error, so the `TellError` is boxed to keep the size to a
+/// machine word.
 pub(crate) enum Unsent {
     Full,
     Because(Box<TellError>),
@@ -68,14 +71,14 @@ impl Unsent {
         Self::Because(Box::new(why.into()))
     }
 
-    /// Returns the public error for a message of `size` bytes that the outbox refused.
+    /// Converts the outbox's refusal of a message of `size` bytes.
     #[cold]
     pub(crate) fn of(refused: OfferError, size: usize) -> Self {
         match refused {
             OfferError::Full => Self::Full,
             OfferError::Closed => Self::because(TellError::Stopped),
             OfferError::TooLarge { limit } => Self::because(TellError::TooLarge { size, limit }),
-            // Names that pass the grammar fit, so it is the payload that breaks the u32 of a
+            // Valid names always fit in a frame, so the payload must have overflowed the `u32`
             // length.
             OfferError::Unframeable => {
                 Self::because(TellError::TooLarge { size, limit: MAX_FRAMED })
@@ -94,7 +97,8 @@ impl From<Unsent> for TellError {
     }
 }
 
-/// Runs `run` with this thread's buffer; a codec that sends a tell itself gets another one.
+/// Calls `run` with this thread's scratch buffer. A nested call, from a codec that itself sends a
+/// tell, gets a temporary buffer.
 pub(crate) fn with_scratch<T>(run: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     SCRATCH.with(|scratch| {
         let Ok(mut scratch) = scratch.try_borrow_mut() else { return run(&mut Vec::new()) };
@@ -108,7 +112,7 @@ pub(crate) fn with_scratch<T>(run: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     })
 }
 
-/// Keeps a buffer for this thread's next message, unless it is large.
+/// Stores `buffer` as this thread's scratch buffer, unless `buffer` is too large to retain.
 pub(crate) fn give_back(buffer: Vec<u8>) {
     if buffer.capacity() <= SCRATCH_KEPT {
         SCRATCH.set(buffer);
@@ -121,7 +125,7 @@ thread_local! {
     static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The longest frame, whose length is a u32.
+/// The maximum frame size in bytes, imposed by the `u32` length field.
 const MAX_FRAMED: usize = u32::MAX as usize;
-/// The largest encoding buffer that a thread keeps, in bytes.
+/// The maximum capacity in bytes of the scratch buffer that a thread retains.
 const SCRATCH_KEPT: usize = 256 * 1024;

@@ -1,4 +1,5 @@
-//! The inputs of an association's driver: from links, the cluster, and the node when it stops.
+//! Driver inputs: the events and commands that links, the cluster and node shutdown send to an
+//! association's driver.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,28 +17,32 @@ use crate::node::seats::Seat;
 use crate::transport::{Link, LinkError, LinkErrorKind, PeerNames, TransportError, how_to_add};
 use crate::wire::FrameDecoder;
 
-/// An input of an association's driver.
+/// An event or command for an association's driver.
 #[derive(Debug)]
 pub(crate) enum Input {
-    /// The peer dialled this node and said Hello. It counts as in use until its link does that.
+    /// The peer dialed this node and sent a `Hello`. The `Peer` reference prevents eviction until
+    /// the link keeps the peer in use.
     Accepted(AcceptedLink, Arc<Peer>),
-    /// A dial has ended.
+    /// A dial has succeeded or failed.
     Dialled { link: LinkId, result: Result<Link, DialError> },
-    /// A link brought a control PDU; `done` is dropped once it has been handled.
+    /// A link received a control PDU. `done` is dropped once the PDU has been handled.
     Control { link: LinkId, pdu: ControlPdu, done: oneshot::Sender<()> },
-    /// A link has ended: by a fault, or because the peer has closed it.
+    /// A link has ended, either because of a fault or because the peer closed the link.
     Lost { link: LinkId, error: LinkError, is_fault: bool },
-    /// The incarnation must never be talked to again; `done` is dropped once that is ensured.
+    /// Quarantines an incarnation. `done` is dropped once the quarantine is in effect.
     Quarantine { uid: Uid, cause: FenceCause, done: oneshot::Sender<()> },
-    /// This node is about to begin anew: settle with the peer what has arrived.
+    /// This node is about to rejoin as a new incarnation, and must first exchange acknowledgements
+    /// with the peer.
     Settle,
-    /// This node has another identity; `done` is dropped once no link of the old one is left.
+    /// This node has a new identity. `done` is dropped once all links of the old identity are
+    /// closed.
     Renew { identity: Identity, done: oneshot::Sender<()> },
-    /// The peer may be back: dial it, whatever is left of the back-off.
+    /// The peer may be reachable again, so the driver should skip the remaining backoff and dial
+    /// now.
     RedialNow,
-    /// The link has written everything that waited.
+    /// The link has written all queued frames.
     Flushed { link: LinkId },
-    /// This node stops.
+    /// This node is stopping.
     Stop,
 }
 
@@ -47,66 +52,69 @@ pub(crate) type LinkReader = Box<dyn AsyncRead + Send + Unpin>;
 /// The writing half of a link.
 pub(crate) type LinkWriter = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// A link that is not activated yet.
+/// A link that has not been activated yet.
 pub(crate) struct NewLink {
     pub(crate) reader: LinkReader,
     pub(crate) writer: LinkWriter,
     /// The second stream, if the link has one.
     pub(crate) bulk: Option<(LinkReader, LinkWriter)>,
-    /// The decoder with what was read so far; it takes only short frames until the link is
+    /// The decoder, containing the bytes read so far. Accepts only short frames until the link is
     /// activated.
     pub(crate) decoder: FrameDecoder,
-    /// The seat among the open handshakes; `None` for a link that this node dialled.
+    /// The link's slot in the limit on concurrent handshakes. `None` for a link that this node
+    /// dialed.
     pub(crate) handshake: Option<Seat>,
-    /// Who the peer has proved to be; none if the network cannot tell.
+    /// The peer's authenticated names. `None` if the transport does not identify peers.
     pub(crate) peer_names: Option<PeerNames>,
-    /// What the peer has shown of a shared secret so far.
+    /// The result of the shared secret exchange so far.
     pub(crate) shown: Shown,
-    /// The host from which the peer has dialled; none for a link that this node dialled.
+    /// The host from which the peer dialed. `None` for a link that this node dialed.
     pub(crate) caller: Option<String>,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
 }
 
-/// What a dialler that is let in has shown of a shared secret.
+/// The result of the shared secret exchange with an admitted dialer.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Shown {
     Nothing,
-    /// Another one, while that of this node is optional.
+    /// The dialer has a different secret, and was admitted because this node's secret is optional.
     Other,
-    /// This node has proved to know it.
+    /// The dialer with this address proved knowledge of the secret.
     Same(UniqueAddress),
 }
 
-/// A link that the peer dialled, with what was read of it behind the Hello.
+/// An inbound link, with its `Hello` and any bytes read after the `Hello`.
 pub(crate) struct AcceptedLink {
     pub(crate) hello: Hello,
-    /// The incarnation that had a link when this one was let in.
+    /// The incarnation that already had a link when this link was admitted.
     pub(crate) beside: Option<Uid>,
     pub(crate) new: NewLink,
 }
 
-/// Why a dial gave no link.
+/// The reason why a dial failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
     /// The transport reported an error.
     #[error(transparent)]
     Transport(#[from] TransportError),
-    /// It cannot be dialled.
+    /// The peer is a client, and clients cannot be dialed.
     #[error("it is a client, which nobody can dial")]
     Client,
-    /// No transport of this node speaks its scheme.
+    /// This node has no transport for the address's scheme.
     #[error("no transport for scheme `{0}`: {how}", how = how_to_add(.0))]
     UnknownScheme(String),
-    /// Others could read and forge what is said there, and this node may not risk that.
+    /// The link would be unencrypted and open to eavesdropping and forgery, and this node's
+    /// configuration forbids such links.
     #[error("{0}")]
     Plaintext(String),
-    /// It took too long.
+    /// The dial timed out.
     #[error("dialling took longer than {limit:?}{way}")]
     Late {
-        /// How long it may take.
+        /// The dial timeout.
         limit: Duration,
-        /// Where its name leads, if it has one.
+        /// A suffix for the message that shows how the host name resolves. Empty if the address has
+        /// no host name.
         way: String,
     },
 }
@@ -124,7 +132,7 @@ impl From<DialError> for LinkError {
     }
 }
 
-/// Refuses a peer whose certificate does not name the address that it claims.
+/// Refuses a peer whose certificate does not cover the peer's claimed address.
 pub(crate) fn check_names(names: Option<&PeerNames>, claimed: &Address) -> Result<(), Refusal> {
     match names {
         Some(names) if !names.cover(claimed) => {
@@ -134,7 +142,7 @@ pub(crate) fn check_names(names: Option<&PeerNames>, claimed: &Address) -> Resul
     }
 }
 
-/// Returns as much of the names in a certificate as a refusal has room for.
+/// Returns the names in a certificate, truncated to fit in a refusal.
 pub(crate) fn listed(names: &PeerNames) -> String {
     names.to_string().chars().take(LONGEST_NAMES).collect()
 }
@@ -146,36 +154,39 @@ impl std::fmt::Debug for AcceptedLink {
 }
 
 impl Peer {
-    /// Asks the driver to flush and end; one that has ended already needs no asking.
+    /// Tells the driver to flush and stop. Has no effect if the driver has already stopped.
     pub(crate) fn stop(&self) {
         self.hand(Input::Stop);
     }
 
-    /// Asks the driver not to talk to an incarnation that the cluster has removed, and does not
-    /// wait until that is so.
+    /// Tells the driver to quarantine an incarnation that the cluster has removed. Does not wait
+    /// for the quarantine to take effect.
     pub(crate) fn quarantine_removed(&self, uid: Uid) {
         let (done, _) = oneshot::channel();
         self.hand(Input::Quarantine { uid, cause: FenceCause::Removed, done });
     }
 
-    /// Asks the driver to settle with the peer what has arrived, before this node begins anew.
+    /// Tells the driver to exchange acknowledgements with the peer, before this node rejoins as a
+    /// new incarnation.
     pub(crate) fn settle_soon(&self) {
         self.hand(Input::Settle);
     }
 
-    /// Gives the driver another identity of this node, and waits until no link of the old one is
-    /// left.
+    /// Passes this node's new identity to the driver, and waits until all links of the old identity
+    /// are closed.
     pub(crate) async fn renew(&self, identity: Identity) {
         let Some(inputs) = &self.inputs else { return };
         let (done, carried_out) = oneshot::channel();
         if inputs.send(Input::Renew { identity, done }).await.is_ok() {
-            // An error is the sender's end, which is the answer.
+            // Completion is signaled by dropping the sender, so an error is the expected result.
             drop(carried_out.await);
         }
     }
 
-    /// Asks the driver not to wait for the end of its back-off. A driver whose queue is full gets
-    /// no request: it is busy, and will see to its peer in time.
+    /// Tells the driver to skip the remaining backoff and dial now.
+    ///
+    /// The request is dropped if the driver's queue is full. Such a driver is active, and will
+    /// redial in due course.
     pub(crate) fn redial_now(&self) {
         let Some(inputs) = &self.inputs else { return };
         if inputs.try_send(Input::RedialNow).is_err() {
@@ -183,7 +194,7 @@ impl Peer {
         }
     }
 
-    /// Sends the driver an input, from a task of its own if the queue is full.
+    /// Sends an input to the driver. If the queue is full, spawns a task that waits for capacity.
     fn hand(&self, input: Input) {
         let Some(inputs) = self.inputs.clone() else { return };
         match inputs.try_send(input) {
@@ -195,7 +206,7 @@ impl Peer {
     }
 }
 
-/// The capacity of a driver's queue of inputs; links wait for room, so nothing is lost.
+/// The capacity of a driver's input queue. Links wait for capacity, so their inputs are never lost.
 pub(crate) const INPUTS: usize = 256;
-/// The most characters of a certificate's names that a refusal quotes.
+/// The maximum number of characters of a certificate's names that a refusal includes.
 const LONGEST_NAMES: usize = 500;

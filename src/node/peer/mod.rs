@@ -1,5 +1,4 @@
-//! The state that this node keeps for each peer address: outbox, asks, flow control, and the gate
-//! for inbound frames.
+//! Per-peer state: the outbox, pending asks, flow control, and the gate for inbound frames.
 
 pub(crate) mod encode;
 pub(crate) mod input;
@@ -43,37 +42,37 @@ use crate::node::peer::refusals::Refusals;
 use crate::settings::Settings;
 use crate::transport::{LinkError, LinkErrorKind, PeerNames};
 
-/// One peer address; shared by everyone who talks to it.
+/// The state for a peer address, shared by all tasks that communicate with the peer.
 pub(crate) struct Peer {
     pub(crate) address: Address,
     pub(crate) outbox: Outbox,
     pub(crate) asks: Arc<Asks>,
     pub(crate) negotiation: Negotiation,
-    /// The way to the association's driver; `None` for this node itself.
+    /// The input channel of the association's driver. `None` if the peer is this node itself.
     pub(crate) inputs: Option<mpsc::Sender<Input>>,
     gate: Mutex<Gate>,
     receipts: Receipts,
     receiving: Mutex<RecvWindow>,
     refusals: Mutex<Refusals>,
-    /// Those of former incarnations.
+    /// The unreported refusals from before either node changed its incarnation.
     owed_refusals: Mutex<Refusals>,
     view: Mutex<AssociationView>,
     started: Instant,
-    /// When the active link last brought bytes, in nanoseconds after `started`.
+    /// The time of the last read from the active link, in nanoseconds since `started`.
     heard: AtomicU64,
     max_message: AtomicU32,
-    /// Tells that the peer has reported as refused.
+    /// The number of tells that the peer has reported as refused.
     pub(crate) refused: AtomicU64,
-    /// Tells who does not want to wait that a dial has failed.
+    /// Notified when a dial fails, for callers that prefer failing fast to waiting for a retry.
     pub(crate) dial_failed: Notify,
-    /// Tells who waits for a link that there is one.
+    /// Notified when a link is established.
     pub(crate) linked: Notify,
-    /// Whether it knows that nothing more is taken here, and so accounts for what it has sent
-    /// since.
+    /// Whether the peer has been sent this node's final receive count and understands the `LAST`
+    /// frame. Such a peer accounts for its later messages itself.
     pub(crate) has_heard_last: AtomicBool,
-    /// Whether it cannot be reached at the moment, or never again.
+    /// Whether the peer is currently disconnected, in backoff, or quarantined.
     pub(crate) is_away: AtomicBool,
-    /// Asks of the peer that wait for a reply of this node.
+    /// The number of asks from the peer that this node has not answered yet.
     pub(crate) unanswered: AtomicUsize,
     pub(crate) bytes_in: AtomicU64,
     pub(crate) bytes_out: AtomicU64,
@@ -81,80 +80,84 @@ pub(crate) struct Peer {
     pub(crate) tap: tap::Tap,
 }
 
-/// The gate that lets exactly one link deliver.
+/// A lock that allows only a single link to deliver frames.
 ///
-/// Locked while what one read brought is dispatched, so that a link which took another's place
-/// delivers after it.
+/// The gate is locked while the frames of a read are dispatched, so that a replacement link
+/// delivers only after the previous link has finished.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     pub(crate) active: Option<LinkId>,
     pub(crate) peer: Option<UniqueAddress>,
 }
 
-/// The state of the association as the driver and the links last reported it, for snapshots.
+/// The state of the association as last reported by the driver and the links, used for snapshots.
 #[derive(Debug, Clone)]
 pub(crate) struct AssociationView {
     pub(crate) state: AssociationState,
     pub(crate) peer: Option<UniqueAddress>,
     pub(crate) up_since: Option<Instant>,
-    /// Which incarnation has answered at the address when this node dialled it.
+    /// The incarnation that answered when this node dialed the address.
     pub(crate) answered: Option<UniqueAddress>,
-    /// Which other one has claimed that address meanwhile, and so is no restart of it.
+    /// Another incarnation that claimed the address while the known incarnation still answered, and
+    /// is therefore not a restart.
     pub(crate) rival: Option<Uid>,
-    /// Which incarnation has a link, be it in its handshake.
+    /// The incarnation that has a link, even if the link is still in its handshake.
     pub(crate) linked: Option<Uid>,
-    /// When this node last looked there for its cluster.
+    /// When this node last contacted the address during cluster discovery.
     pub(crate) sought_at: Option<Instant>,
-    /// Whether one was a member, and has gone.
+    /// Whether a member at this address has been downed or removed.
     pub(crate) has_had_member: bool,
-    /// When the peer has last said that another node has the address of this one.
+    /// When the peer last reported that another node has this node's address.
     pub(crate) knows_other_at: Option<Instant>,
-    /// Who the peer has proved to be, on its last link.
+    /// The peer's authenticated names on its most recent link.
     pub(crate) peer_names: Option<PeerNames>,
-    /// Which incarnation has dialled this node with a certificate for clients alone.
+    /// The incarnation that dialed this node with a client-only certificate.
     pub(crate) client: Option<UniqueAddress>,
-    /// Whether this node had the certificate of a client alone when it last dialled the peer.
+    /// Whether this node had a client-only certificate when this node last dialed the peer.
     pub(crate) takes_for_client: bool,
-    /// Whether the peer has shown a certificate, or proved to know the shared secret.
+    /// Whether the peer has presented a certificate or proved knowledge of the shared secret.
     pub(crate) is_authenticated: bool,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
-    /// Whether it has another shared secret than this node, and both are optional.
+    /// Whether the peer's shared secret differs from this node's secret, with both secrets being
+    /// optional.
     pub(crate) has_other_secret: bool,
-    /// Whether it could not have got in by itself: this node, which does not listen in the
-    /// clear, has dialled it so.
+    /// Whether this node dialed the peer in plaintext but has no plaintext listener, so that the
+    /// peer could not have opened such a link itself.
     pub(crate) is_only_dialled: bool,
-    /// The IP address from which it has dialled this node, if the link came so.
+    /// The IP address from which the peer dialed, if the link is inbound.
     pub(crate) caller: Option<String>,
-    /// When the last link began, whether it is still up or not.
+    /// When the most recent link was established, whether or not the link is still up.
     pub(crate) linked_at: Option<Instant>,
-    /// When the last link broke.
+    /// When the most recent link broke.
     pub(crate) down_since: Option<Instant>,
     pub(crate) activations: u64,
-    /// The last links in a row with this incarnation that have ended at once.
+    /// The number of consecutive links to this incarnation that closed shortly after being
+    /// established.
     pub(crate) brief_links: u8,
     pub(crate) round_trip: Option<Duration>,
-    /// The nonce of the last Ping, and when it was sent.
+    /// The nonce and send time of the most recent `Ping`.
     pub(crate) pinged: Option<(u64, Instant)>,
     /// The most recent failure of a dial or a link.
     pub(crate) last_error: Option<LinkError>,
-    /// The service that this incarnation of the peer was last not let ask.
+    /// The service to which this incarnation of the peer was most recently denied access.
     pub(crate) denied: Option<String>,
-    /// Why the peer will never talk to this node as both are; none if it may.
+    /// The reason why the two nodes are incompatible as currently built and configured. `None` if
+    /// no incompatibility is known.
     pub(crate) misfit: Option<String>,
-    /// Whether the peer and this node could not prove to each other who they are, the last time:
-    /// only an operator can mend that.
+    /// Whether authentication between the two nodes failed on the most recent attempt. Only an
+    /// operator can resolve such a failure.
     pub(crate) is_unproven: bool,
-    /// The system that the peer belongs to, if it has refused this node for another one.
+    /// The peer's system name, if the peer refused this node because the names differ.
     pub(crate) other_system: Option<String>,
-    /// The address of the node that has answered in place of the peer, the last time.
+    /// The address of the node that answered instead of the peer on the most recent attempt.
     pub(crate) replaced_by: Option<Address>,
-    /// Whether the peer, which stops, has answered each ask that it has counted, and refused
-    /// whatever it has not.
+    /// Whether the stopping peer has sent its final receive count. The peer has then answered every
+    /// counted ask, and refused all uncounted messages.
     pub(crate) has_told_all: bool,
-    /// Whether the last link has ended because the peer stops.
+    /// Whether the most recent link ended because the peer is stopping.
     pub(crate) has_said_goodbye: bool,
-    /// Whether a link to this address has come out at this node itself.
+    /// Whether a link to this address turned out to lead to this node itself.
     pub(crate) is_this_node: bool,
 }
 
@@ -210,9 +213,11 @@ impl Peer {
         }
     }
 
-    /// Returns true if nobody talks to this peer or holds a handle to it, so that it may be
-    /// forgotten. That holds for one in quarantine too, or peers that are downed for good would
-    /// fill the table.
+    /// Returns whether the peer can be evicted, because the peer has no traffic and no outstanding
+    /// handles.
+    ///
+    /// Quarantined peers can be evicted too. Otherwise, permanently downed peers would fill the
+    /// table.
     pub(crate) fn is_unused(self: &Arc<Self>) -> bool {
         let Some(inputs) = &self.inputs else { return false };
         let state = self.view().state;
@@ -222,13 +227,13 @@ impl Peer {
             && self.outbox.is_empty()
     }
 
-    /// Takes the link from the writer, and ends the asks that were written: their callers are told.
+    /// Deactivates the link, and fails the pending asks that were already written with `reason`.
     pub(crate) fn end_asks(&self, reason: Reason) {
         let told = self.asks.fail_passed(self.outbox.deactivate(), reason);
         self.outbox.note_unmissed(&told);
     }
 
-    /// Has the peer dialled if it is away, as if a message waited for it.
+    /// Triggers a dial if the peer has no link, by queueing a no-op control frame.
     pub(crate) fn call(&self) {
         let nothing = ControlPdu::Received { received: 0 };
         if self.outbox.is_empty() && self.outbox.offer_control(&nothing).is_err() {
@@ -236,20 +241,23 @@ impl Peer {
         }
     }
 
-    /// Decides on the form of the messages that were told before it was known what the peer takes.
+    /// Chooses the version and format of the held undecided messages, if the peer's accepted forms
+    /// are now known.
     pub(crate) fn decide_forms(&self) {
         if self.negotiation.is_settled() {
             self.outbox.decide(|form| self.negotiation.takes(form));
         }
     }
 
-    /// Returns the gate for inbound frames.
+    /// Locks the gate for inbound frames.
     pub(crate) fn gate(&self) -> MutexGuard<'_, Gate> {
         self.gate.lock()
     }
 
-    /// Lets one link of an incarnation deliver, and no other. Returns how many tells and replies
-    /// have arrived before, and the account totals that the peer is to be told.
+    /// Makes `link` the only link that may deliver frames, on behalf of the incarnation `node`.
+    ///
+    /// Returns the number of tells and replies received so far, and the PDUs that report the
+    /// account totals to the peer.
     pub(crate) fn open_gate(
         &self,
         link: LinkId,
@@ -259,45 +267,47 @@ impl Peer {
         let mut gate = self.gate();
         (gate.active, gate.peer) = (Some(link), Some(node));
         if is_first == IsFirst::Yes {
-            // The peer may have forgotten this node without a restart; then it counts from zero
-            // again.
+            // The peer may have evicted this node without restarting, in which case the peer counts
+            // from zero again.
             self.receive_anew();
             return (self.receipt(), Vec::new());
         }
-        // Taken while the gate is locked, so that no frame of this link is counted yet.
+        // Read the totals while the gate is locked, so that they include no frame of the new link.
         (self.receipt(), self.standing())
     }
 
-    /// Counts tells and replies that have arrived.
+    /// Adds to the count of received tells and replies.
     pub(crate) fn add_received(&self, count: u64) {
         self.receipts.add(count);
     }
 
-    /// Returns how many tells and replies have arrived from the peer's present incarnation.
+    /// Returns the number of tells and replies received from the peer's current incarnation.
     pub(crate) fn received(&self) -> u64 {
         self.receipts.received()
     }
 
-    /// Returns the receipt for all that has arrived, which the peer is told of now.
+    /// Returns the receive count, and marks the count as acknowledged. The caller must send the
+    /// count to the peer.
     pub(crate) fn receipt(&self) -> u64 {
         self.receipts.tell(self.heard.load(Ordering::Relaxed))
     }
 
-    /// Locks the receive windows of the peer. Locked for a moment, and never while a user's code
-    /// runs.
+    /// Locks the peer's receive windows. The lock must be held only briefly, and never while user
+    /// code runs.
     pub(crate) fn receiving(&self) -> MutexGuard<'_, RecvWindow> {
         self.receiving.lock()
     }
 
-    /// Returns true if the peer is to be told at once how much has arrived, or what it may send.
+    /// Returns whether an acknowledgement or a credit grant must be sent to the peer immediately.
     pub(crate) fn owes_news(&self) -> bool {
         self.owes_receipt(true) || self.receiving().is_due()
     }
 
-    /// Appends what the peer is to know of what has arrived, and may send; `alone` if nothing else
-    /// is written.
+    /// Appends any due acknowledgement and credit grants to `out`. `alone` indicates that the write
+    /// contains no other frames.
     pub(crate) fn tell_news(&self, out: &mut Vec<u8>, alone: bool) {
-        // After a silence the last sign of life is old, and does not show that the receipt is late.
+        // Use the current time, because after an idle period the time of the last read is too old
+        // to show that the acknowledgement is overdue.
         let is_late = alone && self.receipts.is_due(self.nanos(now()), alone);
         if is_late || self.owes_receipt(alone) {
             append(&ControlPdu::Received { received: self.receipt() }, out);
@@ -305,7 +315,8 @@ impl Peer {
         self.tell_credit(out);
     }
 
-    /// Returns whether a link that falls silent is to be looked at once more for its receipts.
+    /// Returns whether enough messages are unacknowledged to justify a delayed acknowledgement
+    /// timer when the link goes idle.
     pub(crate) fn owes_last_receipt(&self) -> bool {
         self.receipts.are_worth_a_look()
     }
@@ -327,7 +338,7 @@ impl Peer {
         }
     }
 
-    /// Applies the credit that this node, as its own peer, grants itself.
+    /// Applies the credit that this node grants to itself for local delivery.
     pub(crate) fn grant_itself(&self) {
         let mut receiving = self.receiving();
         if receiving.is_due() {
@@ -337,7 +348,8 @@ impl Peer {
         }
     }
 
-    /// Resets what was received for another incarnation of the peer.
+    /// Resets the receive state for a new incarnation of the peer. Unreported refusals are kept for
+    /// the next link.
     pub(crate) fn receive_anew(&self) {
         self.receipts.reset();
         self.receiving().restart();
@@ -346,7 +358,7 @@ impl Peer {
         untold.take().into_iter().for_each(|pdu| owed.take_back(pdu));
     }
 
-    /// Keeps the refusals that wait in the outbox, which is about to forget what was for another
+    /// Saves the refusal reports from the control lane, before the outbox clears the lane for a new
     /// incarnation.
     pub(crate) fn keep_refusals(&self) {
         let (waiting, mut owed) = (self.outbox.take_control(), self.owed_refusals.lock());
@@ -359,19 +371,19 @@ impl Peer {
         }
     }
 
-    /// Takes what was refused before one of the two nodes has begun anew, and was not told.
+    /// Takes the refusals that were still unreported when either node changed its incarnation.
     pub(crate) fn take_owed_refusals(&self) -> Vec<ControlPdu> {
         self.owed_refusals.lock().take()
     }
 
-    /// Records a tell that was refused here, so that the peer is told before long.
+    /// Records a tell that this node refused, for inclusion in the next report to the peer.
     pub(crate) fn note_refusal(&self, reason: Reason, target: &str, wire_name: &str) {
         if self.inputs.is_some() {
             self.refusals.lock().add(reason.for_peer(), target, wire_name);
         }
     }
 
-    /// Sends the peer its refused tells, unless it was told less than 100 ms ago.
+    /// Reports refused tells to the peer, unless the previous report was less than 100 ms ago.
     pub(crate) fn send_refusals(&self) {
         let mut refusals = self.refusals.lock();
         if refusals.is_empty() {
@@ -384,17 +396,21 @@ impl Peer {
         }
     }
 
-    /// Returns what the peer is to hear before the goodbye of this node: what waits in the control
-    /// lane, the tells that were refused, and what has arrived, if nothing after that is `taken`.
+    /// Returns the frames to send before this node's goodbye: the queued control frames and the
+    /// pending refusal reports.
+    ///
+    /// The final receive count is also included if this node accepts no more messages (`is_taken`
+    /// is `false`) and has answered all of the peer's asks.
     pub(crate) fn last_words(&self, is_taken: bool) -> Vec<u8> {
-        // Nothing is dispatched meanwhile.
+        // Hold the gate, so that no frames are dispatched in the meantime.
         let gate = self.gate();
         self.refusals.lock().hurry();
         self.send_refusals();
         let mut words = self.outbox.take_control();
         if !is_taken && self.unanswered.load(Ordering::Acquire) == 0 {
             match frame::encode_last(self.receipt(), &mut words) {
-                // A node of the first version takes no notice of it, and does not list such types.
+                // Nodes of the first release ignore the `LAST` frame. Such nodes are recognized by
+                // not listing built-in types such as `u64`.
                 Ok(()) => {
                     let heeds = self.negotiation.lists::<u64>() == Some(true);
                     self.has_heard_last.store(heeds, Ordering::Release);
@@ -406,7 +422,7 @@ impl Peer {
         words
     }
 
-    /// Returns the account totals that the peer is to be sent at the beginning of each link but the
+    /// Returns the PDUs that report the account totals, sent at the start of every link after the
     /// first.
     fn standing(&self) -> Vec<ControlPdu> {
         let all = self.receiving().standing();
@@ -416,19 +432,19 @@ impl Peer {
         pdus.chain([last]).collect()
     }
 
-    /// Records the positions of asks among the frames to the peer.
+    /// Records the outbox positions of asks to the peer.
     pub(crate) fn note_asks(&self, asks: impl IntoIterator<Item = (u64, Position)>) {
         for (correlation, position) in asks {
             self.asks.sent(correlation, position);
         }
     }
 
-    /// Locks the state that the driver and the links last reported.
+    /// Locks the association state that the driver and the links last reported.
     pub(crate) fn view(&self) -> MutexGuard<'_, AssociationView> {
         self.view.lock()
     }
 
-    /// Returns whether there was no link for all of the last `time`.
+    /// Returns whether a remote peer has had no link for at least `time`, or has never had a link.
     pub(crate) fn was_away_for(&self, time: Duration) -> bool {
         let view = self.view();
         let is_remote = self.inputs.is_some();
@@ -436,7 +452,7 @@ impl Peer {
         is_remote && view.up_since.is_none() && view.down_since.is_none_or(is_long)
     }
 
-    /// Records a Pong, and returns the round trip that it ends if it answers the last Ping.
+    /// Records a `Pong`. Returns the round-trip time if the `Pong` answers the most recent `Ping`.
     pub(crate) fn pong(&self, nonce: u64, now: Instant) -> Option<Duration> {
         let mut view = self.view();
         let (_, at) = view.pinged.take_if(|(pinged, _)| *pinged == nonce)?;
@@ -444,7 +460,7 @@ impl Peer {
         view.round_trip
     }
 
-    /// Records that bytes came in at `now`.
+    /// Records that data was received at `now`.
     pub(crate) fn hear(&self, now: Instant) {
         self.heard.store(self.nanos(now), Ordering::Relaxed);
     }
@@ -454,23 +470,23 @@ impl Peer {
         u64::try_from(nanos).unwrap_or(u64::MAX)
     }
 
-    /// Returns when bytes last came in.
+    /// Returns when data was last received.
     pub(crate) fn heard_at(&self) -> Instant {
         self.started + Duration::from_nanos(self.heard.load(Ordering::Relaxed))
     }
 
-    /// Returns the largest message that both nodes take, in bytes.
+    /// Returns the maximum message size that both nodes accept, in bytes.
     pub(crate) fn max_message(&self) -> usize {
         usize::try_from(self.max_message.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
     }
 
-    /// Lowers the largest message to what both nodes take.
+    /// Sets the maximum message size to the smaller of the two nodes' limits.
     pub(crate) fn limit_message(&self, own: usize, theirs: u32) {
         let own = u32::try_from(own).unwrap_or(u32::MAX);
         self.max_message.store(own.min(theirs), Ordering::Relaxed);
     }
 
-    /// Appends an encoded reply from another node, under the name it came with.
+    /// Queues an encoded reply that is relayed from another node, keeping its wire name.
     pub(crate) fn relay_reply(
         &self,
         correlation: u64,
@@ -486,7 +502,7 @@ impl Peer {
         self.outbox.offer_reply(&reply).map(drop)
     }
 
-    /// Appends a reply to an ask of the peer, and returns where it is in the outbox.
+    /// Queues a reply to an ask from the peer, and returns the reply's position in the outbox.
     pub(crate) fn reply(
         &self,
         correlation: u64,
@@ -546,5 +562,5 @@ fn append(pdu: &ControlPdu, out: &mut Vec<u8>) {
     }
 }
 
-/// The references to a peer that nobody uses: one of the table of peers, one of its driver.
+/// The reference count of an unused peer: the peer table and the driver each hold a reference.
 const REFS_WHEN_UNUSED: usize = 2;

@@ -1,4 +1,5 @@
-//! The choice of an encoding for each message type, by what the peer's codec registry accepts.
+//! Version and codec negotiation: chooses an encoding for each message type that the peer's
+//! registry accepts.
 //!
 //! ```text
 //!                equal fingerprints
@@ -7,14 +8,16 @@
 //!    │   └────────────────────────────▶ KnownRegistry ◀── a later link's list
 //!    └── new incarnation ─── Same, KnownRegistry
 //! ```
-//! A peer with the same registry gets the first encoding of all, without any look-up. A known list
-//! is looked up once for each message type; the choice is kept until the peer restarts.
 //!
-//! Before a link has shown which registry the peer has, and after it has ended, since another build
-//! may take the peer's place, a choice is a guess. A message that has others then waits in all of
-//! its forms (`outbox/undecided.rs`). The last resort, also for peers that never say what they
-//! accept, is the oldest version in its first format: every build accepts it that was ever meant to
-//! be talked to.
+//! A peer with an identical registry receives the preferred encoding, without a lookup. Otherwise,
+//! the peer's list is searched once per message type, and the choice is cached until the peer
+//! restarts.
+//!
+//! A choice is only a guess before a link has revealed the peer's registry, and again after the
+//! link has closed, because a different build may replace the peer. A message with several
+//! encodings is then held in all of its forms (`outbox/undecided.rs`). The fallback, also used for
+//! peers that never send a list, is the oldest version in its first format, which every supported
+//! build accepts.
 
 use std::any::TypeId;
 use std::collections::HashMap;
@@ -34,11 +37,11 @@ use crate::node::outbox::{Form, WireName};
 use crate::node::peer::encode::Unsent;
 use crate::node::peer::reply_formats::ReplyFormats;
 
-/// What one peer accepts, as far as it is known.
+/// The current knowledge of which encodings a peer accepts.
 #[derive(Debug, Default)]
 pub(crate) struct Negotiation {
     is_same: AtomicBool,
-    /// Whether what is known holds for whoever gets the next message.
+    /// Whether the current knowledge applies to the incarnation that will receive the next message.
     is_settled: AtomicBool,
     has_mismatches: AtomicBool,
     known: RwLock<Option<KnownRegistry>>,
@@ -50,15 +53,16 @@ struct KnownRegistry {
     takes_unlisted: bool,
     reply_formats: Option<ReplyFormats>,
     mismatches: Vec<Mismatch>,
-    /// The choice for each message type; there are as many as this program has types that it sends.
+    /// The cached choice for each message type. Bounded by the number of types that this program
+    /// sends.
     choices: HashMap<TypeId, Choice>,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Choice {
-    /// The encoding at this index among all of the type.
+    /// Send the encoding with this index among the type's encodings.
     Send(u8),
-    /// For a message that is made of others, to who asks without types.
+    /// Send a composite message as JSON, for an untyped caller.
     InJson,
     Unknown,
     Differs {
@@ -68,49 +72,53 @@ enum Choice {
     },
 }
 
-/// The list of what a peer accepts while it arrives in parts; a link carries it once.
+/// Reassembles the list of a peer's accepted encodings from its parts. Each link carries the list
+/// at most once.
 #[derive(Debug)]
 pub(crate) struct Listing(Option<Accepted>);
 
-/// How a message of type `M` is to be sent.
+/// The encoding chosen for a message of type `M`.
 #[derive(Debug)]
 pub(crate) struct Chosen<M: 'static> {
     pub(crate) encoding: &'static Encoding<M>,
     form: u8,
-    /// Whether the peer may come to take another form of the message.
+    /// Whether the choice is provisional, because the peer may turn out to accept a different form.
     pub(crate) is_guess: bool,
 }
 
 impl Negotiation {
-    /// Creates the negotiation of a node with itself.
+    /// Creates the negotiation state for a node's messages to itself.
     pub(crate) fn with_itself() -> Self {
         let (is_same, is_settled) = (AtomicBool::new(true), AtomicBool::new(true));
         Self { is_same, is_settled, ..Self::default() }
     }
 
-    /// Compares the fingerprints of a handshake; returns true if the two sides are to exchange
-    /// their lists.
+    /// Compares the registry fingerprints from a handshake. Returns whether the two sides must
+    /// exchange their lists.
     pub(crate) fn meet(&self, own: u64, theirs: u64) -> bool {
         self.is_same.store(own == theirs, Ordering::Release);
         let are_listed = own != theirs && own != NO_FINGERPRINT && theirs != NO_FINGERPRINT;
-        // The list of an incarnation never changes.
+        // An incarnation's list never changes, so a known list is still valid.
         self.is_settled.store(!are_listed || self.known.read().is_some(), Ordering::Release);
         are_listed
     }
 
-    /// Notes that the link has ended: the next one may lead to another build, and carries its list
-    /// anyway. A long one is not kept, since the peer may never come again.
+    /// Records that the link has closed, so the next link may lead to a different build.
+    ///
+    /// A long list is discarded, because the peer may never return and the next link carries the
+    /// list anyway.
     pub(crate) fn part(&self) {
         self.is_settled.store(false, Ordering::Release);
         self.known.write().take_if(|known| known.accepted.bytes() > LONGEST_KEPT);
     }
 
-    /// Returns whether what is known holds for whoever gets the next message.
+    /// Returns whether the current knowledge applies to the incarnation that will receive the next
+    /// message.
     pub(crate) fn is_settled(&self) -> bool {
         self.is_settled.load(Ordering::Acquire)
     }
 
-    /// Forgets the peer's former incarnation.
+    /// Discards all knowledge about the peer's previous incarnation.
     pub(crate) fn forget(&self) {
         self.part();
         self.is_same.store(false, Ordering::Release);
@@ -118,8 +126,10 @@ impl Negotiation {
         *self.known.write() = None;
     }
 
-    /// Stores the peer's whole list; returns how it differs from `registry`, unless the list was
-    /// known already.
+    /// Stores the peer's complete list, and returns its differences from `registry`.
+    ///
+    /// Returns `None` if the list was already known, or if the peer is an untyped caller that
+    /// accepts any manifest.
     pub(crate) fn learn(
         &self,
         registry: &CodecRegistry,
@@ -153,10 +163,11 @@ impl Negotiation {
         self.choose_among::<M>()
     }
 
-    /// Picks the encoding for a peer with another registry.
+    /// Picks the encoding for a peer whose registry is different or unknown.
     #[inline(never)]
     fn choose_among<M: RemoteMessage>(&self) -> Result<Chosen<M>, Unsent> {
-        // Other formats of it may be known there.
+        // The peer may accept the type in other formats, in which case the error lists these
+        // formats.
         let unknown = || match self.check(M::Codec::NAME, M::MANIFEST) {
             Err(why) => Unsent::because(why),
             Ok(()) => Unsent::because(TellError::UnknownToPeer { manifest: M::MANIFEST }),
@@ -174,18 +185,20 @@ impl Negotiation {
         }
     }
 
-    /// Picks the encoding for a reply: an asker may take those of any type in some formats.
+    /// Picks the encoding for a reply. Falls back to a format in which the caller accepts replies
+    /// of any type.
     pub(crate) fn choose_reply<R: RemoteMessage>(&self) -> Result<Chosen<R>, Unsent> {
         let readable = || Chosen::first_in(&|codec| self.takes_replies_in(codec));
         self.choose::<R>().or_else(|why| readable().ok_or(why))
     }
 
-    /// Returns all formats in which the peer reads replies of any type, if there are such.
+    /// Returns the formats in which the peer accepts replies of any type, or `None` if there are no
+    /// such formats.
     pub(crate) fn reply_formats(&self) -> Option<ReplyFormats> {
         self.known.read().as_ref()?.reply_formats.clone()
     }
 
-    /// Returns whether the peer takes replies of any type in this format.
+    /// Returns whether the peer accepts replies of any type in the format `codec`.
     pub(crate) fn takes_replies_in(&self, codec: &str) -> bool {
         let known = self.known.read();
         known.as_ref().is_some_and(|known| known.accepted.find(codec, ANY_REPLY).is_some())
@@ -196,19 +209,19 @@ impl Negotiation {
         Chosen::<M>::HAS_OTHERS && !self.is_settled()
     }
 
-    /// Returns whether the peer is known to take a message in this form.
+    /// Returns whether the peer is known to accept a message in the given form.
     pub(crate) fn takes(&self, Form { name, schema, are_taken, .. }: &Form) -> bool {
         let (known, name) = (self.known.read(), (name.codec, name.manifest));
         let takes = |known: &KnownRegistry| known.takes(name, *schema, *are_taken).is_ok();
         self.is_same.load(Ordering::Acquire) || known.as_ref().is_some_and(takes)
     }
 
-    /// Returns whether the peer lists a message type, once that is known.
+    /// Returns whether the peer lists the message type `M`, or `None` if the list is not known yet.
     pub(crate) fn lists<M: RemoteMessage>(&self) -> Option<bool> {
         self.lists_any(encodings::<M>())
     }
 
-    /// Returns whether the peer lists one of these formats, once that is known.
+    /// Returns whether the peer lists any of `encodings`, or `None` if the list is not known yet.
     pub(crate) fn lists_any<'a, M: 'static>(
         &self,
         mut encodings: impl Iterator<Item = &'a Encoding<M>>,
@@ -228,7 +241,7 @@ impl Negotiation {
         Some(encodings.any(is_listed))
     }
 
-    /// Returns the schema mismatch that this peer's messages of that name have, if any.
+    /// Returns the schema mismatch between this node and the peer for `wire_name`, if any.
     pub(crate) fn mismatch(&self, wire_name: &str) -> Option<SchemaMismatch> {
         if !self.has_mismatches.load(Ordering::Acquire) {
             return None;
@@ -239,7 +252,7 @@ impl Negotiation {
         Some(SchemaMismatch::new(wire_name.to_owned(), found.here, found.there))
     }
 
-    /// Returns the names that both sides know with different schemas.
+    /// Returns the wire names for which the two nodes have different schemas.
     #[cfg(feature = "admin")]
     pub(crate) fn mismatches(&self) -> Vec<String> {
         let known = self.known.read();
@@ -247,7 +260,7 @@ impl Negotiation {
         mismatches.map(|Mismatch { codec, manifest, .. }| format!("{codec}:{manifest}")).collect()
     }
 
-    /// Refuses a message of this format and name, if the peer is known not to take it.
+    /// Returns an error if the peer is known not to accept `manifest` in the format `codec`.
     pub(crate) fn check(&self, codec: &str, manifest: &'static str) -> Result<(), TellError> {
         let known = self.known.read();
         let Some(known) = known.as_ref() else { return Ok(()) };
@@ -277,7 +290,8 @@ impl Negotiation {
 }
 
 impl KnownRegistry {
-    /// Returns the first encoding that the peer accepts, or why there is none.
+    /// Returns the first encoding that the peer accepts, or the reason why no encoding is
+    /// acceptable.
     fn choose<M: RemoteMessage>(&self) -> Choice {
         let is_in_json = M::MADE.is_some_and(|made| made.in_json.is_some());
         if is_in_json && self.accepted.find("json", MADE_IN_JSON).is_some() {
@@ -301,8 +315,11 @@ impl KnownRegistry {
         }
     }
 
-    /// Returns whether the peer accepts an encoding by its name, or by all parts of the message;
-    /// the error has the two schemas, if it lists one that differs.
+    /// Checks that the peer accepts an encoding, either by name or, for a composite, by accepting
+    /// all parts.
+    ///
+    /// If the peer lists the name with a different schema, the error contains the local and the
+    /// remote schema hash.
     fn takes(
         &self,
         (codec, manifest): (&str, &str),
@@ -327,13 +344,13 @@ impl KnownRegistry {
     ) -> Result<(), Option<(u64, u64)>> {
         let listed = self.accepted.find(codec, manifest);
         let theirs = listed.or_else(|| self.accepted.find(codec, ANYTHING)).ok_or(None)?;
-        // The schema hash of the type itself, or the one that the registry has for the name.
+        // Compare both the type's own schema hash and the hash that the registry has for the name.
         let own = schema.zip(theirs).filter(|(here, there)| here != there);
         let registered = || self.mismatch(codec, manifest).map(|m| (m.here, m.there));
         own.or_else(registered).map_or(Ok(()), |schemas| Err(Some(schemas)))
     }
 
-    /// Returns whether the peer is of a version that has messages made of others.
+    /// Returns whether the peer runs a release that supports composite messages.
     fn knows_made(&self) -> bool {
         self.accepted.find(<Bincode as Codec<()>>::NAME, <()>::MANIFEST).is_some()
     }
@@ -348,8 +365,10 @@ impl Listing {
         Self(Some(Accepted::default()))
     }
 
-    /// Adds a part; returns the list once it is complete, and whether the peer also takes what is
-    /// not listed.
+    /// Adds a part of the list.
+    ///
+    /// After the last part, returns the complete list and whether the peer also accepts unlisted
+    /// types.
     pub(crate) fn add(
         &mut self,
         lines: &str,
@@ -369,18 +388,18 @@ impl Listing {
 }
 
 impl<M: RemoteMessage> Chosen<M> {
-    /// Whether there are other ways to send the type; where there are none, nothing is compiled for
-    /// them.
+    /// Whether the type has more than one encoding. For a type with a single encoding, the code for
+    /// alternatives is compiled out.
     pub(crate) const HAS_OTHERS: bool = has_choice(M::ENCODINGS);
 
-    /// Picks the first encoding whose format is read.
+    /// Picks the first encoding whose format satisfies `is_read`.
     pub(crate) fn first_in(is_read: &dyn Fn(&str) -> bool) -> Option<Self> {
         let mut forms = (0..=u8::MAX).zip(encodings::<M>());
         let (form, encoding) = forms.find(|(_, encoding)| is_read(encoding.codec()))?;
         Some(Self { encoding, form, is_guess: false })
     }
 
-    /// Picks JSON, if the message is made of others and can be written so.
+    /// Picks JSON if the message is a composite that can be encoded as JSON.
     pub(crate) fn in_json() -> Option<Self> {
         Some(Self { encoding: M::MADE?.in_json?, form: u8::MAX, is_guess: false })
     }
@@ -402,7 +421,7 @@ fn encodings<M: RemoteMessage>() -> impl Iterator<Item = &'static Encoding<M>> {
     M::ENCODINGS.iter().copied().flatten()
 }
 
-/// Returns all ways to send a type, the preferred one first.
+/// Returns all forms of a message type, in order of preference.
 pub(crate) fn forms<M: RemoteMessage>() -> impl Iterator<Item = (Chosen<M>, Form)> {
     (0..=u8::MAX).zip(encodings::<M>()).map(|(form, encoding)| {
         let (schema, are_taken) = (encoding.schema(), encoding.are_taken());
@@ -413,7 +432,7 @@ pub(crate) fn forms<M: RemoteMessage>() -> impl Iterator<Item = (Chosen<M>, Form
     })
 }
 
-/// Returns whether there are several ways to send a type.
+/// Returns whether a type has more than one encoding.
 const fn has_choice<M>(versions: &[&[Encoding<M>]]) -> bool {
     let (mut forms, mut rest) = (0, versions);
     while let Some((version, older)) = rest.split_first() {
@@ -423,10 +442,11 @@ const fn has_choice<M>(versions: &[&[Encoding<M>]]) -> bool {
     forms > 1
 }
 
-/// Returns the index of the form for a peer that is not known to take any: the oldest version's
-/// first format.
+/// Returns the index of the fallback form, for a peer that is not known to accept any form. The
+/// fallback is the oldest version in its first format.
 fn last_resort<M: RemoteMessage>() -> u8 {
-    // Whoever lists no part of it has types of its own for them, and has always got the newest.
+    // A peer that lists none of a composite's parts uses its own types for the parts, and has
+    // always been sent the newest version.
     if M::MADE.is_some() {
         return 0;
     }
@@ -463,7 +483,7 @@ fn difference(
     difference
 }
 
-/// Returns whether a message is one of this crate's own, which other versions of it may not know.
+/// Returns whether a manifest is internal to tellwire. Other releases may not know such a manifest.
 fn is_own(manifest: &str) -> bool {
     manifest.starts_with("tellwire.v")
 }
@@ -476,9 +496,9 @@ fn list<T>(list: &mut Vec<T>, more: &mut usize, item: impl FnOnce() -> T) {
     }
 }
 
-/// The fingerprint of a peer that reports nothing about its registry.
+/// The fingerprint of a peer that provides no registry information.
 const NO_FINGERPRINT: u64 = 0;
-/// Bytes of a list that is kept without a link: some 1 000 names.
+/// The maximum size in bytes of a list that is retained without a link: about 1,000 names.
 const LONGEST_KEPT: usize = 32 * 1024;
 
 #[cfg(test)]
@@ -486,7 +506,7 @@ mod tests {
     use super::*;
     use crate::codec::CodecFault;
 
-    /// Another format by name alone.
+    /// A stub codec that only provides a second format name.
     struct Other;
 
     impl crate::codec::Codec<u8> for Other {
@@ -534,7 +554,7 @@ mod tests {
     }
 
     fn chosen(negotiation: &Negotiation) -> Result<String, TellError> {
-        // Twice, since the second one is remembered.
+        // Choose twice, because the second call uses the cache.
         let name = |chosen: Chosen<Item>| {
             let WireName { codec, manifest, .. } = chosen.wire_name();
             format!("{codec}:{manifest}")

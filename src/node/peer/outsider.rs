@@ -1,16 +1,20 @@
-//! Who has shown the certificate of a client, and so is taken for no member: the rule of that, in
-//! one place.
+//! Client-only certificates: the rules that exclude their holders (*outsiders*) from cluster
+//! membership.
 //!
-//! A certificate for `clientAuth` alone lets its holder talk to actors. Such a node may listen
-//! wherever it likes, also in the clear, where anybody could answer. So what counts is what it has
-//! shown when it dialled this node, and that holds for links without certificates too: what this
-//! node dials in the clear shows none.
+//! A certificate that is valid only for `clientAuth` allows its holder to send messages to actors.
+//! Such a node may listen on any endpoint, including a plaintext endpoint where anybody could
+//! answer. The certificate that the node presented when dialing this node is therefore decisive.
+//! The classification also applies to links without certificates, such as plaintext links that this
+//! node dials.
 //!
-//! Members do not hear such a node. Its gossip is dropped, and nothing that it sends is a sign of
-//! life, so one that is a member all the same is unreachable before long, and downing removes it.
-//! [`Peers::Members`](crate::node::Peers) does not include it, and it is told no states, nor
-//! anything for a group. Nor may it have an address at which this node looks for its cluster: its
-//! link would be in the way of that with the node which answers there.
+//! Members ignore an outsider in cluster matters:
+//!
+//! - The outsider's gossip is dropped, and its traffic does not count as a sign of life. An
+//!   outsider that is nevertheless a member soon becomes unreachable, and is removed by downing.
+//! - [`Peers::Members`](crate::node::Peers) excludes the outsider.
+//! - The outsider is sent neither shared state nor group messages.
+//! - The outsider may not use an address that this node contacts during cluster discovery, because
+//!   the outsider's link would block the link to the node that listens at that address.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -22,8 +26,8 @@ use crate::node::clock::now;
 use crate::transport::{LinkError, LinkErrorKind, PeerNames};
 
 impl Peer {
-    /// Notes that this node looks here for its cluster, and ends the link of a client that has come
-    /// before that.
+    /// Records that this node contacts the peer's address for cluster discovery. Closes the link of
+    /// a client that claimed the address earlier.
     pub(crate) fn seek(&self) {
         let mut view = self.view();
         view.sought_at = Some(now());
@@ -32,19 +36,19 @@ impl Peer {
         let link = self.gate().active;
         if let (Some(link), Some(inputs), true) = (link, &self.inputs, is_of_client) {
             let error = LinkError::new(LinkErrorKind::Closed, "a client has had this address");
-            // If there is no room, it is sought again soon.
+            // If the driver's queue is full, the next discovery round retries.
             drop(inputs.try_send(Input::Lost { link, error, is_fault: false }));
         }
     }
 }
 
 impl AssociationView {
-    /// Returns whether this node has looked for its cluster at the address of the peer just now.
+    /// Returns whether this node has recently contacted the peer's address for cluster discovery.
     pub(crate) fn is_sought(&self) -> bool {
         self.sought_at.is_some_and(|at| now() < at + SOUGHT_FOR)
     }
 
-    /// Notes with which certificate a node has dialled this one, if with any.
+    /// Records the certificate, if any, with which `node` dialed this node.
     pub(crate) fn note_dialler(
         &mut self,
         node: &UniqueAddress,
@@ -52,40 +56,45 @@ impl AssociationView {
         is_member: bool,
     ) {
         match shown.map(PeerNames::are_of_client) {
-            // The member may be somebody else, whom a client cannot shut out by using its name. On
-            // the link of the client nothing is heard all the same.
+            // The dialer may be impersonating the member, and must not be able to exclude the
+            // member by claiming its address. Cluster traffic on the client's link is still
+            // ignored.
             Some(true) if is_member => {}
             Some(true) => self.client = Some(node.clone()),
             Some(false) => self.client = None,
-            // Who begins anew may do so without a certificate, where this node asks for none.
+            // A new incarnation may connect without a certificate if this node does not require
+            // certificates.
             None => self.client = self.client.take().filter(|client| client == node),
         }
     }
 
-    /// Notes which node has answered at the address of the peer, and has shown what is in
-    /// `peer_names`.
+    /// Records the node that answered at the peer's address. `peer_names` must already contain the
+    /// node's certificate names.
     pub(crate) fn note_answer(&mut self, node: &UniqueAddress) {
         self.answered = Some(node.clone());
-        // Only the certificate of a node is good for an answer.
+        // Only a node's certificate can authenticate the accepting side, so the peer is not a
+        // client.
         if self.peer_names.as_ref().is_some_and(PeerNames::are_proved) {
             self.client = None;
         }
     }
 
-    /// Returns the IP address from which the peer has dialled, if its own address has another one.
+    /// Returns the IP address from which the peer dialed, if it differs from the IP address in the
+    /// peer's address `own`.
     pub(crate) fn calls_from_elsewhere(&self, own: &Address) -> Option<IpAddr> {
         let ip = |host: &str| host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
         let claimed = ip(own.host())?;
         ip(self.caller.as_deref()?).filter(|caller| caller.to_canonical() != claimed)
     }
 
-    /// Returns whether the peer is kept out of the cluster.
+    /// Returns whether the peer is excluded from the cluster because of a client-only certificate.
     pub(crate) fn is_outsider(&self) -> bool {
         self.client.is_some() || self.peer_names.as_ref().is_some_and(PeerNames::are_of_client)
     }
 }
 
-/// Longer than the time between two rounds in which a node asks its seeds, with every preset.
+/// How long an address counts as a discovery target. Longer than the interval between discovery
+/// rounds in every preset.
 const SOUGHT_FOR: Duration = Duration::from_secs(15);
 
 #[cfg(test)]
@@ -137,7 +146,7 @@ mod tests {
         };
         let ada = builder("ada").transport(certified.clone()).start().await.unwrap();
         let cyd = builder("cyd").transport(certified).start().await.unwrap();
-        // It makes its links anew.
+        // Make `bob` reconnect periodically, so that new handshakes present the client certificate.
         let mut settings = Settings::local();
         settings.association.max_link_age = Some(Duration::from_secs(60));
         let bob = builder("bob").transport(net).settings(settings).start().await.unwrap();

@@ -1,36 +1,40 @@
-//! The receipts that a peer gets: how many of its tells and replies have arrived here.
+//! Delayed acknowledgements (*receipts*): tell a peer how many of its tells and replies have
+//! arrived.
 //!
-//! Without a receipt the peer counts what it has sent as possibly lost when the link breaks. One
-//! goes out with what is written anyway. The writer is woken for it alone only when it is late or
-//! tells much: that wake-up costs the messages that were just delivered their thread. When nothing
-//! more comes in, the reader of the link looks once more (`link/silence.rs`).
+//! When a link breaks, the peer counts unacknowledged messages as possibly lost. Acknowledgements
+//! are normally piggybacked on other writes. The writer is woken solely for an acknowledgement only
+//! if the acknowledgement is overdue or covers many messages, because the wakeup takes the thread
+//! away from the actors that have just received messages. When inbound traffic stops, the link's
+//! reader checks once more (`link/silence.rs`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Counts tells and replies from the peer's present incarnation. Only the link that may deliver
-/// adds to it, but the writer reads it at any time.
+/// Counts the tells and replies received from the peer's current incarnation.
+///
+/// Only the link that holds the gate increments the count, but the writer may read the count at any
+/// time.
 #[derive(Debug, Default)]
 pub(crate) struct Receipts {
     received: AtomicU64,
-    /// The part of `received` that the peer was told of.
+    /// The part of `received` that has been acknowledged.
     told: AtomicU64,
-    /// When that was, in nanoseconds of the peer's clock.
+    /// The time of the last acknowledgement, in nanoseconds since the `Peer` was created.
     told_at: AtomicU64,
 }
 
 impl Receipts {
-    /// Returns how many have arrived.
+    /// Returns the number of tells and replies received.
     pub(crate) fn received(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
     }
 
-    /// Adds `count`. Whoever does so holds the gate, so nobody else does.
+    /// Adds `count`. The caller must hold the gate, which rules out concurrent updates.
     pub(crate) fn add(&self, count: u64) {
         self.received.store(self.received() + count, Ordering::Relaxed);
     }
 
-    /// Returns whether so much has arrived untold that a silent link is worth a timer.
+    /// Returns whether enough messages are unacknowledged to justify a timer on an idle link.
     pub(crate) fn are_worth_a_look(&self) -> bool {
         self.untold() >= WORTH_A_LOOK
     }
@@ -39,7 +43,8 @@ impl Receipts {
         self.received().saturating_sub(self.told.load(Ordering::Relaxed))
     }
 
-    /// Returns whether a receipt is worth its bytes, or a write of its own if it goes `alone`.
+    /// Returns whether an acknowledgement should be sent. If `alone` is set, the acknowledgement
+    /// needs a separate write, and a higher threshold applies.
     pub(crate) fn is_due(&self, now: u64, alone: bool) -> bool {
         let untold = self.untold();
         let waited = now.saturating_sub(self.told_at.load(Ordering::Relaxed));
@@ -47,7 +52,7 @@ impl Receipts {
         untold >= if alone { WORTH_A_WRITE } else { WORTH_BYTES } || (untold > 0 && is_late)
     }
 
-    /// Returns the receipt, which the peer is told of now.
+    /// Returns the receive count, and marks the count as acknowledged at `now`.
     pub(crate) fn tell(&self, now: u64) -> u64 {
         let received = self.received();
         self.told.store(received, Ordering::Relaxed);
@@ -55,22 +60,24 @@ impl Receipts {
         received
     }
 
-    /// Begins anew with another incarnation.
+    /// Resets the counts for a new incarnation.
     pub(crate) fn reset(&self) {
         self.received.store(0, Ordering::Relaxed);
         self.told.store(0, Ordering::Relaxed);
     }
 }
 
-/// Tells and replies after which a receipt is worth its bytes.
+/// The number of unacknowledged messages that justifies piggybacking an acknowledgement.
 const WORTH_BYTES: u64 = 32;
-/// Tells and replies after which a link that falls silent is looked at once more. More than are
-/// worth their bytes, so that asks one after the other, whose replies bring receipts, never need
-/// the timer.
+/// The number of unacknowledged messages that justifies a timer on an idle link.
+///
+/// The value exceeds `WORTH_BYTES`, so that sequential asks, whose replies carry acknowledgements,
+/// never need the timer.
 const WORTH_A_LOOK: u64 = 64;
-/// Tells and replies after which a receipt is worth a write of its own.
+/// The number of unacknowledged messages that justifies a separate write.
 const WORTH_A_WRITE: u64 = 16_384;
-/// The time after which it is in any case.
+/// The time since the last acknowledgement after which a single unacknowledged message justifies a
+/// write.
 const LATE: Duration = Duration::from_millis(10);
 
 #[cfg(test)]

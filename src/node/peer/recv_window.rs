@@ -1,21 +1,25 @@
-//! The receiver's half of flow control: counts what a peer's tells occupy here, and grants more.
+//! Receive window: the receiver's half of flow control, which tracks a peer's tells and grants
+//! credit.
 //!
-//! A plain table without tokio or a clock. `outbox/send_window.rs` describes the protocol and is
-//! the half at the other end; the dispatcher and the backlogs report what came and where it ended.
+//! This is a plain table without tokio or a clock. `outbox/send_window.rs` is the sender's half,
+//! and describes the protocol. The dispatcher and the backlogs report the arrival and outcome of
+//! each message.
 //!
-//! Each account has three totals: *freed* (delivered to a mailbox, or ended otherwise), *waiting*
-//! (in the backlog of a full mailbox) and *granted*. The peer may always have `freed + window`. Of
-//! a peer that keeps to its grants, at most a window of messages can wait here; messages beyond a
-//! grant are refused, so nothing else is ever kept. Grants are state and not messages: the writer
-//! picks up the latest when it writes, so they need no queue and can only be lost with their link,
-//! after which [`standing`](RecvWindow::standing) reports everything again.
+//! Each account has three totals: *freed* (delivered to a mailbox or rejected), *waiting* (in the
+//! backlog of a full mailbox) and *granted*. The peer may always be granted `freed + window`. A
+//! peer that respects its credit can therefore have at most a window of messages waiting. Messages
+//! beyond the grant are refused instead of being stored.
 //!
-//! A window that is right for a slow actor holds a fast one's sender back: a grant takes longer to
-//! arrive than the sender needs for the rest of the window. So a window doubles with each grant, in
-//! messages, as long as nothing of its account has to wait, and falls back to the account's share
-//! of the target's window when something has to. What windows have beyond their shares comes from
-//! one total for the peer. An account keeps what it was granted of that until its next grant, also
-//! if it falls silent:
+//! Grants are state rather than messages: the writer picks up the latest value for each write.
+//! Grants therefore need no queue, and can be lost only with their link, after which
+//! [`standing`](RecvWindow::standing) reports all totals again.
+//!
+//! A window that suits a slow actor throttles the sender to a fast actor, because the sender uses
+//! up the rest of the window before the next grant arrives. The window's message count therefore
+//! doubles with each grant, as long as no message of the account has to wait. When a message has to
+//! wait, the window falls back to the account's share of the target's window. Credit beyond the
+//! shares comes from a single pool per peer, and an account keeps its part of the pool until its
+//! next grant, even if the account goes idle:
 //!
 //! ```text
 //!  share ── grant ──▶ 2 x share ── grant ──▶ 4 x share ── grant ──▶ .. max_window / senders
@@ -30,24 +34,24 @@ use crate::node::outbox::send_window::{AccountId, INITIAL};
 use crate::node::peer::window_share::{TargetWindow, WindowShare};
 use crate::settings::InboundSettings;
 
-/// The receive windows of one peer, by target.
+/// The receive windows for a peer, by target.
 #[derive(Debug)]
 pub(crate) struct RecvWindow {
     accounts: Vec<RecvAccount>,
-    /// The accounts with a grant that was not sent to the peer yet.
+    /// The accounts whose latest grant has not been sent to the peer yet.
     due: Vec<AccountId>,
-    /// The number of the peer's incarnation, so that what an old one left behind is not counted for
-    /// the new one.
+    /// A counter of the peer's incarnations, so that messages left over from an old incarnation are
+    /// not credited to the new incarnation.
     epoch: u64,
-    /// Bytes that wait in backlogs, of all incarnations.
+    /// The bytes waiting in backlogs or paused by actors, over all incarnations.
     held: u64,
     /// The window of a target whose messages never wait.
     window: Amount,
     max_held: u64,
     max_window: u64,
-    /// Messages by which windows may still exceed their shares, in all.
+    /// The remaining pool of messages by which windows may exceed their shares.
     spare: u64,
-    /// The windows of the targets for which the peer gets no credit at the moment.
+    /// The windows of the targets for which the peer currently receives no credit.
     withheld: Vec<Arc<TargetWindow>>,
 }
 
@@ -56,19 +60,19 @@ struct RecvAccount {
     freed: Amount,
     waiting: Amount,
     granted: Amount,
-    /// The window of which half must be free for the next grant; `None` before the first grant, and
-    /// after something had to wait.
+    /// The current window, half of which must be free before the next grant. `None` before the
+    /// first grant, and after a message has had to wait.
     window: Option<Amount>,
-    /// Messages of the last grant's window beyond the share; `None` if something waited then or has
-    /// had to wait since.
+    /// The number of messages by which the last granted window exceeded the share. `None` if a
+    /// message was waiting at that time or has had to wait since.
     extra: Option<u64>,
-    /// Messages beyond the share that may be on their way by the last grant.
+    /// The number of messages beyond the share that may be in flight under the last grant.
     reserved: u64,
     window_share: Option<WindowShare>,
     is_due: bool,
 }
 
-/// The account entry of one message in a backlog.
+/// The accounting record of a message in a backlog.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     id: AccountId,
@@ -77,7 +81,7 @@ pub(crate) struct Ticket {
 }
 
 impl Ticket {
-    /// Returns the bytes that its message counts as.
+    /// Returns the number of bytes charged for the message, including overhead.
     pub(crate) fn cost(&self) -> u64 {
         self.bytes + WAITING_COST
     }
@@ -98,8 +102,10 @@ impl RecvWindow {
         }
     }
 
-    /// Records that tells have ended, in a mailbox or otherwise. `target_window` is what the
-    /// senders to their target share, if its messages may have to wait.
+    /// Records that tells were delivered to a mailbox or rejected.
+    ///
+    /// `target_window` is the window shared by all senders to the target, if the target has a
+    /// backlog.
     pub(crate) fn free(
         &mut self,
         id: AccountId,
@@ -112,8 +118,10 @@ impl RecvWindow {
         self.grant_if_worth_it(id);
     }
 
-    /// Admits a message to a backlog. Returns `None` if the peer was not granted as much, or if its
-    /// messages already occupy as much as they may together.
+    /// Admits a message to a backlog.
+    ///
+    /// Returns `None` if the peer has exceeded its credit, or if the message would exceed the limit
+    /// on the peer's held bytes.
     pub(crate) fn wait(&mut self, id: AccountId, bytes: u64) -> Option<Ticket> {
         let (epoch, held) = (self.epoch, self.held.saturating_add(bytes + WAITING_COST));
         let has_room = held <= self.max_held;
@@ -128,15 +136,17 @@ impl RecvWindow {
         Some(Ticket { id, epoch, bytes })
     }
 
-    /// Returns true if a message may wait to be decoded though its mailbox has room. A quarter of
-    /// what may be held stays free for messages whose mailbox is full.
+    /// Returns whether a message may wait in the backlog for deferred decoding, even though its
+    /// mailbox has capacity.
+    ///
+    /// A quarter of the limit on held bytes is reserved for messages whose mailbox is full.
     pub(crate) fn may_defer(&mut self, id: AccountId, bytes: u64) -> bool {
         let has_room = self.held.saturating_add(bytes) <= self.max_held / 4 * 3;
         let account = self.account(id);
         has_room && account.freed.plus(account.waiting).is_below(account.granted)
     }
 
-    /// Records that a message has left its backlog.
+    /// Records that a message has left the backlog, and frees the message's credit.
     pub(crate) fn leave(&mut self, ticket: &Ticket) {
         self.held = self.held.saturating_sub(ticket.cost());
         if ticket.epoch != self.epoch {
@@ -148,15 +158,17 @@ impl RecvWindow {
         self.grant_if_worth_it(ticket.id);
     }
 
-    /// Undoes `wait` for a message that ended at once; the caller counts it as freed later.
+    /// Undoes `wait` for a message that the backlog rejected immediately. The caller counts the
+    /// message as freed later.
     pub(crate) fn forget(&mut self, ticket: &Ticket) {
         self.held = self.held.saturating_sub(ticket.cost());
         let account = self.account(ticket.id);
         account.waiting = account.waiting.minus(Amount::one(ticket.bytes));
     }
 
-    /// Accounts for a message that an actor sets aside, and returns its cost in bytes. Returns
-    /// `None` if the peer's messages already occupy as much as they may.
+    /// Accounts for a message that an actor has paused, and returns its cost in bytes.
+    ///
+    /// Returns `None` if the message would exceed the limit on the peer's held bytes.
     pub(crate) fn set_aside(&mut self, bytes: u64) -> Option<u64> {
         let cost = bytes + WAITING_COST;
         self.held = Some(self.held.saturating_add(cost)).filter(|held| *held <= self.max_held)?;
@@ -168,7 +180,7 @@ impl RecvWindow {
         self.held = self.held.saturating_sub(cost);
     }
 
-    /// Grants no more credit for a target until a matching call of [`resume`](Self::resume).
+    /// Stops granting credit for a target until a matching call to [`resume`](Self::resume).
     pub(crate) fn withhold(&mut self, target: &Arc<TargetWindow>) {
         self.withheld.push(Arc::clone(target));
     }
@@ -188,13 +200,13 @@ impl RecvWindow {
         !self.due.is_empty()
     }
 
-    /// Returns the grants that were not sent to the peer yet.
+    /// Takes the grants that have not been sent to the peer yet.
     pub(crate) fn take_due(&mut self) -> Vec<Grant> {
         let due = std::mem::take(&mut self.due);
         due.into_iter().filter_map(|id| Some(self.accounts.get_mut(id.index())?.tell(id))).collect()
     }
 
-    /// Returns the totals of every account that was used, for the beginning of a link.
+    /// Returns the totals of every used account, to be reported at the start of a link.
     pub(crate) fn standing(&mut self) -> Vec<Standing> {
         self.due.clear();
         let accounts = self.accounts.iter_mut().zip(0..).filter_map(|(account, number)| {
@@ -205,12 +217,12 @@ impl RecvWindow {
         accounts.collect()
     }
 
-    /// Returns the number of the peer's present incarnation.
+    /// Returns a counter that identifies the peer's current incarnation.
     pub(crate) fn incarnation(&self) -> u64 {
         self.epoch
     }
 
-    /// Resets all accounts for another incarnation of the peer.
+    /// Resets all accounts for a new incarnation of the peer.
     pub(crate) fn restart(&mut self) {
         self.accounts.clear();
         self.due.clear();
@@ -218,7 +230,7 @@ impl RecvWindow {
         self.spare = self.max_window;
     }
 
-    /// Sends a grant once half a window is free.
+    /// Schedules a grant if at least half of the window is free and credit is not withheld.
     fn grant_if_worth_it(&mut self, id: AccountId) {
         let is_withheld =
             |target| self.accounts.get(id.index()).is_some_and(|it| it.is_for(target));
@@ -241,7 +253,8 @@ impl RecvWindow {
         account.granted = account.granted.max(account.freed.plus(window));
         account.extra = (account.waiting.messages == 0).then_some(extra);
         let outstanding = account.outstanding();
-        // A grant that was due for its bytes leaves messages of earlier grants unused.
+        // A grant that was triggered by the byte count can leave message credit from earlier grants
+        // unused.
         let beyond = outstanding.messages.saturating_sub(share.messages);
         account.reserved = beyond.min(account.reserved.max(extra));
         let left = available - account.reserved;
@@ -259,7 +272,7 @@ impl RecvWindow {
             let new = || RecvAccount { granted: INITIAL, ..RecvAccount::default() };
             self.accounts.resize_with(id.index() + 1, new);
         }
-        // Within bounds by the line above.
+        // The resize above guarantees that the index is in bounds.
         &mut self.accounts[id.index()]
     }
 }
@@ -280,15 +293,15 @@ impl RecvAccount {
         self.extra = None;
     }
 
-    /// Returns how many messages the next window has beyond the share: it is twice the last window
-    /// while nothing has to wait.
+    /// Returns the number of messages by which the next window exceeds the share. The window
+    /// doubles with each grant as long as no message has to wait.
     fn next_extra(&self, share: u64, max_window: u64) -> u64 {
         let (Some(window_share), Some(extra)) = (&self.window_share, self.extra) else { return 0 };
         let most = (max_window / window_share.senders()).saturating_sub(share);
         extra.saturating_mul(2).saturating_add(share).min(most)
     }
 
-    /// Returns what may be on its way beyond the initial window.
+    /// Returns the amount that may be in flight beyond the initial window.
     fn outstanding(&self) -> Amount {
         self.granted.minus(self.freed).minus(INITIAL)
     }
@@ -313,7 +326,8 @@ impl RecvAccount {
     }
 }
 
-/// Returns the window of one target, which its senders share beyond the initial window of each.
+/// Returns the window of a target. All senders to the target share this window, in addition to each
+/// sender's initial window.
 pub(crate) fn window(settings: &InboundSettings) -> Amount {
     let (messages, bytes) = (settings.mailbox_capacity as u64, settings.mailbox_bytes as u64);
     Amount { messages, bytes }
@@ -323,7 +337,7 @@ fn messages(messages: u64) -> Amount {
     Amount { messages, bytes: 0 }
 }
 
-/// The assumed cost of a message in a backlog beside its payload, in bytes.
+/// The assumed memory overhead of a message in a backlog, in bytes.
 const WAITING_COST: u64 = 128;
 
 #[cfg(test)]

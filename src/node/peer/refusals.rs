@@ -1,27 +1,29 @@
-//! The refusals of a peer's tells, summed up so that the peer is told at most every 100 ms and not
-//! for each tell.
+//! Refusal reports: aggregates the refused tells of a peer, so that the peer is notified at most
+//! every 100 ms instead of once per tell.
 //!
-//! What is held back is sent after the next read from the peer, which a Ping or Pong brings at the
-//! latest.
+//! A delayed report is sent after the next read from the peer, at the latest when a `Ping` or
+//! `Pong` arrives.
 //!
-//! If one of the two nodes begins anew before that, its process still has the tells on its mind. So
-//! what was not told is the first thing on the next link, in front of the Activate. A process that
-//! has had no link with this node before leaves it aside.
+//! If either node rejoins as a new incarnation before the report is sent, the sending process still
+//! needs the outcome of its tells. The report is therefore sent first on the next link, before the
+//! `Activate`. A process that has had no earlier link with this node ignores the report.
 
 use std::time::{Duration, Instant};
 
 use crate::association::control::ControlPdu;
 use crate::event::Reason;
 
-/// The refusals that one peer has not been told of, one sum for each reason, target and type.
+/// The unreported refusals for a peer, aggregated by reason, target and message type.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
     sums: Vec<Sum>,
     told_at: Option<Instant>,
 }
 
-/// Refusals since the peer was last told, which have the reason and the names in common. If there
-/// are too many sums, the rest of each reason is one without names.
+/// The number of refusals with the same reason, target and manifest since the last report.
+///
+/// If there are too many distinct entries, further refusals are combined into an entry per reason
+/// with empty names.
 #[derive(Debug)]
 struct Sum {
     reason: Reason,
@@ -37,12 +39,12 @@ impl Sum {
 }
 
 impl Refusals {
-    /// Counts one refusal.
+    /// Records a refused tell.
     pub(crate) fn add(&mut self, reason: Reason, target: &str, manifest: &str) {
         self.add_all(1, reason, target, manifest);
     }
 
-    /// Takes back what was summed up, if it is that.
+    /// Merges an unsent `Refused` PDU back into the pending report. Ignores other PDUs.
     pub(crate) fn take_back(&mut self, pdu: ControlPdu) {
         if let ControlPdu::Refused { reason, count, target, manifest } = pdu {
             self.add_all(count, reason, &target, &manifest);
@@ -67,17 +69,17 @@ impl Refusals {
         self.sums.push(Sum { reason, count, target, manifest });
     }
 
-    /// Lets the peer be told at once, however short ago it was told of others.
+    /// Lifts the rate limit for the next report.
     pub(crate) fn hurry(&mut self) {
         self.told_at = None;
     }
 
-    /// Returns true if there is nothing to tell.
+    /// Returns whether there are no refusals to report.
     pub(crate) fn is_empty(&self) -> bool {
         self.sums.is_empty()
     }
 
-    /// Returns what the peer is to be told now; nothing if it was told less than 100 ms ago.
+    /// Takes the PDUs to send now. Yields no PDUs if the previous report was less than 100 ms ago.
     pub(crate) fn due(&mut self, now: Instant) -> impl Iterator<Item = ControlPdu> {
         let is_due = self.told_at.is_none_or(|told| now >= told + TELL_EVERY);
         let told = if is_due { self.take() } else { Vec::new() };
@@ -87,7 +89,7 @@ impl Refusals {
         told.into_iter()
     }
 
-    /// Takes all, whenever the peer was last told.
+    /// Takes all pending refusals, ignoring the rate limit.
     pub(crate) fn take(&mut self) -> Vec<ControlPdu> {
         let refused = |Sum { reason, count, target, manifest }| ControlPdu::Refused {
             reason,
@@ -99,9 +101,10 @@ impl Refusals {
     }
 }
 
-/// The shortest time between two reports to a peer.
+/// The minimum interval between two reports to a peer.
 const TELL_EVERY: Duration = Duration::from_millis(100);
-/// Sums in one report; each reason can have two, however many there are.
+/// The soft limit on entries in a report. Each reason may have two entries regardless of this
+/// limit.
 const MOST_SUMS: usize = 16;
 
 #[cfg(test)]
@@ -179,8 +182,8 @@ mod tests {
         builder.settings(Settings::local()).transport(net.clone())
     }
 
-    /// Two nodes, of which the second one has told an actor that is not there, and knows that of
-    /// the first tell.
+    /// Starts two nodes and sends five tells from the second node to a missing actor. Only the
+    /// first refusal has been reported on return.
     async fn refused(net: &InProcessNetwork) -> [Node; 2] {
         let [ada, bob] = ["ada", "bob"].map(|name| builder(net, name));
         let nodes = [ada.start().await.unwrap(), bob.start().await.unwrap()];
@@ -190,7 +193,8 @@ mod tests {
         nodes
     }
 
-    /// Has the first one refuse some tells of the other, which learns that they have arrived.
+    /// Sends `count` tells from the second node that the first node refuses, and waits for their
+    /// acknowledgement.
     async fn tell([ada, bob]: &[Node; 2], count: u64) {
         let known = ada.stats().dead_letters_total();
         let nobody = bob.resolve(ada.path("/user/nobody").unwrap()).unwrap();
@@ -230,7 +234,7 @@ mod tests {
     async fn a_process_that_is_started_again_does_not_hear_what_was_refused_to_the_former_one() {
         let net = InProcessNetwork::new();
         let [ada, bob] = refused(&net).await;
-        // It is cut off, so that nothing is said at its end.
+        // Cancel the node's tasks, so that the node sends no goodbye.
         bob.core().tasks.cancel.cancel();
         drop(bob);
         let bob = loop {

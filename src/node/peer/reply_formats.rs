@@ -1,5 +1,7 @@
-//! The formats in which an asker without types reads replies. They go with an ask that is handed
-//! on: who replies in the end knows only the node in between, which cannot translate.
+//! Reply formats: the formats in which an untyped caller accepts replies.
+//!
+//! The formats travel with a forwarded ask, because the replying node knows only the forwarding
+//! node, and the forwarding node cannot convert the reply.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -8,12 +10,13 @@ use crate::codec::{ANY_REPLY, ANYTHING, Accepted, MADE_IN_JSON, RemoteMessage, i
 use crate::frame::LONGEST_REPLY_FORMATS;
 use crate::node::peer::negotiation::Chosen;
 
-/// Names of formats with blanks between them, and [`MADE_IN_JSON`] if the asker lists that.
+/// A space-separated list of format names. Includes [`MADE_IN_JSON`] if the caller lists that
+/// manifest.
 #[derive(Debug, Clone)]
 pub(crate) struct ReplyFormats(Arc<str>);
 
 impl ReplyFormats {
-    /// Finds them in what a peer accepts, as many as a header takes.
+    /// Extracts the reply formats from a peer's accepted list, keeping as many as fit in a header.
     pub(crate) fn of(accepted: &Accepted) -> Option<Self> {
         let mut formats = String::new();
         for (codec, manifest, _) in accepted.iter() {
@@ -29,14 +32,14 @@ impl ReplyFormats {
         (!formats.is_empty()).then(|| formats.trim_end().into())
     }
 
-    /// Picks an encoding in one of them.
+    /// Picks an encoding of `R` in any of these formats.
     #[cold]
     pub(crate) fn choose<R: RemoteMessage>(&self) -> Option<Chosen<R>> {
         let made = Chosen::in_json().filter(|_| self.has(MADE_IN_JSON));
         made.or_else(|| Chosen::first_in(&|codec| self.has(codec)))
     }
 
-    /// Returns whether a reply of this wire name is in one of them.
+    /// Returns whether `wire_name` is a valid wire name in any of these formats.
     pub(crate) fn read(&self, wire_name: &str) -> bool {
         is_wire_name(wire_name) && wire_name.split(':').next().is_some_and(|it| self.has(it))
     }

@@ -1,4 +1,4 @@
-//! The reply side of an ask: who waits at the peer, and how the ask ends.
+//! Reply handles: the receiving side of an ask, which sends the reply or a failure to the caller.
 
 #[cfg(feature = "entities")]
 mod staged;
@@ -31,25 +31,27 @@ use crate::node::peer::turn::Turn;
 use crate::node::peer::wire_names::{name_for_reply, name_of};
 use crate::wire::Failure;
 
-/// The right to answer one ask, once. Dropping it unanswered tells the asker so, with
-/// [`Reason::Panicked`] if a panic drops it.
+/// A single-use handle for replying to an ask.
 ///
-/// A record of a journal that an actor follows comes with one too: any reply to it but an `Err`,
-/// and [`confirm`](Self::confirm), say that it is handled.
+/// Dropping the handle without replying fails the ask. If the handle is dropped during a panic, the
+/// reason is [`Reason::Panicked`].
 ///
-/// If the message is handled by a persistent entity, the reply is sent only after the entity's
-/// state is committed, and the ask fails if that commit fails. A handle that is used while a later
-/// message is handled waits for the commit of that message too.
+/// A journal record that is delivered to a follower also carries a handle. Any reply other than an
+/// `Err` acknowledges the record, as does [`confirm`](Self::confirm).
+///
+/// If a persistent entity handles the message, the reply is sent only after the entity's state is
+/// committed, and the ask fails if the commit fails. A handle that is used while a later message is
+/// being handled also waits for the later message's commit.
 #[derive(Debug)]
 pub struct ReplyTo(Box<PendingReply>);
 
-/// An ask whose reply is still to be sent.
+/// An ask that has not been answered yet.
 #[derive(Debug)]
 struct PendingReply {
     peer: Arc<Peer>,
     correlation: u64,
     deadline: Option<Deadline>,
-    /// What the first asker reads, if the peer has handed its ask on.
+    /// The reply formats that the original caller accepts, if the peer forwarded the ask.
     formats: Option<ReplyFormats>,
     is_answered: bool,
     late_reason: Option<Arc<Mutex<LateReasonPhase>>>,
@@ -59,7 +61,7 @@ struct PendingReply {
     turn: Option<Arc<Turn>>,
 }
 
-/// The timeout of an ask, and the time on this node's clock at which it has certainly passed.
+/// The timeout of an ask, and the local time by which the timeout has certainly elapsed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadline {
     pub(crate) wait: Duration,
@@ -67,27 +69,30 @@ pub(crate) struct Deadline {
 }
 
 impl Deadline {
-    /// Starts the timeout of an ask that has just arrived. The asker started its own timer earlier,
-    /// so it has given up by the time that this one ends.
+    /// Starts the timeout of an ask that has just arrived.
+    ///
+    /// The caller started its timer earlier, so the caller has already timed out when this deadline
+    /// passes.
     pub(crate) fn starting_now(wait: Duration) -> Self {
-        // The wire rounds a timeout down to milliseconds, and saturates at `u32::MAX` of them.
+        // The wire format rounds a timeout down to whole milliseconds, and saturates at `u32::MAX`
+        // milliseconds.
         let is_saturated = wait >= Duration::from_millis(u32::MAX.into());
         let margin = if is_saturated { A_CENTURY } else { Duration::from_millis(1) };
         Self { wait, at: now() + (wait + margin) }
     }
 }
 
-/// Who learns, in place of an asker, how a message has ended that a service of this node has
-/// delivered.
+/// A completion callback for a message that a local service delivered. The callback takes the place
+/// of a remote caller.
 pub(crate) trait Handling: Any + Send + Sync {
-    /// Takes the end; `Ok` once the actor is done with the message.
+    /// Receives the outcome, which is `Ok` if the actor has handled the message.
     fn ended(self: Arc<Self>, how: Result<(), Unhandled>);
-    /// Returns itself, for the service that made it.
+    /// Converts to `Any`, so that the service can downcast to its own type.
     #[cfg(feature = "store")]
     fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
 }
 
-/// Why a message is not handled, in words if the actor has said so.
+/// The reason why a message was not handled, with the actor's error message if available.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Unhandled {
     pub(crate) reason: Reason,
@@ -95,12 +100,13 @@ pub(crate) struct Unhandled {
 }
 
 impl Unhandled {
-    /// Returns how a record has ended to which its actor has given this reply.
+    /// Returns the outcome of a journal record to which the actor responded with `reply`.
     fn outcome_of<R: RemoteMessage>(reply: &R) -> Result<(), Self> {
         if R::IS_FAILURE(reply) { Err(Self::by_error(reply)) } else { Ok(()) }
     }
 
-    /// With the words of the error; never with its `Debug`, which may show what the message says.
+    /// Creates a failure from the error's display text. Never uses `Debug`, which may reveal the
+    /// contents of the message.
     fn by_error<R: RemoteMessage>(error: &R) -> Self {
         let why = R::WORDS(error).map(|words| OneLine(words).to_string());
         let why = why.unwrap_or_else(|| "its actor has replied with an error".to_owned());
@@ -108,8 +114,10 @@ impl Unhandled {
     }
 }
 
-/// The reason why there is no reply, given after a [`ReplyTo`] was dropped: for a caller that
-/// handed it out and learns the reason only then.
+/// A handle for supplying a failure reason after a [`ReplyTo`] has been dropped.
+///
+/// Used by code that passes the reply handle on, and learns the reason for a failure only
+/// afterwards.
 #[derive(Debug)]
 pub(crate) struct LateReason {
     peer: Arc<Peer>,
@@ -117,12 +125,12 @@ pub(crate) struct LateReason {
     phase: Arc<Mutex<LateReasonPhase>>,
 }
 
-/// Whether a [`LateReason`] is still to come, and who tells the asker.
+/// The state of a [`LateReason`], which determines the handle that notifies the caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LateReasonPhase {
     Pending,
-    /// The [`ReplyTo`] was dropped before the reason was known, so the [`LateReason`] tells the
-    /// asker.
+    /// The [`ReplyTo`] was dropped before the reason was known, so the [`LateReason`] notifies the
+    /// caller.
     Dropped,
     Given,
 }
@@ -143,7 +151,8 @@ impl ReplyTo {
         }))
     }
 
-    /// Makes one for a message that a service has from this peer.
+    /// Creates a handle for a message that a service received from `peer`. The outcome is reported
+    /// to `handling`.
     #[cfg(feature = "store")]
     pub(crate) fn of_service(peer: Arc<Peer>, handling: Arc<dyn Handling>) -> Self {
         let mut reply = Self::new(peer, 0, None);
@@ -151,24 +160,26 @@ impl ReplyTo {
         reply
     }
 
-    /// Notes the formats that the first asker reads, if the peer has named some.
+    /// Records the reply formats that the original caller accepts, if the peer specified any.
     pub(crate) fn want(&mut self, formats: Option<&str>) {
         self.0.formats = formats.map(ReplyFormats::from);
     }
 
-    /// Returns the formats in which the first asker reads replies of any type, if there are such.
+    /// Returns the formats in which the original caller accepts replies of any type, or `None` if
+    /// there are no such formats.
     pub(crate) fn formats(&self) -> Option<ReplyFormats> {
         self.0.formats.clone().or_else(|| self.0.peer.negotiation.reply_formats())
     }
 
-    /// Picks the encoding of a reply. Never a guess: a reply is for the incarnation that has asked,
-    /// and that one is known.
+    /// Picks the encoding of a reply. The choice is never provisional, because the reply is for the
+    /// known incarnation that sent the ask.
     fn choose<R: RemoteMessage>(&self) -> Result<Chosen<R>, Unsent> {
         let wanted = self.0.formats.as_ref().and_then(ReplyFormats::choose);
         wanted.map_or_else(|| self.0.peer.negotiation.choose_reply(), Ok)
     }
 
-    /// Does the same for a reply that is encoded already.
+    /// Resolves the wire name of an already encoded reply. Fails if the caller does not accept the
+    /// name.
     fn name(&self, wire_name: &str) -> Result<WireName, TellError> {
         match &self.0.formats {
             Some(formats) if formats.read(wire_name) => name_of(wire_name),
@@ -176,30 +187,33 @@ impl ReplyTo {
         }
     }
 
-    /// Returns who learns of the end in place of an asker; none for an ask.
+    /// Returns the service's completion callback, or `None` for an ask.
     pub(crate) fn handling(&self) -> Option<&Arc<dyn Handling>> {
         self.0.handling.as_ref()
     }
 
-    /// Returns whether it comes with a record of a journal, and nobody reads a reply.
+    /// Returns whether this handle belongs to a journal record instead of an ask, in which case no
+    /// caller reads the reply.
     #[must_use]
     pub fn is_of_record(&self) -> bool {
         self.handling().is_some()
     }
 
-    /// Ends it without a reply, as an actor does that returns: an asker learns that there is none,
-    /// and a record of a journal is handled.
+    /// Completes the message without a reply, as if the actor's handler had returned.
+    ///
+    /// An ask fails with `Reason::NoReply`, and a journal record is acknowledged as handled.
     pub fn confirm(self) {
         self.after_commit(|mut asker| _ = asker.end(Ok(())));
     }
 
-    /// Calls `answer` at once: only entities have commits to wait for.
+    /// Calls `answer` immediately, because only entities have commits to wait for.
     #[cfg(not(feature = "entities"))]
     fn after_commit(self, answer: impl FnOnce(Self)) {
         answer(self);
     }
 
-    /// Tells the service, if there is no asker; returns whether that is so.
+    /// Reports the outcome to the service's callback. Returns `false` for an ask, which has no
+    /// callback.
     fn end(&mut self, how: Result<(), Unhandled>) -> bool {
         let Some(handling) = self.0.handling.take() else { return false };
         self.0.is_answered = true;
@@ -207,15 +221,15 @@ impl ReplyTo {
         true
     }
 
-    /// Returns how long the asker waited at most when it sent the ask, if it said so.
+    /// Returns the timeout with which the caller sent the ask, if the ask specifies a timeout.
     #[must_use]
     pub fn wait(&self) -> Option<Duration> {
         self.0.deadline.map(|deadline| deadline.wait)
     }
 
-    /// Returns whether the asker's timeout has passed, so that a reply would arrive too late.
+    /// Returns whether the caller's timeout has elapsed, so that a reply would arrive too late.
     ///
-    /// The timeout is counted from the arrival of the ask on this node, so the asker may give up
+    /// The timeout is counted from the arrival of the ask on this node, so the caller may time out
     /// somewhat earlier. Built-in actors skip expired asks; a custom
     /// [`Mailbox`](crate::node::Mailbox) can use this method to do the same.
     #[must_use]
@@ -224,8 +238,8 @@ impl ReplyTo {
         self.0.deadline.is_some_and(|deadline| deadline.at <= now())
     }
 
-    /// Returns whether this ask should not start yet, because too many replies wait for its asker's
-    /// node.
+    /// Returns whether this ask should not start yet, because too many replies are queued for the
+    /// caller's node.
     #[inline]
     pub(crate) fn is_paused(&self) -> bool {
         self.0.peer.outbox.is_backed_up() && !self.is_of_record()
@@ -241,7 +255,8 @@ impl ReplyTo {
         self.0.deadline.map(|deadline| deadline.at)
     }
 
-    /// Says which node waits for the reply, and what is known of it.
+    /// Describes the caller's node: its address, and either its certificate's owner or whether the
+    /// node is on this machine.
     #[cfg(any(feature = "admin", feature = "store"))]
     pub(crate) fn who(&self) -> String {
         let (peer, view) = (&self.0.peer, self.0.peer.view());
@@ -252,27 +267,30 @@ impl ReplyTo {
         }
     }
 
-    /// Returns whether there is a link to the asker.
+    /// Returns whether the caller is local or its link is up.
     #[cfg(feature = "admin")]
     pub(crate) fn is_heard(&self) -> bool {
         self.0.peer.inputs.is_none() || self.0.peer.view().state == AssociationState::Up
     }
 
-    /// Makes a drop silent until the returned [`LateReason`] is given.
+    /// Defers the failure that dropping this handle would send until the returned [`LateReason`]
+    /// supplies a reason.
     pub(crate) fn await_late_reason(&mut self) -> LateReason {
         let phase = Arc::new(Mutex::new(LateReasonPhase::Pending));
         self.0.late_reason = Some(Arc::clone(&phase));
         LateReason { peer: Arc::clone(&self.0.peer), correlation: self.0.correlation, phase }
     }
 
-    /// Sends the reply; never waits.
+    /// Sends the reply without waiting.
     ///
-    /// A reply is queued even if the outbox is too full for tells. The node then pauses further
-    /// asks of that peer instead.
+    /// A reply is queued even if the outbox is too full for tells. The node applies backpressure by
+    /// pausing further asks from the same peer instead.
     ///
     /// # Errors
-    /// [`TellError`] as for a tell; the asker is told the reason. [`TellError::Full`] means that
-    /// [`max_reply_bytes`](crate::settings::OutboxSettings::max_reply_bytes) is used up.
+    ///
+    /// Returns [`TellError`] in the same cases as a tell, and reports the reason to the caller.
+    /// [`TellError::Full`] means that
+    /// [`max_reply_bytes`](crate::settings::OutboxSettings::max_reply_bytes) has been reached.
     pub fn reply<R: RemoteMessage>(mut self, reply: &R) -> Result<(), TellError> {
         #[cfg(feature = "entities")]
         if self.0.turn.is_some() {
@@ -285,8 +303,9 @@ impl ReplyTo {
         self.send(reply).map(drop)
     }
 
-    /// Answers for a service of the library. The asker is told if the link breaks, so an answer
-    /// that is lost then is no dead letter.
+    /// Sends the reply of a built-in service.
+    ///
+    /// The caller is notified if the link breaks, so a lost reply is not reported as a dead letter.
     pub(crate) fn answer<R: RemoteMessage>(mut self, answer: &R) {
         if let Ok(Some(position)) = self.send(answer) {
             self.0.peer.outbox.note_of_service(position);
@@ -301,8 +320,9 @@ impl ReplyTo {
         replied
     }
 
-    /// Tells the asker why the reply does not come, if it could not be sent; it travels in these
-    /// `formats`.
+    /// Records the result of sending a reply, and reports a failure to the caller.
+    ///
+    /// `formats` returns the formats in which the reply is available, for the error message.
     fn note_replied<'a>(
         &mut self,
         replied: Result<(), &TellError>,
@@ -322,18 +342,22 @@ impl ReplyTo {
         }
     }
 
-    /// Returns whether the asker can read a reply of this wire name, to send another format of it
-    /// if not.
+    /// Returns whether the caller accepts a reply with `wire_name`.
+    ///
+    /// Use this method to choose a format before calling `reply_encoded`.
     #[must_use]
     pub fn takes(&self, wire_name: &str) -> bool {
         self.is_of_record() || self.name(wire_name).is_ok()
     }
 
-    /// Sends a reply that is encoded already, under its wire name, as in `json:shop.v1.Receipt`;
-    /// never waits. Of a record of a journal it says that this is handled.
+    /// Sends an already encoded reply without waiting.
+    ///
+    /// `wire_name` consists of the format and the manifest, as in `json:shop.v1.Receipt`. For a
+    /// journal record, this method acknowledges the record as handled.
     ///
     /// # Errors
-    /// [`TellError`] as for a tell; the asker is told the reason.
+    ///
+    /// Returns [`TellError`] in the same cases as a tell, and reports the reason to the caller.
     pub fn reply_encoded(mut self, wire_name: &str, payload: &[u8]) -> Result<(), TellError> {
         #[cfg(feature = "entities")]
         if self.0.turn.is_some() {
@@ -352,8 +376,10 @@ impl ReplyTo {
         replied.map(drop)
     }
 
-    /// Ends the ask with [`AskError::ActorFailed`](crate::node::AskError::ActorFailed), in words
-    /// for the asker; what exceeds 1 KiB is cut off.
+    /// Fails the ask with [`AskError::ActorFailed`](crate::node::AskError::ActorFailed) and an
+    /// error message for the caller.
+    ///
+    /// The message is truncated to 1 KiB.
     pub fn fail_with(self, why: impl fmt::Display) {
         let why = why.to_string();
         self.after_commit(move |asker| asker.fail_now(&why));
@@ -374,14 +400,16 @@ impl ReplyTo {
         note_untold(peer, peer.outbox.offer_failure_text(Failure { correlation, text: &text }));
     }
 
-    /// Ends the ask with a reason instead of a reply. A reason reveals no state, so it does not
-    /// wait for the commit of a persistent entity.
+    /// Fails the ask with `reason`.
+    ///
+    /// A reason reveals no state, so the failure is sent without waiting for the commit of a
+    /// persistent entity.
     pub fn fail(mut self, reason: Reason) {
         self.send_failure(reason);
     }
 
-    /// The same for what has not reached its actor. A journal also learns where a record cannot be
-    /// read.
+    /// Fails a message that did not reach its actor. For an undecodable journal record, `detail` is
+    /// also passed to the journal.
     pub(crate) fn refuse(mut self, reason: Reason, detail: Option<&str>) {
         match detail.filter(|_| reason == Reason::Undecodable && self.is_of_record()) {
             Some(detail) => {
@@ -406,8 +434,10 @@ impl ReplyTo {
         }
     }
 
-    /// Lets the answer to another ask, which hands this one on and waits for so long, be the answer
-    /// to this one.
+    /// Converts the handle into the completion of a forwarded ask, so that the forwarded ask's
+    /// outcome is relayed to the original caller.
+    ///
+    /// `wait` is the timeout of the forwarded ask.
     pub(crate) fn into_completion(self, wait: Duration) -> Arc<dyn Completion> {
         let asker = Mutex::new(Some(self));
         Arc::new(move |answer: Answer<'_>| {
@@ -419,7 +449,7 @@ impl ReplyTo {
                 }
                 (Some(asker), Answer::Failed(reason)) => asker.fail(reason),
                 (Some(asker), Answer::ActorFailed(text)) => asker.fail_with(text),
-                // Its own deadline tells it, within a moment.
+                // The original caller has the same timeout, which elapses at about the same time.
                 (Some(mut asker), Answer::Late) if asker.wait() == Some(wait) => {
                     asker.0.is_answered = true;
                 }
@@ -433,13 +463,14 @@ impl ReplyTo {
             return;
         }
         self.0.is_answered = true;
-        // The asker of an expired ask has its timeout already.
+        // The caller of an expired ask has already timed out.
         if reason != Reason::Expired || !self.is_expired() {
             fail_ask(&self.0.peer, self.0.correlation, reason);
         }
     }
 
-    /// Returns true if a [`LateReason`] is still to come, which then tells the asker.
+    /// Delegates notifying the caller to a pending [`LateReason`]. Returns `false` if no late
+    /// reason is pending.
     fn leaves_it_to_the_late_reason(&self) -> bool {
         let Some(phase) = &self.0.late_reason else { return false };
         let mut phase = phase.lock();
@@ -452,8 +483,8 @@ impl ReplyTo {
 }
 
 impl LateReason {
-    /// Ends the ask with `reason` if its reply was dropped; leaves it alone if it was sent, or kept
-    /// for later.
+    /// Fails the ask with `reason` if the reply handle was dropped unanswered. Has no effect if the
+    /// handle was used or is still alive.
     pub(crate) fn give(self, reason: Reason) {
         let mut phase = self.phase.lock();
         if std::mem::replace(&mut *phase, LateReasonPhase::Given) == LateReasonPhase::Dropped {
@@ -468,7 +499,7 @@ impl fmt::Debug for dyn Handling {
     }
 }
 
-/// Returns the formats in which a reply of type `R` can travel.
+/// Returns the formats in which a reply of type `R` can be encoded.
 fn formats_of<R: RemoteMessage>() -> BTreeSet<&'static str> {
     R::ENCODINGS.iter().copied().flatten().map(Encoding::codec).collect()
 }
@@ -489,10 +520,11 @@ impl Drop for ReplyTo {
             let reason = if std::thread::panicking() { Reason::Panicked } else { Reason::NoReply };
             self.send_failure(reason);
         }
-        // Released, so that who finds no ask unanswered finds the last reply in the outbox.
+        // Use release ordering, so that a thread that sees no unanswered asks also sees the last
+        // reply in the outbox.
         self.0.peer.unanswered.fetch_sub(1, Ordering::Release);
     }
 }
 
-/// A timeout that never ends in practice, and that can be added to any instant.
+/// A practically infinite timeout that can be added to any instant without overflow.
 const A_CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);

@@ -1,4 +1,4 @@
-//! The peers of a node by address, this node among them: [`PeerTable`].
+//! Peer table: [`PeerTable`] maps addresses to per-peer state, and evicts unused peers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,22 +15,22 @@ use crate::association::AssociationState;
 use crate::node::ask::unanswered::Unanswered;
 use crate::node::observers::Counters;
 
-/// The peers of a node by address.
+/// A node's peers by address, including the node itself.
 pub(crate) struct PeerTable {
-    /// This node as its own peer.
+    /// The entry for this node itself, used for local delivery.
     own: Arc<Peer>,
     by_address: DashMap<Address, Arc<Peer>>,
-    /// The uids of the peers that are up, each with its address.
+    /// The UID and address of each peer whose link is up.
     uids: DashMap<Uid, Address>,
-    /// The addresses that are dialled only to find out who is there.
+    /// The addresses that are currently being dialed for an identity check.
     call_backs: Mutex<BTreeSet<Address>>,
-    /// The counts of peers that are forgotten.
+    /// The accumulated metrics of evicted peers.
     pub(crate) departed: Departed,
     /// The reply overflow of all remote peers, in bytes.
     pub(crate) reply_overflow: Arc<AtomicUsize>,
 }
 
-/// The counts of forgotten peers, which are kept so that the node's statistics never decrease.
+/// The accumulated metrics of evicted peers, retained so that the node's counters never decrease.
 #[derive(Debug, Default)]
 pub(crate) struct Departed {
     pub(crate) tells: AtomicU64,
@@ -42,7 +42,7 @@ pub(crate) struct Departed {
 }
 
 impl PeerTable {
-    /// Makes the table of a node that is `own` as its own peer.
+    /// Creates a table that contains only `own`, the entry for this node itself.
     pub(crate) fn new(own: Peer) -> Self {
         let own = Arc::new(own);
         let by_address = DashMap::new();
@@ -57,7 +57,7 @@ impl PeerTable {
         }
     }
 
-    /// Returns this node as its own peer.
+    /// Returns the entry for this node itself.
     pub(crate) fn own(&self) -> &Arc<Peer> {
         &self.own
     }
@@ -66,17 +66,17 @@ impl PeerTable {
         self.by_address.view(at, |_, peer| Arc::clone(peer))
     }
 
-    /// Looks at a peer, if there is one at this address.
+    /// Calls `look` with the peer at an address. Returns `None` if there is no such peer.
     pub(crate) fn view<R>(&self, at: &Address, look: impl FnOnce(&Peer) -> R) -> Option<R> {
         self.by_address.view(at, |_, peer| look(peer))
     }
 
-    /// Returns how many peers there are, this node among them.
+    /// Returns the number of peers, including this node.
     pub(crate) fn len(&self) -> usize {
         self.by_address.len()
     }
 
-    /// Returns whether at least so many other nodes are among the peers that are no clients.
+    /// Returns whether at least `count` remote peers are not clients.
     pub(crate) fn has_nodes(&self, count: usize) -> bool {
         let mut nodes = 0;
         for peer in &self.by_address {
@@ -86,12 +86,13 @@ impl PeerTable {
         nodes >= count
     }
 
-    /// Returns every peer but this node itself, sorted by address.
+    /// Returns all remote peers, sorted by address.
     pub(crate) fn remote(&self) -> Vec<Arc<Peer>> {
         self.sorted(|_| true)
     }
 
-    /// Returns those of them that have a link: thousands that are gone may be remembered.
+    /// Returns the remote peers that have a link, sorted by address. The table may also contain
+    /// thousands of disconnected peers.
     pub(crate) fn linked(&self) -> Vec<Arc<Peer>> {
         self.sorted(|peer| peer.view().up_since.is_some())
     }
@@ -107,20 +108,20 @@ impl PeerTable {
         peers
     }
 
-    /// Counts the asks of all peers that wait for a reply of this node.
+    /// Returns the number of asks from all peers that this node has not answered yet.
     pub(crate) fn unanswered(&self) -> usize {
         let unanswered = |peer: &AtomicUsize| peer.load(Ordering::Acquire);
         self.by_address.iter().map(|peer| unanswered(&peer.unanswered)).sum()
     }
 
-    /// Returns how many tells were sent to all peers, including forgotten ones.
+    /// Returns the number of tells sent to all peers, including evicted peers.
     pub(crate) fn tells_sent(&self) -> u64 {
         let to_present: u64 = self.by_address.iter().map(|peer| peer.outbox.counts().tells).sum();
         to_present + self.departed.tells.load(Ordering::Relaxed)
     }
 
-    /// Adds a peer, unless there is one at its address; returns who is there now, and whether it is
-    /// the new one.
+    /// Inserts a peer unless the address already has an entry. Returns the entry for the address,
+    /// and whether the entry is new.
     pub(crate) fn add(&self, made: Arc<Peer>) -> (Arc<Peer>, bool) {
         match self.by_address.entry(made.address.clone()) {
             Entry::Occupied(present) => (Arc::clone(present.get()), false),
@@ -128,16 +129,18 @@ impl PeerTable {
         }
     }
 
-    /// Forgets unused peers until there is room for one more, and returns whether there is.
-    /// Otherwise addresses that called once, or that a caller made up, would keep new peers out for
-    /// ever.
+    /// Evicts unused peers until another peer can be added. Returns `false` if too few peers are
+    /// unused.
+    ///
+    /// Without eviction, addresses that connected only once, or that a dialer made up, would block
+    /// new peers permanently.
     pub(crate) fn make_room(&self, limit: usize) -> bool {
         let unused = |entry: &RefMulti<'_, Address, Arc<Peer>>| entry.value().is_unused();
         let is_quarantined = |peer: &Peer| peer.view().state == AssociationState::Quarantined;
         let peers = || self.by_address.iter();
-        // Other threads may take the place, or begin to use the peer that was chosen.
+        // Loop, because another thread may take the freed slot or start using the chosen peer.
         while self.len() > limit {
-            // Quarantined peers are forgotten last.
+            // Evict quarantined peers last.
             let first = peers().find(|entry| unused(entry) && !is_quarantined(entry.value()));
             let first = first.map(|entry| entry.key().clone());
             let last = || peers().find(unused).map(|entry| entry.key().clone());
@@ -147,7 +150,7 @@ impl PeerTable {
         true
     }
 
-    /// Forgets a peer if nobody uses it.
+    /// Evicts a peer if the peer is unused.
     pub(crate) fn forget(&self, address: &Address) {
         if let Some((_, peer)) = self.by_address.remove_if(address, |_, peer| peer.is_unused()) {
             self.departed.add(&peer);
@@ -155,41 +158,47 @@ impl PeerTable {
         }
     }
 
-    /// Returns which peer that is up has this uid.
+    /// Returns the connected peer that has `uid`.
     pub(crate) fn holder_of(&self, uid: Uid) -> Option<UniqueAddress> {
         let holder = self.uids.view(&uid, |_, address| address.clone())?;
         Some(UniqueAddress::new(holder, uid))
     }
 
-    /// Notes that a node is up under its uid. If another address has taken the uid since the
-    /// handshake, that entry stays, and is removed when its own link ends.
+    /// Records that a node is connected with its UID.
+    ///
+    /// If another address has claimed the UID since the handshake, the existing entry is kept, and
+    /// is removed when that address's link closes.
     pub(crate) fn claim_uid(&self, node: &UniqueAddress) {
         if !node.address().is_nowhere() {
             self.uids.entry(node.uid()).or_insert_with(|| node.address().clone());
         }
     }
 
-    /// Frees the uid of a node that is not up any more.
+    /// Releases the UID of a node that has disconnected.
     pub(crate) fn release_uid(&self, node: &UniqueAddress) {
         self.uids.remove_if(&node.uid(), |_, address| address == node.address());
     }
 
-    /// Begins to find out who is at an address, unless somebody does so already, or too much else
-    /// is being found out.
+    /// Starts an identity check, which dials an address to find out which node answers.
+    ///
+    /// Returns `None` if the address is already being checked, or if too many checks are in
+    /// progress.
     pub(crate) fn call_back<'a>(&'a self, at: &'a Address) -> Option<CallBack<'a>> {
         let mut call_backs = self.call_backs.lock();
         let is_free = call_backs.len() < MOST_CALL_BACKS && call_backs.insert(at.clone());
-        // Made only if it is: the drop of one locks the list.
+        // Create the guard only on success, because dropping a guard locks `call_backs`, which is
+        // still locked here.
         is_free.then(|| CallBack { peers: self, at })
     }
 
-    /// Returns whether it is being found out who is at an address.
+    /// Returns whether an identity check of the address is in progress.
     pub(crate) fn is_called_back(&self, at: &Address) -> bool {
         self.call_backs.lock().contains(at)
     }
 }
 
-/// A dial only to find out who is there, which is over when this is dropped: it may be given up.
+/// A guard for an identity check in progress. Dropping the guard ends the check, so a check can be
+/// cancelled safely.
 pub(crate) struct CallBack<'a> {
     peers: &'a PeerTable,
     at: &'a Address,
@@ -217,5 +226,5 @@ impl Departed {
     }
 }
 
-/// Addresses that are dialled at the same time only to find out who is there.
+/// The maximum number of concurrent identity checks.
 const MOST_CALL_BACKS: usize = 16;

@@ -6,7 +6,8 @@ use proptest::{collection, prop_assert, prop_oneof, proptest};
 use super::*;
 use crate::node::outbox::send_window::SendWindow;
 
-/// Changes settings, whose structs only their own crate can write in one go.
+/// Returns modified settings. The structs are non-exhaustive, so other crates cannot use struct
+/// literals.
 fn changed<T>(mut settings: T, change: impl FnOnce(&mut T)) -> T {
     change(&mut settings);
     settings
@@ -23,16 +24,17 @@ fn settings(capacity: usize) -> InboundSettings {
     changed(InboundSettings::default(), |it| it.mailbox_capacity = capacity)
 }
 
-/// Both halves, the links between them, and one mailbox behind two accounts.
+/// A model of the sender, the receiver, the link between them, and a mailbox shared by two
+/// accounts.
 struct World {
-    /// The mailbox takes what comes while nothing waits.
+    /// Whether the mailbox accepts messages immediately while the backlog is empty.
     is_fast: bool,
     credit: SendWindow,
     receiving: RecvWindow,
     target_window: Arc<TargetWindow>,
-    /// Offered, and not yet written.
+    /// The tells that have been offered but not yet written.
     lane: VecDeque<(u16, u64)>,
-    /// Written to the present link, and not yet read.
+    /// The tells that have been written to the current link but not yet read.
     link: VecDeque<(u16, u64)>,
     backlog: VecDeque<Ticket>,
 }
@@ -87,7 +89,8 @@ impl World {
         }
     }
 
-    /// Reads one tell, which the mailbox takes if it is fast.
+    /// Reads a tell, and delivers the tell directly if the mailbox is fast and the backlog is
+    /// empty.
     fn read(&mut self) {
         let Some((account, bytes)) = self.link.pop_front() else { return };
         let mut ended = Amount::default();
@@ -108,7 +111,8 @@ impl World {
         self.credit.settle_rest();
     }
 
-    /// Lets everything happen that can, with no break.
+    /// Writes, reads and delivers all pending tells and applies the grants, without breaking the
+    /// link.
     fn come_to_rest(&mut self) {
         for step in [Step::Write(99_999), Step::Read(99_999), Step::Take(99_999), Step::Grant] {
             self.step(&step);
@@ -148,7 +152,8 @@ proptest! {
             let RecvWindow { accounts, spare, .. } = &world.receiving;
             let reserved = accounts.iter().map(|account| account.reserved).sum::<u64>();
             prop_assert!(spare + reserved == max_window as u64);
-            // Whatever was granted can come at once.
+            // The peer may use all granted credit at once, so credit beyond the capacity must be
+            // reserved.
             for account in accounts {
                 let beyond = account.outstanding().messages.saturating_sub(capacity as u64);
                 prop_assert!(beyond <= account.reserved);
@@ -156,7 +161,7 @@ proptest! {
         }
         world.come_to_rest();
         for account in [A, B] {
-            // Whatever happened before, a sender gets through for ever.
+            // Liveness: after any history, a sender can keep making progress.
             for _ in 0..3 {
                 let tells = (0..256).filter(|_| {
                     world.step(&Step::Tell(account, 1));
@@ -185,7 +190,8 @@ fn a_target_in_use_gets_a_larger_window_and_word_of_it_each_half() {
     assert_eq!(words, 10_000 / (1256 / 2));
 }
 
-/// Frees messages until there is another grant; gives what may be on its way by it.
+/// Frees messages until the next grant, and returns the granted window excluding the initial
+/// window.
 fn next_window(receiving: &mut RecvWindow, number: u16, target_window: &Arc<TargetWindow>) -> u64 {
     loop {
         receiving.free(id(number), Amount::one(1), Some(target_window));

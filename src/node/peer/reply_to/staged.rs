@@ -1,4 +1,5 @@
-//! Replies of persistent entities, which wait for the commit of a [`Turn`].
+//! Staged replies: the replies of persistent entities, which are sent only after the commit of a
+//! [`Turn`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,10 +18,11 @@ impl ReplyTo {
         self.0.turn = Some(Arc::clone(turn));
     }
 
-    /// Calls `answer` once the turn of the message is committed, or fails the ask if it is not.
+    /// Calls `answer` once the message's turn is committed. Fails the ask if the commit fails or
+    /// the turn is aborted.
     ///
-    /// A handle that is used in a later turn also waits for that turn, because its reply may reveal
-    /// the state that the later turn writes.
+    /// A handle that is used in a later turn also waits for the later turn, because the reply may
+    /// reveal state that the later turn writes.
     pub(crate) fn after_commit(mut self, answer: impl FnOnce(Self) + Send + 'static) {
         let Some(own) = self.0.turn.take() else { return answer(self) };
         match Turn::current().filter(|current| !Arc::ptr_eq(current, &own)) {
@@ -29,7 +31,7 @@ impl ReplyTo {
         }
     }
 
-    /// Encodes a reply now, and sends it after the commit.
+    /// Encodes a reply immediately, and sends the reply after the commit.
     #[cold]
     pub(super) fn stage_reply<R: RemoteMessage>(mut self, reply: &R) -> Result<(), TellError> {
         if self.is_of_record() {
@@ -78,7 +80,7 @@ impl ReplyTo {
         turn.stage(move |outcome| match outcome {
             Ok(()) => answer(self),
             Err(TurnError::CommitFailed(error)) => self.fail_now(&error),
-            // `ActorStopped` would promise the asker that the handler has not begun.
+            // `ActorStopped` would wrongly assure the caller that the handler never started.
             Err(TurnError::Aborted(Reason::ActorStopped)) if !self.is_of_record() => {
                 self.fail(Reason::NoReply);
             }
