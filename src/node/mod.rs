@@ -1,8 +1,8 @@
-//! A node, one running endpoint: it owns tasks, queues and handles, and is all that a user talks
-//! to.
+//! The node runtime: `Node` and the handles through which applications use a node.
 //!
-//! Floor 4: the shell around the machines of the floors below. Apart from the test kit, tasks are
-//! spawned nowhere else; each one ends when its node does.
+//! A node is a running endpoint that owns tasks and queues. This module is in layer 4, and drives
+//! the state machines of the lower layers. Every task that this module spawns ends when its node
+//! stops.
 
 pub(crate) mod actor;
 mod ask;
@@ -123,19 +123,22 @@ pub struct Node {
     owner: Arc<Owner>,
 }
 
-/// A handle that does not keep its node alive: for what the node itself holds, such as a service.
+/// A handle to a node that does not keep the node alive.
+///
+/// Use a weak handle in values that the node owns, such as services, to avoid a reference cycle.
 #[derive(Debug, Clone)]
 pub struct WeakNode(Weak<Owner>);
 
-/// Ends the node when the last handle is dropped.
+/// The state shared by all `Node` handles. Stops the node when the last handle is dropped.
 struct Owner {
     core: Arc<Core>,
     cluster: Cluster,
-    /// What begins when the node opens.
+    /// The components to start when the node opens. `None` once the node has opened or begun to
+    /// shut down.
     opening: Mutex<Option<Opening>>,
 }
 
-/// Gathers the message types and mailboxes of one path.
+/// A builder that collects the message types and mailboxes for a path.
 #[must_use = "nothing is registered before `register`"]
 pub struct Registration {
     core: Arc<Core>,
@@ -145,25 +148,25 @@ pub struct Registration {
     from: Option<Peers>,
 }
 
-/// Why gossip was not sent.
+/// The error returned when a gossip PDU cannot be sent.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GossipError {
-    /// The peer cannot be talked to.
+    /// The peer's address cannot be used, or the node has stopped.
     #[error(transparent)]
     Resolve(#[from] ResolveError),
-    /// The control lane to the peer is full; the next round will do.
+    /// The control lane to the peer is full. Retry in the next gossip round.
     #[error("the control lane to the peer is full")]
     Full,
-    /// The PDU is larger than `limit` bytes; the caller's fault.
+    /// The PDU is larger than `limit` bytes.
     #[error("gossip of {size} bytes is larger than {limit}")]
     TooLarge {
-        /// Its size in bytes.
+        /// The size of the PDU in bytes.
         size: usize,
-        /// The bound in bytes.
+        /// The maximum size in bytes.
         limit: usize,
     },
-    /// Gossip to this node itself makes no sense; the caller's fault.
+    /// The destination is this node's own address.
     #[error("gossip to this node itself")]
     Own,
 }
@@ -171,8 +174,9 @@ pub enum GossipError {
 debug_in_words!(GossipError);
 
 impl Node {
-    /// Begins a node of the actor system `system`; nodes of different systems do not talk to each
-    /// other.
+    /// Returns a builder for a node of the actor system `system`.
+    ///
+    /// Nodes communicate only with nodes of the same system.
     pub fn builder(system: impl Into<String>) -> NodeBuilder {
         NodeBuilder::new(system.into())
     }
@@ -187,11 +191,12 @@ impl Node {
         WeakNode(Arc::downgrade(&self.owner))
     }
 
-    /// Returns what a service of yours keeps for this node, which is begun at the first call: one
-    /// value of each type, whoever asks.
+    /// Returns this node's instance of the custom service `S`, calling `begin` to create the
+    /// instance on first use.
     ///
-    /// It lives as long as the node; so it must not hold the node itself, but a [`WeakNode`], and
-    /// `begin` must not ask for the same type. `examples/service.rs` is such a service.
+    /// A node stores a single value of each type, which all callers share. The value lives as long
+    /// as the node, so the value must hold a [`WeakNode`] instead of a `Node`. `begin` must not
+    /// request the same type. See `examples/service.rs` for a complete service.
     ///
     /// ```standalone_crate
     /// # use std::sync::{Arc, Mutex};
@@ -210,8 +215,10 @@ impl Node {
         self.core().slots.get_or(|| Arc::new(begin(self)))
     }
 
-    /// Lets peers in, and joins the cluster of its seeds, if the node was started
-    /// [closed](NodeBuilder::closed); one that is open stays so.
+    /// Starts accepting peers and joins the cluster through the seeds, if the node was started
+    /// [closed](NodeBuilder::closed).
+    ///
+    /// Has no effect if the node is already open.
     pub fn open(&self) {
         let opening = self.owner.opening.lock().take();
         if let Some(opening) = opening {
@@ -219,33 +226,36 @@ impl Node {
         }
     }
 
-    /// Returns whether peers are let in, or were before the node began to stop.
+    /// Returns whether the node has opened. Also returns `true` once a shutdown has begun.
     #[cfg(feature = "admin")]
     pub(crate) fn is_open(&self) -> bool {
         self.owner.opening.lock().is_none()
     }
 
-    /// Returns the address that peers reach this node at.
+    /// Returns the address at which peers reach this node.
     #[must_use]
     pub fn address(&self) -> Address {
         self.core().address().clone()
     }
 
-    /// Returns the address and this incarnation's uid.
+    /// Returns the node's address together with the UID of the current incarnation.
     #[must_use]
     pub fn unique_address(&self) -> UniqueAddress {
         self.core().local()
     }
 
-    /// Returns the endpoint that it listens on, with the port that the system chose: not what peers
-    /// dial, if something else is [advertised](NodeBuilder::advertise).
+    /// Returns the endpoint on which the node listens, including a port assigned by the operating
+    /// system.
+    ///
+    /// Peers dial a different endpoint if a different endpoint is
+    /// [advertised](NodeBuilder::advertise).
     #[must_use]
     pub fn listens_on(&self) -> Endpoint {
         let first = self.core().bound.first().cloned();
         first.unwrap_or_else(|| self.core().address().endpoint())
     }
 
-    /// Returns the [further endpoints](NodeBuilder::also_listen) that it listens on.
+    /// Returns the [additional endpoints](NodeBuilder::also_listen) on which the node listens.
     #[must_use]
     pub fn also_listens_on(&self) -> Vec<Endpoint> {
         self.core().bound.iter().skip(1).cloned().collect()
@@ -257,39 +267,48 @@ impl Node {
         &self.core().registry
     }
 
-    /// Returns the whole path of a local one, to be sent to others.
+    /// Returns the full path for a local path. The full path includes this node's address, and can
+    /// be sent to other nodes.
     ///
     /// # Errors
-    /// [`PathError`] if it breaks the grammar.
+    ///
+    /// Returns [`PathError`] if the path is malformed.
     pub fn path(&self, local: impl IntoActorPath) -> Result<ActorPath, PathError> {
         local.into_actor_path()?.at(self.core().address())
     }
 
-    /// Returns the handle to the actor at a path; a path without an address is on this node.
-    /// Nothing is dialled yet.
+    /// Returns a reference to the actor at `path`. A path without an address refers to this node.
+    ///
+    /// This method does not open a connection.
     ///
     /// # Errors
-    /// [`ResolveError`] says what is wrong with the path, or that the node has stopped.
+    ///
+    /// Returns [`ResolveError`] if the path is invalid or cannot be used, or if the node has
+    /// stopped.
     pub fn resolve(&self, path: impl IntoActorPath) -> Result<RemoteRef, ResolveError> {
         let (path, peer) = self.core().locate(path.into_actor_path()?)?;
         Ok(RemoteRef::new(Arc::clone(self.core()), peer, path))
     }
 
-    /// The same with a handle that knows what actors of kind `A` [take](Takes).
+    /// Returns a typed reference to the actor at `path`. The reference sends only the messages that
+    /// actors of type `A` [accept](Takes).
     ///
     /// # Errors
-    /// As for [`resolve`](Self::resolve).
+    ///
+    /// Returns the same errors as [`resolve`](Self::resolve).
     pub fn resolve_typed<A>(&self, path: impl IntoActorPath) -> Result<TypedRef<A>, ResolveError> {
         self.resolve(path).map(TypedRef::new)
     }
 
-    /// Registers a mailbox for messages of one type at a local path, and gives the whole path.
+    /// Registers a mailbox for a single message type at a local path, and returns the full path.
     ///
-    /// A full mailbox holds its senders back; a [`registration`](Self::registration) may choose
-    /// otherwise.
+    /// A full mailbox applies backpressure to its senders. Use [`registration`](Self::registration)
+    /// to choose another policy.
     ///
     /// # Errors
-    /// [`RegisterError`]: nothing was changed.
+    ///
+    /// Returns `RegisterError` if the path is malformed, not local or already registered, or if the
+    /// node has stopped or uses a custom sink. No registration is changed.
     pub fn register<M, B>(
         &self,
         path: impl IntoActorPath,
@@ -302,37 +321,39 @@ impl Node {
         self.registration(path).accept::<M, B>(mailbox).register()
     }
 
-    /// Begins the registration of a path that takes several message types.
+    /// Returns a builder for registering a path that accepts several message types.
     pub fn registration(&self, path: impl IntoActorPath) -> Registration {
         let (core, path) = (Arc::clone(self.core()), self.own_path(path));
         let (when_full, from) = (WhenFull::default(), None);
         Registration { core, path, acceptors: Vec::new(), when_full, from }
     }
 
-    /// Ends the registration at a local path; tells whether there was one. Later tells become dead
-    /// letters.
+    /// Removes the registration at a local path, and returns whether the path was registered.
     ///
-    /// The node lets go of the mailbox: a channel ends, and an actor stops after what its mailbox
-    /// has. Tells that wait because a mailbox is full become dead letters too.
+    /// The node drops its reference to the mailbox, so a channel closes, and an actor stops after
+    /// handling the messages in its mailbox. Later tells become dead letters, as do tells that are
+    /// waiting because the mailbox is full.
     ///
     /// # Errors
-    /// [`RegisterError`] if the path breaks the grammar or is on another node.
+    ///
+    /// Returns [`RegisterError`] if the path is malformed or belongs to another node.
     pub fn unregister(&self, path: impl IntoActorPath) -> Result<bool, RegisterError> {
         let path = self.own_path(path)?;
         Ok(self.core().unregister(path.local()))
     }
 
-    /// Starts an actor that handles messages of one type at a local path.
+    /// Starts an actor that handles a single message type at a local path.
     ///
-    /// It begins with what peers send from now on. Tells that they sent before are dead letters, so
-    /// give actors that must not miss any to the [builder](NodeBuilder::spawn).
+    /// Tells that arrived for the path before this call have become dead letters. If an actor must
+    /// not miss any message, pass the actor to the [builder](NodeBuilder::spawn) instead.
     ///
-    /// An async closure that captures something is refused by the compiler, which says that it
-    /// "does not implement `FnMut` because it captures state", or that this "does not live long
-    /// enough": that is what [`spawn_with`](Self::spawn_with) is for.
+    /// The compiler rejects an async closure that captures variables, with an error such as "does
+    /// not implement `FnMut` because it captures state" or "does not live long enough". Use
+    /// [`spawn_with`](Self::spawn_with) for an actor that needs state.
     ///
     /// # Errors
-    /// [`RegisterError`]: nothing was started.
+    ///
+    /// Returns `RegisterError` if the path cannot be registered. The actor is not started.
     pub fn spawn<M, A>(
         &self,
         path: impl IntoActorPath,
@@ -345,8 +366,9 @@ impl Node {
         self.actor::<M, A>(path, actor).accept::<M>().spawn()
     }
 
-    /// Starts an actor that keeps a state at a local path: each message is handled by the closure,
-    /// with the state as its first argument.
+    /// Starts a stateful actor at a local path.
+    ///
+    /// The closure `handle` is called for each message, with the state as the first argument.
     ///
     /// ```standalone_crate
     /// # use tellwire::{Node, node::Context};
@@ -363,7 +385,8 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`RegisterError`]: nothing was started.
+    ///
+    /// Returns `RegisterError` if the path cannot be registered. The actor is not started.
     pub fn spawn_with<S, M, F>(
         &self,
         path: impl IntoActorPath,
@@ -378,8 +401,8 @@ impl Node {
         self.spawn::<M, _>(path, Stateful { state, handle })
     }
 
-    /// Begins an actor that takes several message types, each of which converts into its one type
-    /// `T`.
+    /// Returns a builder for an actor that accepts several message types. Each message is converted
+    /// to the type `T` that the actor handles.
     pub fn actor<T, A>(&self, path: impl IntoActorPath, actor: A) -> ActorBuilder<T, A>
     where
         T: Send + 'static,
@@ -388,16 +411,20 @@ impl Node {
         ActorBuilder::new(Arc::clone(self.core()), self.own_path(path), actor)
     }
 
-    /// Returns the table of local actors.
+    /// Returns the directory of local actors.
     #[must_use]
     pub fn directory(&self) -> &Directory {
         &self.core().directory
     }
 
-    /// Sends a gossip PDU to a peer, on the association that its tells use, ahead of them.
+    /// Sends a gossip PDU to a peer.
+    ///
+    /// The PDU uses the same association as tells, but is sent ahead of queued tells.
     ///
     /// # Errors
-    /// [`GossipError`]: nothing was sent.
+    ///
+    /// Returns `GossipError` if the PDU is too large, the control lane is full, or `to` is unusable
+    /// or is this node's address. The PDU is not sent.
     pub fn gossip(&self, to: &Address, pdu: &[u8]) -> Result<(), GossipError> {
         let limit = self.core().settings.outbox.max_control_bytes;
         if pdu.len() > limit {
@@ -415,38 +442,46 @@ impl Node {
         })
     }
 
-    /// Subscribes to the dead letters from now on.
+    /// Subscribes to dead letters. The stream yields the dead letters that occur after this call.
     #[must_use]
     pub fn dead_letters(&self) -> DeadLetterStream {
         self.core().observers.dead_letters()
     }
 
-    /// Subscribes to what happens to the links from now on.
+    /// Subscribes to events about the node's links. The stream yields the events that occur after
+    /// this call.
     #[must_use]
     pub fn events(&self) -> EventStream {
         self.core().observers.events()
     }
 
-    /// Counts what was sent and received.
+    /// Returns a snapshot of the node's metrics, such as the number of messages sent and received.
     #[must_use]
     pub fn stats(&self) -> Stats {
         Stats::of(self.core(), &self.owner.cluster)
     }
 
-    /// Shows the association with each peer.
+    /// Returns a snapshot of the association with each peer.
     #[must_use]
     pub fn associations(&self) -> Vec<AssociationSnapshot> {
         self.core().peers.remote().iter().map(|peer| AssociationSnapshot::of(peer)).collect()
     }
 
-    /// Never talks to an incarnation again: its link is closed, what waits for it becomes dead
-    /// letters with [`Reason::Quarantined`](crate::event::Reason), and it is refused when it dials.
-    /// A later incarnation at the same address is welcome.
+    /// Quarantines an incarnation of a peer, refusing all further contact.
     ///
-    /// Each address remembers its latest 16. Cancel safe: once polled, the quarantine comes about.
+    /// The link to the incarnation is closed, queued messages become dead letters with
+    /// [`Reason::Quarantined`](crate::event::Reason), and new connections from the incarnation are
+    /// refused. A later incarnation at the same address is accepted. The node remembers the latest
+    /// 16 quarantined incarnations for each address.
     ///
     /// # Errors
-    /// [`ResolveError`]: the address cannot be talked to anyway.
+    ///
+    /// Returns `ResolveError` if the address is unusable or is this node's address, or if the node
+    /// has stopped.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Once the future has been polled, the quarantine takes effect.
     pub async fn quarantine(&self, node: &UniqueAddress) -> Result<(), ResolveError> {
         let peer = self.core().peer(node.address())?;
         let Some(inputs) = &peer.inputs else { return Err(ResolveError::Own) };
@@ -455,37 +490,45 @@ impl Node {
             .send(Input::Quarantine { uid: node.uid(), cause: FenceCause::Final, done })
             .await;
         asked.map_err(|_| ResolveError::Stopped)?;
-        // An error is the sender's end, which is the answer.
+        // Completion is signaled by dropping the sender, so an error is the expected result.
         drop(carried_out.await);
         Ok(())
     }
 
-    /// Shows the cluster that this node is in, and lets it join and leave.
+    /// Returns a handle for observing, joining and leaving the node's cluster.
     #[must_use]
     pub fn cluster(&self) -> Cluster {
         self.owner.cluster.clone()
     }
 
-    /// Ends the node in order, and every clone of the handle with it:
+    /// Shuts the node down gracefully. The shutdown affects every clone of this handle.
     ///
-    /// 1. It hands over what it alone has, and the members of its cluster learn that it leaves.
-    /// 2. It takes no more messages from peers, which are told so. Actors finish those that they
-    ///    have, and asks get their replies. A [singleton](crate::service::singleton) also gets what
-    ///    peers have told it before.
-    /// 3. It leaves the cluster, sends what waits, says goodbye, and ends every task and socket.
+    /// 1. The node hands off data that only this node holds, and announces to the cluster's members
+    ///    that the node is leaving.
+    /// 2. The node stops accepting messages from peers, and notifies the peers. Actors finish their
+    ///    queued messages, and asks receive their replies. A [singleton](crate::service::singleton)
+    ///    also receives the messages that peers sent earlier.
+    /// 3. The node leaves the cluster, flushes its outboxes, sends a goodbye to each peer, and
+    ///    stops all tasks and sockets.
     ///
-    /// Each step ends in time for the deadline. What was not handled or sent by then is reported
-    /// and becomes dead letters, and the senders learn which messages were not handled. Of tasks
-    /// behind mailboxes of your own it knows what [`Mailbox::is_idle`] says; by default they have
-    /// until the last ask is answered.
+    /// Each step is limited so that the shutdown completes within `deadline`. Messages that are
+    /// still unhandled or unsent by then are counted in the report and become dead letters, and
+    /// senders are told which messages were not handled. For a custom mailbox, the node relies on
+    /// [`Mailbox::is_idle`]. By default, the task behind a custom mailbox has until the last ask is
+    /// answered.
     ///
-    /// The process itself goes on. If threads of `spawn_blocking` may still block when `main`
-    /// returns, end it with `run_until_signal` or `std::process::exit`: tokio's runtime waits for
-    /// them for ever.
+    /// This method does not exit the process. If `spawn_blocking` threads may still be blocked when
+    /// `main` returns, exit with `run_until_signal` or `std::process::exit`, because tokio's
+    /// runtime waits for those threads indefinitely.
     ///
-    /// An actor may call it too. Cancel safe: dropped half way, it goes on.
+    /// An actor may call this method.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped after the shutdown has started, the
+    /// shutdown continues in the background.
     pub async fn shutdown(&self, deadline: Duration) -> ShutdownReport {
-        // One that was never open joins nothing any more.
+        // Prevent a node that never opened from joining a cluster later.
         drop(self.owner.opening.lock().take());
         let (core, cluster) = (Arc::clone(self.core()), self.cluster());
         if let Some(report) = shutdown::last_report(&core) {
@@ -494,9 +537,11 @@ impl Node {
         let deadline = deadline.min(shutdown::LONGEST);
         let shutdown = Shutdown::new(&core, deadline);
         let (done, report) = oneshot::channel();
-        // On its own, since it ends the actor that may have called.
+        // Run in a detached task, because the shutdown stops all actors, which may include the
+        // caller.
         self.core().tasks.spawn_detached(async move {
-            // First: others remove a node that is on its way out as soon as one does not reach it.
+            // Hand off first, because the cluster removes a leaving node as soon as any member
+            // cannot reach the node.
             if cluster.view().borrow().takes_part() {
                 cluster.while_inside(shutdown.hand_over(&core)).await;
             }
@@ -512,7 +557,7 @@ impl Node {
         report.await.unwrap_or_default()
     }
 
-    /// Returns the settings that it runs with.
+    /// Returns the node's settings.
     #[cfg(feature = "testkit")]
     pub(crate) fn settings(&self) -> &crate::settings::Settings {
         &self.core().settings
@@ -532,7 +577,7 @@ impl Node {
 }
 
 impl WeakNode {
-    /// Returns the node, unless it has ended because all its handles are gone.
+    /// Returns a strong handle, or `None` if all `Node` handles have been dropped.
     #[must_use]
     pub fn upgrade(&self) -> Option<Node> {
         self.0.upgrade().map(|owner| Node { owner })
@@ -540,7 +585,7 @@ impl WeakNode {
 }
 
 impl Registration {
-    /// Adds a mailbox for one more message type.
+    /// Adds a mailbox for the message type `M`.
     pub fn accept<M, B>(mut self, mailbox: B) -> Self
     where
         M: RemoteMessage,
@@ -550,9 +595,10 @@ impl Registration {
         self
     }
 
-    /// Adds a mailbox for all messages of these wire names, which it gets as they came: for one
-    /// that decodes by itself. Names that no type of this program has belong into the registry of
-    /// the node, by [`CodecRegistry::with_names`].
+    /// Adds a mailbox that receives messages with any of `wire_names` in encoded form.
+    ///
+    /// Use this method for actors that do their own decoding. Names that have no Rust type in this
+    /// program must also be added to the node's registry with [`CodecRegistry::with_names`].
     pub fn accept_encoded<N, B>(
         mut self,
         wire_names: impl IntoIterator<Item = N>,
@@ -567,22 +613,25 @@ impl Registration {
         self
     }
 
-    /// Chooses what happens when a mailbox of the path is full.
+    /// Sets the overflow policy for the path's mailboxes.
     pub fn when_full(mut self, when_full: WhenFull) -> Self {
         self.when_full = when_full;
         self
     }
 
-    /// Refuses the messages of all other peers; the path stays open to this node itself.
+    /// Accepts messages only from `peers`. Actors on this node can always send to the path.
     pub fn only_from(mut self, peers: Peers) -> Self {
         self.from = Some(peers);
         self
     }
 
-    /// Registers the path, and gives it whole.
+    /// Registers the path, and returns the full path including the node's address.
     ///
     /// # Errors
-    /// [`RegisterError`]: nothing was changed.
+    ///
+    /// Returns `RegisterError` if the path is malformed, not local or already registered, if no
+    /// message type is accepted, or if the node has stopped or uses a custom sink. No registration
+    /// is changed.
     pub fn register(self) -> Result<ActorPath, RegisterError> {
         let path = self.path?;
         self.core.register(&path, self.acceptors, self.when_full, self.from)?;
@@ -595,8 +644,8 @@ impl Drop for Owner {
         self.core.tasks.closing.cancel();
         self.core.tasks.interrupt();
         self.core.tasks.cancel.cancel();
-        // A mailbox may hold a ref of this node, which holds the core, which would hold the mailbox
-        // for ever.
+        // Break reference cycles: a mailbox may hold an actor reference, which holds the core,
+        // which holds the mailbox.
         self.core.unregister_all();
         self.core.slots.clear();
     }

@@ -1,4 +1,4 @@
-//! The opening of a node: what begins when it lets peers in.
+//! Node startup: starts the listeners and the membership tasks when the node opens to peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use crate::node::core::Core;
 use crate::node::link::accept;
 use crate::transport::{Listener, Privacy};
 
-/// What a node begins with when it opens.
+/// The components that are started when a node opens.
 pub(super) struct Opening {
     pub(super) listeners: Vec<Box<dyn Listener>>,
-    /// None if a gossip sink has taken the place of the membership.
+    /// `None` if a custom gossip sink replaces the built-in membership.
     pub(super) membership: Option<(GossiperParts, SeekerParts)>,
     pub(super) members_file: Option<MembersFile>,
 }
 
 impl Opening {
-    /// Lets peers in, and joins the cluster of the node's seeds.
+    /// Starts accepting peers, and joins the cluster through the node's seeds.
     pub(super) fn run(self, core: &Arc<Core>, cluster: &Cluster) {
         if let Some((mut gossiper, seeker)) = self.membership {
             gossiper.machine.handle_open(now());
@@ -39,16 +39,18 @@ impl Opening {
         for listener in self.listeners {
             core.tasks.spawn(accept::run(Arc::clone(core), Arc::clone(&handshakes), listener));
         }
-        // Only networks that encrypt have certificates.
+        // Only encrypted transports have certificates.
         if core.transports.values().any(|network| network.privacy() == Privacy::Encrypted) {
-            // From here on the transports know whose certificates they have.
+            // The call passes the node's address to the transports, which need the address to check
+            // their certificates.
             drop(core.certificate_problems());
             core.tasks.spawn(watch_certificates(Arc::clone(core)));
         }
     }
 }
 
-/// Says in the log where a node with encrypted endpoints lets others in who show no certificate.
+/// Logs each plaintext endpoint of a node that also has encrypted endpoints, because a plaintext
+/// endpoint admits peers without a certificate.
 fn note_plain(core: &Core) {
     let with = |privacy: Privacy| {
         let of = move |at: &&Endpoint| {
@@ -64,10 +66,11 @@ fn note_plain(core: &Core) {
     }
 }
 
-/// Reports the problems with this node's certificates. Certificates expire, and their files change,
-/// without a notification.
+/// Periodically reports problems with this node's certificates. Polling is needed because
+/// certificates expire, and their files change, without a notification.
 async fn watch_certificates(core: Arc<Core>) {
-    // A program that subscribes to the events right after the start receives the first report.
+    // Delay the first check, so that an application that subscribes to events right after startup
+    // receives the first report.
     tokio::time::sleep(Duration::from_secs(1)).await;
     loop {
         core.check_certificates();

@@ -1,28 +1,28 @@
-//! Counters of what came in, what ended nowhere, and how long round trips took.
+//! Node metrics: counters of inbound traffic and dead letters, and a histogram of round-trip times.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::event::Reason;
 
-/// How long round trips took.
+/// A histogram of round-trip times.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RoundTrips {
-    /// Bounds from the shortest to the longest, each with the number of round trips that took at
-    /// most so long.
+    /// The cumulative buckets in ascending order. Each pair is an upper bound and the number of
+    /// round trips that took at most that long.
     pub within: Vec<(Duration, u64)>,
-    /// The number of all.
+    /// The total number of round trips.
     pub count: u64,
-    /// Their times together.
+    /// The sum of all round-trip times.
     pub total: Duration,
 }
 
-/// Counts round trips by how long they took.
+/// Records round-trip times in a histogram.
 #[derive(Debug, Default)]
 pub(crate) struct RoundTripCounter {
-    /// How many took at most as long as the bound at the same place, and longer than the one
-    /// before.
+    /// The non-cumulative count for each bound in `ROUND_TRIPS`: round trips up to that bound and
+    /// above the previous bound.
     within: [AtomicU64; ROUND_TRIPS.len()],
     longer: AtomicU64,
     micros: AtomicU64,
@@ -48,16 +48,16 @@ impl RoundTripCounter {
     }
 }
 
-/// The bounds by which round trips are counted, in microseconds: from a good link within a rack to
-/// a bad one around the world.
+/// The upper bounds of the histogram's buckets, in microseconds. The range covers a fast link
+/// within a rack to a slow intercontinental link.
 const ROUND_TRIPS: [u64; 12] =
     [100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
 
-/// Counts what comes in.
+/// A node's traffic counters.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) delivered: AtomicU64,
-    /// Among those, tells that their actor could not decode.
+    /// The tells counted in `delivered` that the actor later failed to decode.
     pub(crate) undecoded: AtomicU64,
     pub(crate) tells_in: AtomicU64,
     pub(crate) replies_in: AtomicU64,
@@ -66,10 +66,10 @@ pub(crate) struct Counters {
     pub(crate) unknown_frames: AtomicU64,
     pub(crate) fenced_links: AtomicU64,
     pub(crate) handshakes_refused: AtomicU64,
-    /// Bytes that wait in front of mailboxes at the moment, of all peers.
+    /// The bytes currently waiting in front of mailboxes, summed over all peers.
     pub(crate) held: AtomicU64,
-    /// Tells and replies to peers that became dead letters here, or may be lost, and that somebody
-    /// may miss.
+    /// Outbound tells and replies that became dead letters on this node or may have been lost.
+    /// Excludes asks, whose callers are notified.
     pub(crate) unsent: AtomicU64,
 }
 
@@ -80,15 +80,15 @@ impl Counters {
         }
     }
 
-    /// Counts the tells that a mailbox or the sink took, less those that turned out not to be
-    /// decodable.
+    /// Returns the number of tells that a mailbox or the sink accepted, minus the tells that later
+    /// failed to decode.
     pub(crate) fn delivered(&self) -> u64 {
         let undecoded = self.undecoded.load(Ordering::Acquire);
         self.delivered.load(Ordering::Relaxed).saturating_sub(undecoded)
     }
 }
 
-/// One counter for each reason.
+/// A counter for each dead letter reason.
 #[derive(Debug, Default)]
 pub(super) struct ByReason([AtomicU64; Reason::ALL.len()]);
 

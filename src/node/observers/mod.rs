@@ -1,7 +1,7 @@
-//! Counts, logs and publishes dead letters and events.
+//! Observability: counts, logs and publishes dead letters and events.
 //!
-//! Counters never lose anything. The streams are bounded, and a subscriber that lags is told how
-//! many items it has missed. Log lines are throttled.
+//! The counters are exact. The streams are bounded, and a lagging subscriber receives the number of
+//! missed items. Log lines are throttled.
 
 mod counters;
 mod streams;
@@ -26,17 +26,17 @@ use crate::node::diagnostics::{HandshakeFailure, Registry};
 use crate::settings::ObserveSettings;
 use crate::transport::LinkError;
 
-/// Logs a trouble, on one line.
+/// Logs a warning, escaped to a single line.
 pub(crate) fn log_trouble(what: &str) {
     tracing::warn!("{}", crate::event::OneLine(what));
 }
 
-/// Logs an error that should not happen, and at what.
+/// Logs an unexpected error. `what` describes the context.
 pub(crate) fn log_error(error: &dyn std::fmt::Display, what: &str) {
     tracing::error!(%error, "{what}");
 }
 
-/// Logs that this node has made a frame that is none, which is a bug.
+/// Logs that this node produced an invalid frame, which indicates a bug.
 pub(crate) fn log_own_fault(fault: &dyn std::fmt::Display) {
     log_error(fault, "a frame of this node's own");
 }
@@ -44,27 +44,28 @@ pub(crate) fn log_own_fault(fault: &dyn std::fmt::Display) {
 /// Counts and publishes dead letters and events.
 #[derive(Debug)]
 pub(crate) struct Observers {
-    /// The node that they observe.
+    /// The address of the observed node.
     pub(crate) local: Address,
     pub(crate) counters: Counters,
     ended: ByReason,
     refused_by_peers: ByReason,
     dead_letters: Publisher<DeadLetter>,
     events: Publisher<NodeEvent>,
-    /// The failed handshakes among the events, in their typed form.
+    /// The typed form of the events that report failed handshakes.
     pub(crate) handshakes: Publisher<HandshakeFailure>,
     pub(crate) diagnostics: Registry,
-    /// Limits the lines about events, separately from the lines about problems.
+    /// Throttles log lines about events, separately from log lines about problems.
     event_lines: Throttle,
-    /// Limits the lines about dead letters, so that a flood of them does not hide its cause.
+    /// Throttles log lines about dead letters, so that a flood of dead letters does not hide the
+    /// cause.
     letter_lines: Throttle,
-    /// Suppresses the lines about dead letters that equal a recent one.
+    /// Suppresses log lines about duplicates of a recent dead letter.
     letter_repeats: Throttle,
     last_letter_line: Mutex<Option<Instant>>,
     letter_held_back: Notify,
 }
 
-/// The period within which an equal dead letter is not logged again.
+/// The period during which duplicates of a dead letter are not logged.
 const LETTER_REPEAT_PERIOD: Duration = Duration::from_secs(10);
 
 impl Observers {
@@ -86,7 +87,8 @@ impl Observers {
         }
     }
 
-    /// Records a dead letter; `describe` runs only if somebody looks.
+    /// Records a dead letter. `describe` is called only if the throttle admits a log line or the
+    /// stream has a subscriber.
     pub(crate) fn dead_letter(
         &self,
         reason: Reason,
@@ -97,7 +99,7 @@ impl Observers {
         self.publish(count, describe);
     }
 
-    /// Records a dead letter of which a peer told.
+    /// Records a dead letter that a peer reported.
     pub(crate) fn refused_by_peer(
         &self,
         reason: Reason,
@@ -145,7 +147,8 @@ impl Observers {
         );
     }
 
-    /// Logs the number of dead letters that no line has reported yet.
+    /// Logs the number of dead letters whose log lines were suppressed and have not been counted in
+    /// another line.
     fn log_held_back_letters(&self) {
         let count = self.letter_lines.take_held_back() + self.letter_repeats.take_held_back();
         if count > 0 && self.last_letter_line.lock().is_some() {
@@ -170,12 +173,12 @@ impl Observers {
         self.events.publish(event);
     }
 
-    /// Publishes an event without logging it.
+    /// Publishes an event without logging.
     pub(crate) fn publish_event(&self, event: NodeEvent) {
         self.events.publish(event);
     }
 
-    /// Counts and publishes a failed handshake without logging it.
+    /// Counts and publishes a failed handshake without logging.
     pub(crate) fn publish_handshake(&self, failure: HandshakeFailure) {
         Counters::add(&self.counters.handshakes_refused, 1);
         self.events.publish(failure.event());
@@ -184,7 +187,8 @@ impl Observers {
 
     /// Records a failed handshake that an operator has to resolve.
     pub(crate) fn handshake_alarm(&self, failure: HandshakeFailure) {
-        // A fault in this node's certificate is reported already, and ends when it is renewed.
+        // A problem with this node's certificate is reported separately, and clears when the
+        // certificate is renewed.
         if failure.error.code() == Code::NodeCertificate {
             return self.handshake_notice(failure);
         }
@@ -192,12 +196,13 @@ impl Observers {
         self.publish_handshake(failure);
     }
 
-    /// Does the same as [`handshake_alarm`](Self::handshake_alarm), for a known peer.
+    /// Calls [`handshake_alarm`](Self::handshake_alarm) for a failed handshake with a known peer.
     pub(crate) fn refused(&self, peer: &Address, uid: Option<Uid>, error: LinkError) {
         self.handshake_alarm(HandshakeFailure::of_peer(peer, uid, error));
     }
 
-    /// Records a failed handshake that needs no action, and logs it once a minute for each peer.
+    /// Records a failed handshake that needs no action. The failure is logged once a minute for
+    /// each peer.
     pub(crate) fn handshake_notice(&self, failure: HandshakeFailure) {
         let peer = failure.host().or(failure.peer.as_ref().map(Address::as_str));
         if let Some(held_back) = self.event_lines.admit_once((peer, failure.error.summary())) {
@@ -214,12 +219,13 @@ impl Observers {
         EventStream::new(&self.events)
     }
 
-    /// Logs the end of expired problems, and of bursts of dead letters. Never returns.
+    /// Logs when problems expire and when bursts of dead letters end. Never returns.
     pub(crate) async fn follow(&self) {
         let letters = async {
             loop {
                 self.letter_held_back.notified().await;
-                // If the burst continues, its next line comes first, and reports the count.
+                // If the burst continues, the next dead letter is logged before this sleep ends,
+                // and that line includes the suppressed count.
                 sleep(LETTER_REPEAT_PERIOD + Duration::from_secs(1)).await;
                 let last = *self.last_letter_line.lock();
                 if last.is_some_and(|at| now() >= at + LETTER_REPEAT_PERIOD) {
@@ -230,7 +236,7 @@ impl Observers {
         tokio::join!(biased; letters, self.diagnostics.run());
     }
 
-    /// Ends the streams, once nothing more can happen.
+    /// Closes the streams. Called once the node can produce no further events.
     pub(crate) fn end(&self) {
         self.log_held_back_letters();
         self.dead_letters.end();
@@ -238,12 +244,12 @@ impl Observers {
         self.handshakes.end();
     }
 
-    /// Returns the counters that are not zero.
+    /// Returns the nonzero dead letter counts, by reason.
     pub(crate) fn counts(&self) -> Vec<(Reason, u64)> {
         self.ended.non_zero()
     }
 
-    /// Returns the counters of what peers said they refused, those that are not zero.
+    /// Returns the nonzero counts of messages that peers reported as refused, by reason.
     pub(crate) fn refused_by_peers(&self) -> Vec<(Reason, u64)> {
         self.refused_by_peers.non_zero()
     }

@@ -1,4 +1,6 @@
-//! Bounded streams, which end with the node; a subscriber that lags is told how much it missed.
+//! Bounded broadcast streams of dead letters and events.
+//!
+//! The streams end when the node stops. A lagging subscriber receives the number of missed items.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -12,7 +14,8 @@ use tokio_util::sync::ReusableBoxFuture;
 
 use crate::event::{DeadLetter, NodeEvent};
 
-/// The sending side of a stream, which ends with the node and not with its last handle.
+/// The sending side of a stream. The stream is closed explicitly when the node stops, instead of
+/// when the last handle is dropped.
 #[derive(Debug)]
 pub(crate) struct Publisher<T>(Mutex<Option<broadcast::Sender<T>>>);
 
@@ -26,15 +29,16 @@ impl<T: Clone + Send + 'static> Publisher<T> {
     }
 
     pub(crate) fn publish(&self, item: T) {
-        // Not under the lock: a send wakes the subscribers.
+        // Send without holding the lock, because sending wakes the subscribers.
         let sender = self.0.lock().clone();
         if let Some(sender) = sender {
-            // A send fails only when nobody listens.
+            // Sending fails only if there are no subscribers.
             drop(sender.send(item));
         }
     }
 
-    /// Returns a subscription, which ends at once if the stream has ended.
+    /// Returns a new subscription. If the stream is already closed, the subscription ends
+    /// immediately.
     pub(crate) fn subscribe(&self) -> Subscription<T> {
         let receiver = self.0.lock().as_ref().map(broadcast::Sender::subscribe);
         Subscription::new(receiver.unwrap_or_else(|| broadcast::channel(1).1))
@@ -42,13 +46,13 @@ impl<T: Clone + Send + 'static> Publisher<T> {
 
     pub(crate) fn end(&self) {
         let sender = self.0.lock().take();
-        // Not under the lock either.
+        // Dropping the sender also wakes the subscribers, so the lock is released first.
         drop(sender);
     }
 }
 
-/// A bounded subscription that can be polled: its receiver waits in a future that is allocated
-/// once.
+/// A pollable subscription to a bounded stream. The receiver waits in a reusable future that is
+/// allocated only once.
 #[derive(Debug)]
 pub(crate) struct Subscription<T>(ReusableBoxFuture<'static, Received<T>>);
 
@@ -78,21 +82,26 @@ async fn receive<T: Clone>(mut receiver: broadcast::Receiver<T>) -> Received<T> 
     (receiver.recv().await, receiver)
 }
 
-/// The dead letters of a node from the subscription on: a stream of [`Observed`] items.
+/// A stream of a node's dead letters, as [`Observed`] items.
+///
+/// The stream starts at the time of subscription, and ends when the node stops.
 #[derive(Debug)]
 pub struct DeadLetterStream(Subscription<DeadLetter>);
 
-/// The events of a node from the subscription on: a stream of [`Observed`] items.
+/// A stream of a node's events, as [`Observed`] items.
+///
+/// The stream starts at the time of subscription, and ends when the node stops.
 #[derive(Debug)]
 pub struct EventStream(Subscription<NodeEvent>);
 
-/// One item of a bounded stream.
+/// An item of a bounded stream, or a notice that items were skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Observed<T> {
     /// The next item.
     Item(T),
-    /// The subscriber was too slow: so many items were skipped. The counters have them.
+    /// The number of items that were skipped because the subscriber lagged. The node's counters
+    /// still include the skipped items.
     Missed(u64),
 }
 
@@ -101,7 +110,9 @@ impl DeadLetterStream {
         Self(publisher.subscribe())
     }
 
-    /// Waits for the next dead letter; `None` when the node has stopped. Cancel safe.
+    /// Waits for the next dead letter. Returns `None` once the node has stopped.
+    ///
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<Observed<DeadLetter>> {
         poll_fn(|cx| self.0.poll_observed(cx)).await
     }
@@ -112,7 +123,9 @@ impl EventStream {
         Self(publisher.subscribe())
     }
 
-    /// Waits for the next event; `None` when the node has stopped. Cancel safe.
+    /// Waits for the next event. Returns `None` once the node has stopped.
+    ///
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<Observed<NodeEvent>> {
         poll_fn(|cx| self.0.poll_observed(cx)).await
     }
