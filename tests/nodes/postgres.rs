@@ -1,4 +1,4 @@
-//! Stores in a database that nodes share.
+//! Tests of the PostgreSQL store, which several nodes can share.
 
 #[cfg(feature = "entities")]
 mod entities;
@@ -22,7 +22,8 @@ use crate::common::log::Log;
 use crate::common::{Net, until, within};
 use crate::stores::{database, server};
 
-/// Returns how often a test does the same: `TELLWIRE_ROUNDS` sets it for all.
+/// Returns the number of repetitions for a test: the value of `TELLWIRE_ROUNDS` if set, and
+/// otherwise `few`.
 fn rounds(few: u32) -> u32 {
     std::env::var("TELLWIRE_ROUNDS").map_or(few, |rounds| rounds.parse().unwrap())
 }
@@ -31,21 +32,22 @@ async fn node() -> Node {
     Net::Tcp.builder().start().await.unwrap()
 }
 
-/// Opens the journal `numbers` on a node of its own, with a connection of its own.
+/// Opens the journal `numbers` on a new node with its own store connection.
 async fn numbers(url: &str) -> (Node, Journal<u64>) {
     let (node, store) = (node().await, Store::connect(url).await.unwrap());
     let journal = node.journal("numbers", &store).unwrap();
     (node, journal)
 }
 
-/// A transaction of somebody else, which is open until the test ends it.
+/// A transaction of another database client, which stays open until the test calls `end`.
 struct Held {
     url: String,
     ended: JoinHandle<std::io::Result<String>>,
 }
 
 impl Held {
-    /// Returns when it has done its SQL.
+    /// Runs `sql` in a separate session, and returns once the statements have executed and the
+    /// session is sleeping.
     async fn begin(url: &str, sql: &str) -> Self {
         let (of_task, sql) = (url.to_owned(), format!("{sql}; SELECT pg_sleep(3600)"));
         let ended = spawn_blocking(move || server().unwrap().run(&of_task, &sql));
@@ -72,7 +74,8 @@ async fn records_of_many_writers_on_two_nodes_have_numbers_without_gaps_in_the_o
     writers(&url, 1_000).await;
 }
 
-/// Has eight tasks on two nodes append so many records each, which a third one reads meanwhile.
+/// Appends `each` records from each of eight tasks on two nodes, while a third node reads the
+/// records and checks their order.
 async fn writers(url: &str, each: u64) {
     const WRITERS: u64 = 8;
     let (first, second, reader) = (numbers(url).await, numbers(url).await, numbers(url).await);

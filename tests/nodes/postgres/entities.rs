@@ -1,4 +1,4 @@
-//! States of entities in a database: they go on where they were, on whatever node.
+//! Tests of entity persistence in PostgreSQL: an entity resumes with its stored state on any node.
 #![expect(clippy::print_stdout, reason = "the test reads what a process of it says")]
 
 use std::env;
@@ -20,9 +20,9 @@ use crate::common::diagnostics::wait_for;
 use crate::stores::{database, server};
 
 const WAIT: Duration = Duration::from_secs(60);
-/// What takes a while.
+/// The message that takes an entity a second to handle.
 const SLOW: u64 = 1_000;
-/// Messages that entities of this process have begun to handle.
+/// The number of messages that the entities of this process have started to handle.
 static BEGUN: AtomicU64 = AtomicU64::new(0);
 
 async fn start(seed: Option<Address>, url: &str) -> (Node, Entities) {
@@ -46,7 +46,8 @@ async fn start(seed: Option<Address>, url: &str) -> (Node, Entities) {
     (node, entities)
 }
 
-/// Starts two nodes here, and one in a process of its own; returns a key that is there.
+/// Starts two nodes in this process and a third in a child process. Also returns the key of an
+/// entity hosted by the child process.
 async fn start_three(url: &str) -> (Vec<(Node, Entities)>, Process, String) {
     let mut here = vec![start(None, url).await];
     let seed = here[0].0.address();
@@ -65,7 +66,10 @@ async fn start_three(url: &str) -> (Vec<(Node, Entities)>, Process, String) {
     unreachable!()
 }
 
-/// Hosts entities until the test ends; has those that it is told do something.
+/// The entry point of the child process, which hosts entities until the test ends.
+///
+/// For each key received as a command, the process sends the entity a slow ask followed by 100
+/// tells, and prints the outcome.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "is no test but a process of one"]
 async fn host_main() {
@@ -114,7 +118,7 @@ async fn states_go_on_wherever_their_entities_run() {
     assert_eq!(add_to_all(&first).await, [3; 40]);
     first.shutdown(Duration::from_secs(5)).await;
     second.shutdown(Duration::from_secs(5)).await;
-    // All have ended, and begin again.
+    // The states survive a restart of the whole cluster.
     let (third, _entities) = start(None, &url).await;
     assert_eq!(add_to_all(&third).await, [4; 40]);
 }
@@ -220,7 +224,8 @@ async fn host_without_the_database_runs_no_entities_while_the_others_are_away() 
     assert_eq!(ask(WAIT).await, Ok(2));
 }
 
-/// While the server is away, messages wait.
+/// Stops the database server for `time`, and checks that asks wait during a short outage and fail
+/// during a long outage.
 async fn is_away_for(time: Duration) {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();

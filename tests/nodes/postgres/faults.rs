@@ -1,4 +1,5 @@
-//! What must hold whatever breaks between nodes and their database, and there.
+//! Fault injection tests of the PostgreSQL store: the guarantees must hold when connections or the
+//! server fail.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,12 +30,12 @@ async fn all(journal: &Journal<u64>) -> Vec<u64> {
     all
 }
 
-/// Locks the row of a journal, as a transaction of somebody else does.
+/// Locks the row of the journal `numbers` in a transaction of another client.
 async fn lock(url: &str) -> Held {
     Held::begin(url, "BEGIN; SELECT FROM tellwire.journals WHERE name = 'numbers' FOR UPDATE").await
 }
 
-/// Waits until a call waits for a lock.
+/// Waits until a query is blocked on a lock.
 async fn until_locked_out(url: &str) {
     let sql = "SELECT count(*) > 0 FROM pg_stat_activity \
         WHERE datname = current_database() AND wait_event_type = 'Lock'";
@@ -56,7 +57,7 @@ async fn an_append_whose_answer_is_lost_is_done_once_and_has_its_number() {
         relay.next(if is_broken { Fault::BrokenSoon } else { Fault::LostAnswer });
         let let_go = async {
             let Some(locked) = locked else { return };
-            // The second call comes while the first one still waits there.
+            // The retry arrives while the first call is still blocked on the server.
             until("the calls", || relay.calls() > calls + usize::from(is_broken)).await;
             until_locked_out(&url).await;
             locked.end().await;
@@ -87,8 +88,8 @@ async fn append_is_retried_when_the_session_ends_with_an_error_after_the_commit(
     assert_eq!(all(&journal).await, [1, 2, 3, 4]);
 }
 
-/// A system sends what a closed connection had in its buffer when the network is back. A state of
-/// an entity that came so late would take the place of a later one.
+/// An operating system may transmit the buffered data of a closed connection once the network
+/// recovers. Such a late write of an entity state would overwrite a newer state.
 #[tokio::test]
 async fn a_write_that_was_given_up_is_never_done_behind_a_later_one() {
     let Some(server) = server() else { return };
@@ -120,7 +121,7 @@ async fn who_is_cut_off_without_a_word_holds_up_nobody() {
                 == (2 * number - 1).to_string()
         })
         .await;
-        // The server never learns that the other one is gone.
+        // The server never learns that the first client is gone.
         other.append(&number).await.unwrap();
         silent.abort();
     }
@@ -256,7 +257,7 @@ async fn what_was_acknowledged_outlives_crashes_of_the_server() {
         started = Instant::now();
         server.start_again().unwrap();
     }
-    // Its time is over, but for 15 s after a start of the server, who has it comes first.
+    // The lease has expired, but its holder has priority for 15 s after the server starts.
     let is_others = matches!(leases.take("it", "bob", time).await, Ok(Taken::Others { .. }));
     let is_early = started.elapsed() < Duration::from_secs(15);
     assert!(is_others || !is_early);
@@ -281,7 +282,7 @@ async fn followers_get_what_takes_the_place_of_records_that_a_failover_has_lost(
     let follower = journal.follow(&node.resolve(actor.path().clone()).unwrap()).start().unwrap();
     journal.append_all(&(1..=200).collect::<Vec<_>>()).await.unwrap();
     assert!(within("all", follower.when_confirmed(200)).await);
-    // As on a standby that lacks the last ones.
+    // Simulate a failover to a standby that lacks the latest records.
     let lose = "BEGIN; DELETE FROM tellwire.records WHERE number > 100; \
         UPDATE tellwire.confirmed SET number = 100; COMMIT";
     server.run(&url, lose).unwrap();
@@ -289,11 +290,11 @@ async fn followers_get_what_takes_the_place_of_records_that_a_failover_has_lost(
     for expected in (1..=200).chain(1_001..=1_200) {
         assert_eq!(within("a record", inbox.recv()).await, Some(expected));
     }
-    // Another node appends fewer than were lost.
+    // In the second failover, another node appends fewer records than were lost.
     assert!(within("all", follower.when_confirmed(300)).await);
     let mut reader = journal.records(300);
     assert_eq!(reader.next().await.unwrap().unwrap().message, 1_200);
-    // From then on, this node writes nothing that would wake its follower.
+    // Once the offset is persisted, this node makes no further write that would wake its follower.
     let noted = "SELECT number FROM tellwire.confirmed";
     until("that to be noted", || server.run(&url, noted).unwrap() == "300").await;
     server.run(&url, lose).unwrap();
@@ -359,7 +360,7 @@ async fn store_failure_is_resolved_without_a_write_once_access_is_restored() {
     let url = server.database().unwrap();
     let run = |sql| server.run(&url, sql).unwrap();
     let (node, journal) = numbers_of(server, &url, "locked_out").await;
-    // The first append begins with a read.
+    // The first append to a journal starts with a read, so `login` is tested twice.
     let login = ("ALTER ROLE locked_out NOLOGIN", "ALTER ROLE locked_out LOGIN");
     let rights = (
         "ALTER ROLE locked_out NOSUPERUSER; REVOKE INSERT ON tellwire.records FROM locked_out",
@@ -401,7 +402,7 @@ async fn missing_read_privilege_is_reported_although_writes_succeed() {
     assert!(problem.message.contains("permission denied"), "{problem}");
 }
 
-/// Opens the journal `numbers` as a new user, on a node that takes questions.
+/// Opens the journal `numbers` as a new database role, on a node that accepts admin queries.
 #[cfg(feature = "admin")]
 async fn numbers_of(server: &Postgres, url: &str, user: &str) -> (tellwire::Node, Journal<u64>) {
     server.run(url, &format!("CREATE ROLE {user} SUPERUSER LOGIN")).unwrap();

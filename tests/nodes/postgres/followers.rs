@@ -1,4 +1,4 @@
-//! Followers of journals that nodes share.
+//! Tests of followers of journals in a shared PostgreSQL store.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,19 +19,20 @@ use super::{node, numbers, rounds};
 use crate::common::{Net, until, within};
 use crate::stores::{database, server};
 
-/// Enters each record into the journal `entries`, together with its position.
+/// An actor that appends each record to the journal `entries`, in the same transaction as its
+/// offset.
 struct Ledger {
     store: Store,
     entries: Journal<u64>,
-    /// A thousand times that, and the number, is an entry.
+    /// The node's port. Each entry is `port * 1_000` plus the received number.
     port: u64,
     heard: mpsc::UnboundedSender<Committed>,
 }
 
-/// Starts a node with a ledger.
+/// Starts a node with a `Ledger` actor.
 async fn ledger(url: &str, port: u16, heard: &mpsc::UnboundedSender<Committed>) -> Node {
     let store = Store::connect(url).await.unwrap();
-    // Another test may have the port for a moment.
+    // Retry, because another test may briefly occupy the port.
     let start = async {
         loop {
             let builder = Net::Tcp.builder_at(format!("tcp://127.0.0.1:{port}"));
@@ -100,7 +101,7 @@ async fn each_node_has_each_effect_once_though_all_crash_again_and_again() {
     assert_eq!(entered.len() as u64, 2 * last);
 }
 
-/// With `TELLWIRE_ROUNDS=100` the server is killed a hundred times.
+/// Set `TELLWIRE_ROUNDS=100` to kill the server 100 times.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_record_is_lost_and_no_effect_doubled_though_the_server_is_killed_again_and_again() {
     let Some(server) = Postgres::start_with(&["fsync=on"]).unwrap() else { return };
@@ -117,7 +118,8 @@ async fn no_record_is_lost_and_no_effect_doubled_though_the_server_is_killed_aga
             let mut acknowledged = Vec::new();
             for message in (writer..).step_by(4).take_while(|_| !is_over.is_cancelled()) {
                 acknowledged.push((journal.append(&message).await.unwrap(), message));
-                // The ledger has one commit for each record, and is to keep up.
+                // Throttle the writers so that the ledger, which commits once per record, can keep
+                // up.
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             acknowledged
@@ -149,7 +151,7 @@ async fn no_record_is_lost_and_no_effect_doubled_though_the_server_is_killed_aga
     assert_eq!((records.next().await, entries.next().await), (Ok(None), Ok(None)));
 }
 
-/// The records are there, but not what came of the last ones.
+/// The failover preserves the records, but loses the ledger's transactions for the latest records.
 #[tokio::test]
 async fn what_a_failover_has_undone_is_done_again_with_a_restart_and_without() {
     for (left, is_restarted) in [(15, false), (15, true), (0, false)] {
@@ -252,7 +254,8 @@ async fn node_with_followers_reports_a_database_outage_immediately() {
         problem.code == Code::StoreWriteFailed && problem.message.contains("postgres:")
     };
     let named = async {
-        // Each question has an answer in its time, which is shorter than that of a read.
+        // Every admin query must be answered within its timeout, which is shorter than the timeout
+        // of a store read.
         while !admin.diagnostics().await.unwrap().iter().any(is_named) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -290,7 +293,7 @@ async fn another_node_goes_on_when_the_one_that_feeds_a_follower_dies() {
     };
     there.spawn_with("/user/listener", heard, pass_on).unwrap();
     let path = there.path("/user/listener").unwrap();
-    // Its tasks end with its runtime, and say goodbye to nobody.
+    // Shutting down this runtime kills the node's tasks without notifying any peer.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let (of_first, at) = (url.clone(), path.clone());
     let first = runtime.spawn(async move {
@@ -354,7 +357,7 @@ async fn append_only_node_reports_only_the_followers_that_no_node_runs() {
     let refuse = async |_: u64, _: &mut Context| Err::<(), _>("no paper");
     feeder.spawn("/user/printer", refuse).unwrap();
     let printer = fed.follow(&feeder.resolve("/user/printer").unwrap()).tries(1).start().unwrap();
-    // It has no members, so records wait for it too.
+    // The group has no members, so records wait for this follower too.
     let _tills = fed.share(&feeder.group("tills")).start().unwrap();
     assert!(within("it", printer.when_confirmed(fed.append(&1).await.unwrap())).await);
     printer.stop();
@@ -378,7 +381,8 @@ async fn append_only_node_reports_only_the_followers_that_no_node_runs() {
     let [problem] = &named[..] else { panic!("{named:?}") };
     assert_eq!(problem.subject, Subject::journal("numbers"));
     assert!(problem.message.starts_with(printer.name()), "{problem}");
-    // No code distinguishes a follower that is not running from one that fails.
+    // No diagnostic code distinguishes a stopped follower from a failing follower, so check the
+    // text.
     let detail = problem.detail.as_deref().unwrap();
     assert!(detail.contains("no running node") && detail.contains("2 records"), "{problem}");
     assert_eq!(admin.set_aside().await.unwrap().len(), 1);

@@ -1,8 +1,9 @@
-//! Connection strings and `PG*` variables mean what they mean to `psql`.
+//! Tests of libpq compatibility: connection strings and `PG*` variables have the same meaning as
+//! for `psql`.
 //!
 //! Each case runs in a child process with its own environment and home directory. The role in a
-//! case shows how it connected: `secure` is accepted only over TLS, `plain` only without TLS, and
-//! `certified` only with a client certificate.
+//! case shows how the connection was made: `secure` is accepted only over TLS, `plain` only without
+//! TLS, and `certified` only with a client certificate.
 
 use std::fs;
 use std::net::TcpListener;
@@ -17,7 +18,8 @@ use tempfile::TempDir;
 
 use crate::common::until;
 
-/// `self`, `v1` and `chained` follow the three recipes in PostgreSQL's manual.
+/// A shell script that generates the test certificates. `self`, `v1` and `chained` follow the three
+/// recipes in PostgreSQL's manual.
 const CERTIFICATES: &str = r#"set -e
 new='openssl req -new -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256'
 root() { $new -x509 -out $1.crt -keyout $1.key -subj "/CN=$2"; }
@@ -60,7 +62,7 @@ const ROLES: &str = "CREATE ROLE secure SUPERUSER LOGIN PASSWORD 'hunter2'; \
     CREATE ROLE plain SUPERUSER LOGIN PASSWORD 'hunter2'; CREATE ROLE certified SUPERUSER LOGIN; \
     CREATE ROLE odd SUPERUSER LOGIN PASSWORD 'p@ s/?#&%:''é' IN ROLE secure";
 
-/// Passes the connection string to the child process.
+/// The environment variable that passes the connection string to the child process.
 const STRING: &str = "TELLWIRE_TEST_CONNECTION";
 const URL: &str = "postgresql://secure:hunter2@localhost:PORT/postgres";
 const PAIRS: &str = "host=localhost port=PORT dbname=postgres user=secure password=hunter2";
@@ -112,7 +114,7 @@ impl Fixture {
         chown(file, Some(owner.uid()), Some(owner.gid())).unwrap();
     }
 
-    /// Makes the server present this certificate.
+    /// Makes the server present the certificate `name`.
     async fn serve(&self, name: &str) {
         self.install(&format!("{name}.crt"));
         self.install(&format!("{name}.key"));
@@ -147,7 +149,7 @@ impl Fixture {
         command.stdin(Stdio::null()).output().unwrap()
     }
 
-    /// Checks that the store connects, or else that its error contains the expected text.
+    /// Checks that the store connects or, if `expected` is an error, fails with the expected text.
     fn store(&mut self, variables: &str, string: &str, expected: Result<(), &str>) {
         let mut child = Command::new("/usr/bin/env");
         child.arg(format!("{STRING}={}", self.expand(string)));
@@ -165,7 +167,7 @@ impl Fixture {
         }
     }
 
-    /// Checks the store, and that `psql` agrees.
+    /// Runs the `store` check, and also checks that `psql` has the same outcome.
     fn both(&mut self, variables: &str, string: &str, expected: Result<(), &str>) {
         self.store(variables, string, expected);
         let mut psql = Command::new(&self.psql);
@@ -207,7 +209,7 @@ async fn server_certificates_are_verified_as_psql_verifies_them() {
     fixture.both("", &format!("{full}&sslcrl=empty.crl"), Ok(()));
     fixture.both("", &format!("{full}&sslcrl=named.crl"), Err("revoked"));
     fixture.both("HOME=home", "URL?sslmode=verify-full", Ok(()));
-    // libpq has `system` since version 16.
+    // libpq supports `system` only since version 16, so these cases are not compared with `psql`.
     fixture.store("SSL_CERT_FILE=root.crt", "URL?sslrootcert=system", Ok(()));
     fixture.store("SSL_CERT_FILE=self.crt", "URL?sslrootcert=system", Err("not signed by"));
 
@@ -320,7 +322,7 @@ async fn strings_variables_and_files_are_read_as_psql_reads_them() {
 
 #[tokio::test]
 async fn connect_timeout_replaces_the_default_limit() {
-    // The kernel accepts the connection, and nobody answers.
+    // The kernel accepts the connection, but no server responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("postgres://shop@{}/shop?connect_timeout=2", silent.local_addr().unwrap());
     let started = Instant::now();

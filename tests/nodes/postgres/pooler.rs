@@ -1,4 +1,5 @@
-//! A PgBouncer between nodes and their database, which gives each transaction another connection.
+//! Tests with PgBouncer in transaction pooling mode, where each transaction may use a different
+//! server connection.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use super::{node, rounds, writers};
 use crate::common::within;
 use crate::stores::server;
 
-/// A pooler that ends with the test, and shows its log if that fails.
+/// A PgBouncer process that is killed on drop. Its log is printed if the test fails.
 struct Pooler(Child, PathBuf);
 
 impl Drop for Pooler {
@@ -26,8 +27,11 @@ impl Drop for Pooler {
     }
 }
 
-/// Starts one in front of a database, and returns its URL; none if this machine has no such
-/// program. It listens in a folder of its own: a port that was free may be taken by then.
+/// Starts PgBouncer in front of a database, and returns the process and its URL. Returns `None` if
+/// PgBouncer is not installed.
+///
+/// PgBouncer listens on a Unix socket in `folder`, because a free TCP port could be taken before
+/// PgBouncer binds the port.
 async fn start(url: &str, folder: &Path) -> Option<(Pooler, String)> {
     let socket = server()?.socket();
     let config = format!(
@@ -38,7 +42,7 @@ async fn start(url: &str, folder: &Path) -> Option<(Pooler, String)> {
     );
     let (file, log) = (folder.join("pgbouncer.ini"), folder.join("log"));
     fs::write(&file, config).unwrap();
-    // It refuses to run as root, and has the folder as the other user.
+    // PgBouncer refuses to run as root, so the directory must be writable by another user.
     fs::set_permissions(folder, std::os::unix::fs::PermissionsExt::from_mode(0o1777)).unwrap();
     let is_root = std::os::unix::fs::MetadataExt::uid(&fs::metadata(&file).unwrap()) == 0;
     let program = ["/usr/sbin/pgbouncer", "/usr/bin/pgbouncer"];

@@ -1,4 +1,4 @@
-//! Nodes in processes of their own: the clock of one may be wrong, and one may stand still.
+//! Multi-process tests of the PostgreSQL store, covering clock skew and process pauses.
 #![expect(clippy::print_stdout, reason = "the test reads what its processes say")]
 
 use std::path::PathBuf;
@@ -13,7 +13,8 @@ use super::rounds;
 use crate::common::within;
 use crate::stores::database;
 
-/// Returns the library that shows a process another time; none if this machine has none.
+/// Returns the path of libfaketime, which shifts the clock of a process, or `None` if the library
+/// is not installed.
 fn library() -> Option<PathBuf> {
     let folders = fs::read_dir("/usr/lib").ok()?.filter_map(|folder| Some(folder.ok()?.path()));
     let mut files = folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1"));
@@ -28,7 +29,8 @@ fn seconds() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs()
 }
 
-/// Takes leases when it is told to: `take NAME HOLDER MILLISECONDS`, and `give NAME HOLDER`.
+/// The entry point of a child process that acquires and releases leases on command. The commands
+/// are `take NAME HOLDER MILLISECONDS` and `give NAME HOLDER`.
 #[tokio::test]
 #[ignore = "is no test but a process of one"]
 async fn holder_main() {
@@ -54,7 +56,7 @@ async fn holder_main() {
     }
 }
 
-/// Has the other process do something, and returns what it says.
+/// Sends a command to the child process, and returns its response.
 async fn tell(process: &mut Process, order: &str) -> String {
     process.say(order).await.unwrap();
     let answer = process.line(|line| line.starts_with("has ") || line == "gave", LONG).await;
@@ -85,7 +87,7 @@ async fn a_node_whose_clock_is_an_hour_ahead_has_leases_for_as_long_as_others() 
         leases.give_back("it", "ada").await.unwrap();
         assert_eq!(tell(&mut ahead, "give it bob").await, "gave");
     }
-    // What it does not give back is over in time.
+    // A lease that the child process does not release expires on time, despite the clock skew.
     assert_ne!(tell(&mut ahead, "take it bob 100").await, "has not");
     let over = async {
         while let Taken::Others { .. } = leases.take("it", "ada", long).await.unwrap() {
@@ -103,8 +105,11 @@ mod paused {
 
     use super::*;
 
-    /// A member with a singleton that needs a lease, and entities whose states are kept. It says
-    /// what runs there; told to `add`, it adds 1 to each entity.
+    /// The entry point of a child process that runs a member with a leased singleton and persistent
+    /// entities.
+    ///
+    /// The process prints the singleton's run number whenever the number changes. The command `add`
+    /// adds 1 to each entity.
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "is no test but a process of one"]
     async fn member_main() {
@@ -141,8 +146,10 @@ mod paused {
         }
     }
 
-    /// Returns the sums, with 0 for those that do not answer. All are asked at once, so that who
-    /// has stood still knows nothing new before.
+    /// Adds 1 to each entity and returns the sums, with 0 for each failed ask.
+    ///
+    /// All asks are sent concurrently, so that a resumed process sends them before learning what
+    /// happened during its pause.
     async fn add_to_all(node: &Node) -> String {
         let ask = |key: u32| {
             let entity = node.entity("sum", &key.to_string());
@@ -182,7 +189,8 @@ mod paused {
         second.say("add").await.unwrap();
         assert_eq!(hear(&mut second, "sums ").await, ["2"; 20].join(" "));
         first.resume().await.unwrap();
-        // It adds to the states that it has in memory, which nobody keeps.
+        // The resumed process adds to its stale in-memory states, and the results must not be
+        // persisted.
         let mut lines = [hear(&mut first, "").await, hear(&mut first, "").await];
         lines.sort();
         let [runs, late] = lines;

@@ -1,4 +1,4 @@
-//! A way to the server that breaks when a test says so.
+//! A fault-injecting proxy between a store and the PostgreSQL server.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,40 +9,39 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 
-/// What happens to the next call that writes.
+/// A fault to inject into the next write call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// It is done, and the answer is lost with the connection.
+    /// The server executes the call, but the connection closes and the response is lost.
     LostAnswer,
-    /// The connection breaks while the server is at work.
+    /// The connection breaks while the server is executing the call.
     BrokenSoon,
-    /// It is done, and nobody says anything any more.
+    /// The server executes the call, and the connection then stays open but silent.
     Silence,
-    /// The connection breaks for the store, and the call is on its way until
-    /// [`Relay::let_arrive`].
+    /// The store's connection breaks, and the call is delayed until [`Relay::let_arrive`].
     Late,
     /// The call commits, and a pooler then ends the session with these error fields.
     Ended(&'static str),
 }
 
-/// Passes on what a store and its server say to each other.
+/// A proxy that forwards traffic between a store and its server.
 pub(super) struct Relay {
     url: String,
     fault: Arc<Mutex<Option<Fault>>>,
     passed: Arc<Passed>,
 }
 
-/// What has gone through so far.
+/// The traffic counters and settings shared by all connections of a relay.
 #[derive(Default)]
 struct Passed {
-    /// Calls that write.
+    /// The number of write calls.
     calls: AtomicUsize,
-    /// Bytes that the server has said.
+    /// The number of bytes forwarded from the server.
     said: AtomicUsize,
     is_closed: AtomicBool,
-    /// Whether 200 kB take a second, both ways.
+    /// Whether throughput is limited to 200 kB/s in both directions.
     is_slow: AtomicBool,
-    /// A call that is late, and its connection.
+    /// The call delayed by `Fault::Late`, and its server connection.
     late: Mutex<Option<(Vec<u8>, UnixStream)>>,
 }
 
@@ -55,7 +54,7 @@ impl Passed {
 }
 
 impl Relay {
-    /// `url` is that of a database at a socket.
+    /// Starts a relay to the server's Unix `socket`. The database name is taken from `url`.
     pub(super) async fn start(socket: PathBuf, url: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
@@ -87,7 +86,7 @@ impl Relay {
         self.passed.said.load(Ordering::Relaxed)
     }
 
-    /// Lets the call arrive that is late, and waits until the server is done with it.
+    /// Delivers the delayed call, and waits until the server has processed the call.
     pub(super) async fn let_arrive(&self) {
         let (call, mut server) = self.passed.late.lock().unwrap().take().unwrap();
         server.write_all(&call).await.unwrap();
@@ -95,7 +94,8 @@ impl Relay {
         server.read_to_end(&mut Vec::new()).await.unwrap();
     }
 
-    /// Refuses new connections and ends open ones at their next call, or stops doing so.
+    /// Closes or reopens the relay. A closed relay refuses new connections, and ends each open
+    /// connection at its next call.
     pub(super) fn set_closed(&self, is_closed: bool) {
         self.passed.is_closed.store(is_closed, Ordering::Relaxed);
     }

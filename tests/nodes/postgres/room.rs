@@ -1,4 +1,5 @@
-//! What long journals, large records and old transactions cost.
+//! Tests of the resource usage of the PostgreSQL store with long journals, large records and
+//! long-running transactions.
 
 use tellwire::node::Context;
 use tellwire::service::journal::Store;
@@ -9,7 +10,8 @@ use super::{Held, node, numbers, rounds};
 use crate::common::{LONG, until, within};
 use crate::stores::server;
 
-/// Appends records one by one, and returns how many pages the server has looked at for that.
+/// Appends `records` records individually, and returns the number of pages that the server
+/// accessed.
 async fn pages(server: &Postgres, url: &str, records: u64) -> u64 {
     let looked = || {
         let sql =
@@ -26,7 +28,7 @@ async fn pages(server: &Postgres, url: &str, records: u64) -> u64 {
     looked() - before
 }
 
-/// Waits until the server has counted what stores have done: a connection says so when it ends.
+/// Waits until all store connections have closed. A connection flushes its statistics on closing.
 async fn counted(server: &Postgres, url: &str) {
     let open = "SELECT count(*) FROM pg_stat_activity \
         WHERE datname = current_database() AND application_name = 'tellwire'";
@@ -84,7 +86,7 @@ async fn two_large_records_are_in_memory_at_most() {
     for number in 1..=count {
         let record = within("a record", records.next()).await.unwrap().unwrap();
         assert_eq!(record.message.len(), SIZE);
-        // One that was returned is the caller's.
+        // Records already returned belong to the caller, and do not count toward the limit.
         let (came, returned) = (relay.said(), number * SIZE);
         assert!(came < returned + 2 * SIZE, "{came} bytes came for {number} records");
     }

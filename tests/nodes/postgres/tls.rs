@@ -1,4 +1,4 @@
-//! The way to a server on another machine, which is encrypted.
+//! Tests of TLS connections to a PostgreSQL server.
 
 use std::net::TcpListener;
 
@@ -9,11 +9,11 @@ use super::node;
 use crate::common::pki::Authority;
 use crate::common::until;
 
-/// Has the server write a text into a file of its own.
+/// Makes the server write `text` to a file, so that the server's user owns the file.
 fn write(server: &Postgres, url: &str, file: &str, text: &str) {
     let lines = format!("SELECT unnest(string_to_array('{}', chr(10)))", text.trim_end());
     server.run(url, &format!("COPY ({lines}) TO '{file}'")).unwrap();
-    // It takes no key that others can read.
+    // The server rejects a key file that other users can read.
     std::fs::set_permissions(file, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
 }
 
