@@ -1,4 +1,5 @@
-//! Who has the certificate of a client is no member, whatever address it listens at.
+//! Tests that a node with a client certificate cannot become a member, regardless of its listen
+//! address.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::common::{
 };
 use crate::tls::files::Folder;
 
-/// Has a node speak a transport that encrypts.
+/// A function that adds an encrypted transport to a node builder.
 type Encrypt = fn(NodeBuilder, Identity) -> NodeBuilder;
 
 const NETWORKS: [(&str, Encrypt); 2] = [
@@ -82,7 +83,7 @@ async fn plaintext_listener_with_a_client_certificate_cannot_join() {
             let doubled = bob.resolve(path).unwrap().ask_if_up(&Double(4), LONG).await;
             assert_eq!(doubled.ok(), (names == ["127.0.0.1"]).then_some(Doubled(8)));
 
-            // Someone else is let in behind all that.
+            // A valid node can still join after the refused attempts.
             let cyd = start(node().seeds([ada.address()])).await;
             within("cyd to be up", cyd.cluster().when_up()).await.unwrap();
             until("both to know both", || {

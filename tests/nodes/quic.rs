@@ -1,4 +1,4 @@
-//! Nodes over QUIC, which know each other by certificates.
+//! Tests of the QUIC transport, whose nodes authenticate each other with certificates.
 
 use std::net::UdpSocket;
 use std::time::{Duration, SystemTime};
@@ -17,8 +17,8 @@ use tokio::io::{copy_bidirectional, join, split};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 
-/// Returns a builder for a node on the loopback, which waits for its peers however busy the machine
-/// is.
+/// Returns a builder for a node on the loopback interface, with timeouts long enough for a busy
+/// machine.
 fn builder(identity: Identity) -> NodeBuilder {
     builder_at("quic://127.0.0.1:0", identity)
 }
@@ -43,7 +43,8 @@ async fn ask(node: &Node, path: &str) -> Result<Doubled, AskError> {
     node.resolve(path).unwrap().ask(&Double(4), LONG).await
 }
 
-/// Asks a node that refuses, and returns why it does: as the asker sees it, and as that node does.
+/// Sends an ask that must fail in the handshake, and returns the reasons reported by `guest` and by
+/// `host`.
 async fn refused(guest: &Node, host: &Node, asked: &str) -> [String; 2] {
     let mut events = host.events();
     let path: ActorPath = asked.parse().unwrap();
@@ -77,9 +78,9 @@ async fn who_has_no_good_certificate_is_refused_and_both_sides_say_why() {
     let host = node(ours.identity(&["127.0.0.1"])).await;
     let path = double(&host);
     let stranger = theirs.issue(&["127.0.0.1"]);
-    // It trusts our authority, and is none of its own.
+    // The stranger trusts our CA, but its certificate was issued by another CA.
     let stranger = Identity::from_pem(&stranger.certificate, &stranger.key, ours.pem()).unwrap();
-    // The authority was made again, with the same name.
+    // The CA was recreated with the same name and a new key.
     let again = Authority::new("the shop").issue(&["127.0.0.1"]);
     let again = Identity::from_pem(&again.certificate, &again.key, ours.pem()).unwrap();
     let day = Duration::from_secs(24 * 60 * 60);
@@ -163,12 +164,12 @@ async fn new_links_use_changed_files() {
     std::fs::remove_dir_all(&folder).unwrap();
 }
 
-/// Starts a node with a doubling actor in a runtime of its own: that dies with it, and nobody says
-/// goodbye.
+/// Starts a node with a doubling actor in a dedicated runtime. Dropping the runtime kills the node
+/// without notifying its peers.
 fn mortal(endpoint: String, identity: Identity) -> (Runtime, Address) {
     let runtime = Runtime::new().unwrap();
     let started = runtime.block_on(async {
-        // Another test may have the port for a moment.
+        // Retry, because another test may briefly occupy the port.
         let start = async {
             loop {
                 if let Ok(node) = builder_at(endpoint.clone(), identity.clone()).start().await {
@@ -180,7 +181,7 @@ fn mortal(endpoint: String, identity: Identity) -> (Runtime, Address) {
         let node = within("the port", start).await;
         double(&node);
         let address = node.address();
-        // Lives as long as the runtime.
+        // Keep the node alive as long as the runtime.
         tokio::spawn(async move {
             let _node = node;
             std::future::pending::<()>().await;
@@ -207,7 +208,7 @@ fn a_killed_node_is_found_again_when_it_is_back() {
     }));
 }
 
-/// Passes on what gossip a node gets.
+/// A gossip sink that forwards each PDU to a channel.
 struct Rumours(mpsc::UnboundedSender<Vec<u8>>);
 
 impl GossipSink for Rumours {
@@ -216,7 +217,7 @@ impl GossipSink for Rumours {
     }
 }
 
-/// Lets nothing pass on the second stream of a link before the gate is open.
+/// Wraps `link` so that its bulk stream is blocked until `gate` opens.
 fn behind(mut gate: watch::Receiver<bool>, mut link: Link) -> Link {
     let (near, mut far) = tokio::io::duplex(4096);
     let (reader, writer) = link.take_bulk_stream().unwrap();
@@ -236,7 +237,7 @@ async fn a_bulk_message_that_is_held_up_holds_up_its_like_and_no_gossip() {
     let (ada_hears, mut at_ada) = mpsc::unbounded_channel();
     let (bob_hears, mut at_bob) = mpsc::unbounded_channel();
     let mut settings = patient();
-    // A message that stands still for as long costs the link.
+    // A message that stalls for the liveness timeout would close the link.
     settings.association.liveness_timeout = LONG;
     let ada = net.builder_over(gated).settings(settings.clone()).gossip(Rumours(ada_hears));
     let bob = net.builder().settings(settings).gossip(Rumours(bob_hears));
@@ -279,10 +280,10 @@ async fn rubbish_harms_nobody() {
     let mut random = fastrand::Rng::with_seed(7);
     for number in 0..10_000 {
         let bytes: Vec<u8> = std::iter::repeat_with(|| random.u8(..)).take(number % 1400).collect();
-        // Begins like a first packet (RFC 9000, section 17.2.2).
+        // This datagram starts like a QUIC Initial packet (RFC 9000, section 17.2.2).
         let first = [&[0xc0 | random.u8(..0x40), 0, 0, 0, 1, 8][..], &bytes].concat();
         for datagram in [bytes, first] {
-            // A full buffer of the kernel is no failure.
+            // Ignore send errors, because the kernel's buffer may be full.
             drop(stranger.send(&datagram));
         }
         if number % 1000 == 0 {

@@ -1,4 +1,4 @@
-//! Nodes that know each other by certificates.
+//! Tests of the TLS transport, whose nodes authenticate each other with certificates.
 
 mod clients;
 mod copies;
@@ -22,8 +22,8 @@ use tellwire::settings::Preset;
 use tellwire::transport::{Identity, Tls};
 use tokio::sync::mpsc;
 
-/// Returns a builder for a node on the loopback, which waits for its peers however busy the machine
-/// is.
+/// Returns a builder for a node on the loopback interface, with timeouts long enough for a busy
+/// machine.
 fn builder(identity: Identity) -> NodeBuilder {
     let builder = Node::builder(SYSTEM).listen("tls://127.0.0.1:0").settings(patient());
     builder.transport(Tls::new(identity))
@@ -57,7 +57,7 @@ async fn nodes_join_and_tell_and_see_whom_the_certificate_of_the_other_names() {
     assert_eq!(association(&ada, &bob.address()).peer_names, ["127.0.0.1", "spiffe://shop/bob"]);
 }
 
-/// A sink that reports who has sent.
+/// A sink that reports the names in each sender's certificate.
 struct Names(mpsc::UnboundedSender<Vec<String>>);
 
 impl RemoteMessageSink for Names {
@@ -137,7 +137,7 @@ async fn new_links_use_changed_files_and_running_links_go_on() {
         (1, "old.shop")
     );
 
-    // Half a change: the key is not there yet.
+    // Simulate a partial update: the certificate is new, but the key has not been written yet.
     folder.write("node.pem", &authority.issue(&["127.0.0.1", "later.shop"]).certificate);
     assert!(identity.reload().unwrap_err().to_string().contains("belongs to no certificate"));
     let dan = node(authority.identity(&["127.0.0.1"])).await;

@@ -1,4 +1,5 @@
-//! Clients are no members, whatever they say and whatever their certificates name.
+//! Tests that clients cannot act as members, regardless of their messages or the names in their
+//! certificates.
 
 use std::time::Duration;
 
@@ -44,11 +45,11 @@ async fn whatever_a_client_says_no_membership_ends_and_it_gets_none() {
     let laptop = laptop.start().await.unwrap();
     for node in members {
         say_all(&laptop, node, &incarnations);
-        // It was read once what follows it is answered.
+        // The reply to a later ask proves that the node has read the forged messages.
         assert_eq!(ask(&laptop, &double(node)).await, Ok(Doubled(8)));
     }
 
-    // A newcomer is let in behind all that, and everybody hears of it.
+    // A new node can still join after the forged messages, and all members see the new node.
     let dan = member(&authority, &seeds).await;
     let all = [&ada, &bob, &cyd, &dan];
     until("all to know all", || all.iter().all(|it| it.cluster().members().len() == 4)).await;
@@ -103,7 +104,7 @@ async fn a_certificate_for_clients_does_not_take_the_place_of_a_member_that_is_a
     let laptop = builder(authority.identity_of(&issued)).advertise(bob.listens_on().to_string());
     let laptop = laptop.standalone().start().await.unwrap();
     assert_eq!(laptop.address(), bob.address());
-    // It does not leave, so it is a member for some seconds more.
+    // With a zero deadline the node does not leave, and so remains a member for a few seconds.
     bob.shutdown(Duration::ZERO).await;
     let mut events = ada.events();
     laptop.resolve(double(&ada)).unwrap().tell(&Double(4)).unwrap();
@@ -152,7 +153,7 @@ async fn downed_member_is_reported_although_a_client_uses_its_address() {
     bob.shutdown(Duration::ZERO).await;
     until("its removal", || ada.cluster().members().len() == 1).await;
     assert_eq!(ask(&laptop, &double(&ada)).await, Ok(Doubled(8)));
-    // A member looks for those that it has lost, and that one answers.
+    // A member probes the addresses of lost members, and the client answers these probes.
     let before = ada.stats().gossip_received;
     until("its answers", || ada.stats().gossip_received > before + 1).await;
     let admin = tellwire::admin::Admin::new(&ada, &ada.address()).unwrap();
@@ -169,7 +170,7 @@ async fn a_certificate_for_clients_keeps_no_node_from_the_seed_whose_address_it_
     let issued = for_clients(&authority);
     let laptop = builder(authority.identity_of(&issued)).advertise(seed.listens_on().to_string());
     let laptop = laptop.standalone().start().await.unwrap();
-    // It is there first, and comes again and again.
+    // The client connects before the seed does, and keeps reconnecting.
     let ada = member(&authority, &[]).await;
     let (path, mut events) = (double(&ada), ada.events());
     assert_eq!(ask(&laptop, &path).await, Ok(Doubled(8)));
@@ -212,7 +213,7 @@ async fn a_node_that_waits_for_its_seed_refuses_a_client_with_that_address() {
 
 #[tokio::test]
 async fn who_shows_no_certificate_does_not_take_the_place_of_a_member_that_is_away_or_gone() {
-    // Without time it does not leave, so it is a member for some seconds more.
+    // With a zero deadline the node does not leave, and so remains a member for a few seconds.
     for time in [Duration::ZERO, LONG] {
         assert!(!takes_the_place_of_who_shuts_down(time).await, "{time:?}");
     }
@@ -266,7 +267,7 @@ async fn unauthenticated_first_seed_forms_no_second_cluster() {
         assert_eq!(problem.cause, Some(Code::ClusterFormationBlocked), "{problem}");
         assert!(first.cluster().members().is_empty(), "{problem}");
     }
-    // Its operator may know better.
+    // The operator can still force the node to form a cluster.
     nodes[3].cluster().join([nodes[3].address()]).await.unwrap();
     within("a cluster", nodes[3].cluster().when_up()).await.unwrap();
 }
@@ -328,7 +329,7 @@ async fn who_does_not_answer_at_its_own_address_is_no_member() {
     stays_out(&ada, &bob.start().await.unwrap()).await;
 }
 
-/// A network of somebody's own, which calls itself TLS and dials the plain port of a node.
+/// A custom transport that claims the `tls` scheme, but dials a node's plaintext port.
 #[derive(Debug)]
 struct Plain {
     tcp: TcpTransport,
@@ -370,8 +371,8 @@ async fn who_has_no_certificate_is_no_member_by_way_of_the_plain_port_either() {
     stays_out(&ada, &bob).await;
 }
 
-/// Waits until a member has refused a node that can talk to it and cannot be dialled; it says so
-/// itself.
+/// Waits until the member `ada` has refused `bob`, which can connect to `ada` but cannot be dialled
+/// back. Checks that both nodes report the problem.
 async fn stays_out(ada: &Node, bob: &Node) {
     let mut events = ada.events();
     let why = event(&mut events, |event| match event {
@@ -382,7 +383,7 @@ async fn stays_out(ada: &Node, bob: &Node) {
     assert!(why.contains("does not answer at its address") && why.contains("advertise"), "{why}");
     assert_eq!(ada.cluster().members().len(), 1);
     let refusal = single(&explained(ada).await, Code::HandshakeRefused, &bob.address());
-    // No code distinguishes this refusal, or the advice, from the others.
+    // No diagnostic code identifies this refusal or its advice, so check the text.
     assert!(refusal.message.contains("advertise"), "{refusal}");
     let advice = format!("reached this one at {}", bob.address());
     wait_for(bob, Code::NodeNotJoined, |problem| problem.message.contains(&advice)).await;
@@ -410,7 +411,7 @@ async fn to_be_dialled_before_it_is_let_in_disturbs_no_node() {
     }
 }
 
-/// Issues a certificate that names the host of the nodes, and is for clients alone.
+/// Issues a client-only certificate that names the host of the nodes.
 fn for_clients(authority: &Authority) -> crate::common::pki::Issued {
     authority.issue_with(&["127.0.0.1"], |params| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -426,7 +427,8 @@ async fn member(authority: &Authority, seeds: &[&Node]) -> Node {
     node
 }
 
-/// Says that there is another cluster, that all are dead, that it joins, and everything else.
+/// Sends forged membership messages of every kind, claiming for example that another cluster
+/// exists, that all members are down, and that the client is joining.
 fn say_all(laptop: &Node, to: &Node, members: &[UniqueAddress]) {
     let from = laptop.unique_address();
     let (contacts, stance) = (vec![from.address().clone()], Stance::Fixed);

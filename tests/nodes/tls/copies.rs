@@ -1,4 +1,5 @@
-//! Files with several certificates for one key, as while one of them is renewed.
+//! Tests of certificate selection when a file has several certificates for the same key, as during
+//! a renewal.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,7 +10,7 @@ const DAY: i64 = 24 * 60 * 60;
 const LASTING: [i64; 2] = [-90 * DAY, 90 * DAY];
 const ENDING: [i64; 2] = [-90 * DAY, DAY];
 
-/// A name with a key.
+/// The parameters and key pair of a certificate subject.
 struct Subject(CertificateParams, KeyPair);
 
 impl Subject {
@@ -25,7 +26,8 @@ impl Subject {
         Self(params, KeyPair::generate().unwrap())
     }
 
-    /// Returns a certificate that is valid between two times, in seconds from now.
+    /// Returns a certificate signed by `by`. `times` gives the start and end of the validity
+    /// period, in seconds from now.
     fn signed(&self, by: &Self, times: [i64; 2]) -> String {
         let at = |time: i64| match Duration::from_secs(time.unsigned_abs()) {
             ago if time < 0 => (SystemTime::now() - ago).into(),

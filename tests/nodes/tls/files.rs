@@ -1,5 +1,5 @@
-//! Certificates and keys as people's tools write them, and what is said of those that are of no
-//! use.
+//! Tests of loading certificates and keys: the formats written by common tools, reloading, and the
+//! errors for unusable files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use crate::common::diagnostics::{explained, single};
 use crate::common::pki::{Authority, Issued};
 use crate::common::{Doubled, event};
 
-/// A folder that goes with the value.
+/// A temporary directory that is deleted on drop.
 pub(crate) struct Folder(PathBuf);
 
 impl Folder {
@@ -40,14 +40,14 @@ impl Folder {
         file
     }
 
-    /// Reads `node.pem`, `node.key` and `ca.pem`.
+    /// Loads an identity from `node.pem`, `node.key` and `ca.pem`.
     pub(crate) fn identity(&self) -> Result<Identity, IdentityError> {
         let [certificate, key, authorities] =
             ["node.pem", "node.key", "ca.pem"].map(|name| self.0.join(name));
         Identity::from_pem_files(certificate, key, authorities)
     }
 
-    /// Runs `openssl` in the folder.
+    /// Runs `openssl` in the directory.
     fn openssl(&self, arguments: &str) {
         let run = Command::new("openssl").args(arguments.split(' ')).current_dir(&self.0).output();
         let run = run.unwrap();
@@ -67,7 +67,7 @@ impl AsRef<Path> for Folder {
     }
 }
 
-/// Returns a folder with an identity in it.
+/// Returns a directory with the files of an identity, and the issuing CA.
 fn folder() -> (Folder, Authority) {
     let (folder, authority) = (Folder::new(), Authority::new("the shop"));
     let issued = authority.issue(&["127.0.0.1"]);
@@ -124,7 +124,7 @@ fn keys_of_openssl_are_read_in_each_of_its_forms() {
         folder.openssl(old_form);
         fs::rename(folder.0.join("old.key"), folder.0.join("node.key")).unwrap();
         folder.identity().unwrap();
-        // Binary.
+        // The binary DER encoding is accepted too.
         folder.openssl("pkey -in node.key -outform der -out der.key");
         folder.openssl("x509 -in node.pem -outform der -out der.pem");
         for (from, to) in [("der.key", "node.key"), ("der.pem", "node.pem")] {
@@ -141,7 +141,7 @@ fn a_key_that_is_given_in_place_of_its_path_is_not_shown() {
     let [certificate, authorities] = ["node.pem", "ca.pem"].map(|name| folder.0.join(name));
     let why = Identity::from_pem_files(certificate, &key, authorities).unwrap_err().to_string();
     assert!(why.contains("in place of a path") && !why.contains("PRIVATE"), "{why}");
-    // The same without the lines around it, for each of the files.
+    // Repeat the check without the PEM header and footer, for each of the three paths.
     let bare: String = key.lines().filter(|line| !line.starts_with('-')).collect();
     for place in 0..3 {
         let mut files = ["node.pem", "node.key", "ca.pem"].map(|name| folder.0.join(name));
@@ -161,12 +161,12 @@ async fn the_commands_of_the_manual_make_an_identity() {
     assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
     let identity = folder.identity().unwrap();
     assert_eq!(format!("{identity:?}"), r#"Identity { names: ["web-1.shop", "10.0.0.7"], .. }"#);
-    // The address of the node is not among those names.
+    // The certificate does not name the node's address, so its names must be allowed explicitly.
     let trusting = identity.allow(["web-*"]);
     let (ada, bob) = (node(trusting.clone()).await, node(trusting).await);
     assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
 
-    // A request gets nothing that it asks for.
+    // The commands must not copy extensions from the signing request into the certificate.
     let greedy =
         commands.replace("-keyout node.key", "-addext subjectAltName=DNS:admin -keyout node.key");
     let run = Command::new("sh").args(["-ec", &greedy]).current_dir(&folder.0).output().unwrap();
@@ -370,7 +370,7 @@ async fn expiring_certificate_is_reported_once_for_all_transports() {
         _ => None,
     })
     .await;
-    // All networks are looked at together.
+    // All transports are checked at the same time, so a duplicate event would already be queued.
     while let Ok(Some(event)) = tokio::time::timeout(std::time::Duration::ZERO, events.next()).await
     {
         assert!(!matches!(event, Observed::Item(NodeEvent::Certificate { .. })), "{event:?}");
@@ -394,8 +394,8 @@ fn a_client_may_renew_a_certificate_that_is_for_clients_only() {
     assert!(format!("{identity:?}").contains("new.shop"), "{identity:?}");
 }
 
-/// Has `openssl` make an authority with such a key, and a certificate of it; returns the files and
-/// the identity of a node with them.
+/// Uses `openssl` to create a CA with the key type `authority`, and a node certificate signed with
+/// the options `signing`. Returns the directory and the node's identity.
 pub(crate) fn made_by_openssl(authority: &str, signing: &str) -> (Folder, Identity) {
     let folder = Folder::new();
     let new = format!("req -x509 -newkey {authority} -nodes -subj /CN=old");
@@ -544,12 +544,12 @@ async fn the_end_of_an_intermediate_authority_is_announced_and_then_named_by_bot
         }
     }
 
-    // Among the authorities it counts whatever its dates.
+    // A CA in the list of trusted CAs is accepted regardless of its validity dates.
     let ada = node(ended.identity(&["127.0.0.1"])).await;
     let bob = node(ended.identity(&["127.0.0.1"])).await;
     assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
 
-    // The renewed one was appended to the file.
+    // The renewed intermediate certificate follows the expired certificate in the file.
     let ada = node(root.identity(&["127.0.0.1"])).await;
     let bob = node(below(&until(now + 90 * day), &ended.pem())).await;
     assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
@@ -586,7 +586,8 @@ fn a_changed_certificate_is_taken_as_soon_as_it_is_valid() {
     folder.write("node.key", &next.key);
     for _ in 0..2 {
         let reloaded = identity.reload();
-        // By the whole seconds that it counts in; the machine may have stood still until then.
+        // Validity is measured in whole seconds, and the process may have been paused until the
+        // certificate became valid.
         if SystemTime::now() + Duration::from_secs(1) < soon {
             let refused = reloaded.unwrap_err().to_string();
             assert!(refused.contains("is not valid yet"), "{refused}");

@@ -1,6 +1,8 @@
-//! A node that can encrypt talks to other machines in no other way, unless it was told to.
+//! Tests of the plaintext policy: a node with an encrypted transport never contacts other machines
+//! in plaintext, unless plaintext is explicitly allowed.
 //!
-//! The transport in the clear only notes whom it is asked to dial, so nothing leaves this process.
+//! The mock plaintext transport only records the dialled endpoints, so no traffic leaves this
+//! process.
 
 use std::sync::{Arc, Mutex};
 
@@ -68,12 +70,12 @@ async fn another_machine_is_not_told_in_the_clear_and_the_reason_names_the_setti
     });
     let why = refused.await;
     assert!(why.contains("till.shop") && why.contains("allow_plaintext"), "{why}");
-    // Each further dial ends in the same way.
+    // Every further dial fails with the same error.
     for _ in 0..2 {
         let asked = till.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
         assert!(asked.to_string().contains("allow_plaintext"), "{asked}");
     }
-    // This machine may be told.
+    // Plaintext is allowed on the loopback interface.
     let here = ada.resolve("tcp://Test@127.0.0.1:7/user/till").unwrap();
     here.tell(&Note { from: 0, seq: 0 }).unwrap();
     until("the dial", || notebook.has("tcp://127.0.0.1:7")).await;
@@ -98,7 +100,7 @@ async fn a_node_for_encrypted_links_only_talks_to_nobody_here_in_the_clear() {
     assert!(asked.to_string().contains("encrypted_only"), "{asked}");
     assert!(!notebook.has("tcp://127.0.0.1:7"));
 
-    // One that others would have to dial in the clear is no member, though its certificate is good.
+    // A node with a plaintext address cannot become a member, even with a valid certificate.
     let mut events = ada.events();
     let bob = builder(authority.identity(&["127.0.0.1"])).listen("tcp://127.0.0.1:0");
     let bob = bob.seeds([ada.address()]).start().await.unwrap();
@@ -112,7 +114,7 @@ async fn a_node_for_encrypted_links_only_talks_to_nobody_here_in_the_clear() {
     wait_for(&bob, Code::NodeNotJoined, |problem| problem.message.contains("`encrypted_only`"))
         .await;
 
-    // When it has gone, that it may not be dialled is no news.
+    // After the peer has stopped, forbidden dials of its address cause no further refusal event.
     let gone = ada.resolve(bob.path("/user/till").unwrap()).unwrap();
     bob.shutdown(std::time::Duration::ZERO).await;
     while !gone
@@ -180,7 +182,7 @@ async fn first_seed_that_may_dial_no_other_seed_forms_a_cluster_only_on_request(
         node
     };
     let ada = first_of(&["tcp://till.shop:2551"]).await;
-    // One that may be dialled, and is silent.
+    // Bob also has a seed that may be dialled but does not answer.
     let bob = first_of(&["tcp://till.shop:2551", "tcp://127.0.0.1:2551"]).await;
     within("a cluster", bob.cluster().when_up()).await.unwrap();
     tokio::time::sleep(2 * ClusterSettings::local().join.seed_timeout).await;
@@ -262,7 +264,7 @@ async fn who_has_allowed_it_or_cannot_encrypt_talks_in_the_clear() {
 
 #[tokio::test]
 async fn who_is_dialled_in_the_clear_on_this_machine_is_not_trusted_for_that() {
-    // A way in that is not encrypted, and not open to all either.
+    // Add an endpoint that is unencrypted, but not open to everyone.
     let ada = builder(Authority::new("the shop").identity(&["127.0.0.1"]));
     let ada = ada.transport(InProcessNetwork::new()).also_listen("mem://ada:1");
     let ada = ada.start().await.unwrap();

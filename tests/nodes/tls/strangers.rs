@@ -1,4 +1,4 @@
-//! Peers that are not let in: each side says what is wrong, and where it can be mended.
+//! Tests of refused TLS handshakes: both sides report the cause, and which node needs to be fixed.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -19,7 +19,7 @@ use super::{DAY, ask, builder, double, node};
 use crate::common::pki::{Authority, Issued};
 use crate::common::{Double, Doubled, LONG, Note, SYSTEM, association, event, until};
 
-/// What each side says when `guest` dials `host`.
+/// The errors reported by each side when `guest` dials `host`.
 struct Heard {
     by_guest: String,
     by_host: String,
@@ -35,7 +35,7 @@ async fn heard(host: &Node, guest: &Node, asked: &str) -> Heard {
     Heard { by_guest, by_host: by_host.await }
 }
 
-/// Asks a node that refuses, and returns why it does, as the asker sees it.
+/// Sends an ask that must fail in the handshake, and returns the reason reported by `guest`.
 async fn refused(guest: &Node, asked: &str) -> String {
     let path: ActorPath = asked.parse().unwrap();
     let asked = guest.resolve(&path).unwrap();
@@ -61,9 +61,9 @@ async fn who_has_no_good_certificate_is_refused_and_both_sides_say_why() {
     let host = node(ours.identity(&["127.0.0.1"])).await;
     let path = double(&host);
     let stranger = theirs.issue(&["127.0.0.1"]);
-    // It trusts our authority, and is none of its own.
+    // The stranger trusts our CA, but its certificate was issued by another CA.
     let stranger = Identity::from_pem(&stranger.certificate, &stranger.key, ours.pem()).unwrap();
-    // The authority was made again, with the same name.
+    // The CA was recreated with the same name and a new key.
     let twin = Authority::new("the shop");
     let issued = twin.issue_with(&["127.0.0.1"], |params| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -119,7 +119,7 @@ async fn a_weak_signature_is_called_so_by_both_sides() {
         ("rsa:2048", "-sha1", "is signed with SHA-1"),
     ] {
         let (folder, weak) = super::files::made_by_openssl(authority, signing);
-        // The host trusts the same authority, and has a good certificate of another one.
+        // The host trusts the weak CA, but has a valid certificate from another CA.
         let good = Authority::new("the shop");
         let issued = good.issue(&["127.0.0.1"]);
         let both = std::fs::read_to_string(folder.as_ref().join("ca.pem")).unwrap() + &good.pem();
@@ -205,7 +205,8 @@ async fn who_ends_one_handshake_in_the_middle_may_be_stopping_and_is_not_refused
     let ending = async {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
-            // All that was said has to be read, or the link ends as if it had been broken.
+            // Read the whole `ClientHello`, because closing with unread data would reset the
+            // connection.
             let mut header = [0; 5];
             stream.read_exact(&mut header).await.unwrap();
             let mut body = vec![0; usize::from(u16::from_be_bytes([header[3], header[4]]))];
@@ -264,7 +265,7 @@ async fn tls_1_2_is_refused_unless_it_is_allowed() {
     }
 }
 
-/// Returns a client that speaks nothing later than TLS 1.2.
+/// Returns a client connection that supports only TLS 1.2.
 fn client(authority: &Authority) -> ClientConnection {
     let mut roots = RootCertStore::empty();
     roots
