@@ -1,4 +1,5 @@
-//! Actors that decode by themselves: they know their messages by name alone.
+//! Tests of untyped messages: actors receive encoded payloads by wire name and do their own
+//! decoding.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -14,13 +15,14 @@ use tellwire::{Node, RemoteRef};
 use crate::common::{Double, Doubled, LONG, Net, Text, letter, on_each, until, within};
 use crate::state::cluster;
 
-/// Starts a node without types, which takes `Double`.
+/// Starts a node whose registry has no Rust types and accepts `Double` by name only.
 async fn nameless(net: &Net) -> Node {
     let registry = CodecRegistry::from_tables(&[]).unwrap().with_names([(DOUBLE, None)]).unwrap();
     net.builder().registry(registry).start().await.unwrap()
 }
 
-/// Registers a mailbox for `Double`, and returns a typed way to it.
+/// Registers `mailbox` on `there` for encoded `Double` messages, and returns a reference to the
+/// mailbox from the node `from`.
 fn taker(there: &Node, from: &Node, mailbox: impl Mailbox<Received>) -> RemoteRef {
     let path = there.registration("/user/taker").accept_encoded([DOUBLE], mailbox).register();
     from.resolve(path.unwrap()).unwrap()
@@ -63,7 +65,7 @@ async fn who_asks_learns_which_reply_it_cannot_read() {
         assert!(matches!(sent, Err(TellError::OtherFormats { .. })), "{sent:?}");
         let Err(AskError::ActorFailed(why)) = reply else { panic!("{reply:?}") };
         assert!(why.ends_with("the reply `test.v1.Doubled`, which travels as json only"), "{why}");
-        // And from a typed actor to one who asks without types.
+        // The same error occurs when a typed actor replies to an untyped ask.
         let typed = bob
             .spawn("/user/text", async |_: Double, cx: &mut Context| cx.reply(&Text("x".into())));
         let typed = ada.resolve(typed.unwrap().path()).unwrap();
@@ -101,7 +103,7 @@ async fn replies_of_unknown_types_come_in_the_formats_that_were_named() {
             tokio::join!(untyped.ask_encoded(DOUBLE, &[3], LONG), answer),
             (double(4), Ok(()))
         );
-        // No other message is sent for it.
+        // `replies_in` applies only to replies, so a tell of the same type is rejected.
         let told = bob.resolve(ada.path("/user/x").unwrap()).unwrap().tell_encoded(DOUBLE, &[3]);
         assert_eq!(told, Err(TellError::UnknownToPeer { manifest: "test.v1.Double" }));
     })
@@ -137,7 +139,7 @@ async fn a_sender_of_bytes_waits_for_a_slow_actor() {
     let slow = taker(&ada, &bob, mailbox);
     let payload = [7; 64 * 1024];
     let mut told = 0;
-    // Nobody takes anything, so it must end.
+    // The mailbox is not drained, so backpressure must end this loop.
     while slow.tell_encoded(DOUBLE, &payload) != Err(TellError::Full) {
         told += 1;
     }
@@ -173,7 +175,7 @@ async fn a_group_is_told_and_asked_in_bytes() {
     assert!(matches!(empty, Err(AskAnyError::Empty { .. })), "{empty:?}");
 }
 
-/// A mailbox whose actor says when it is done, and counts who asks for that.
+/// A mailbox that reports idleness according to a flag, and counts the calls to `is_idle`.
 #[derive(Clone, Default)]
 struct Slow(Arc<(AtomicBool, AtomicU32)>);
 

@@ -1,4 +1,4 @@
-//! Asks without a reply: what the asker learns.
+//! Tests of failed asks: the errors that a caller receives instead of a reply.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ async fn an_asker_who_does_not_want_to_wait_for_a_node_that_is_away_need_not() {
         .unwrap();
         let bob = net.node().await;
         let silent = resolve(&bob, &ada, "/user/silent");
-        // From here on there is a link.
+        // This ask establishes the link, so the next ask fails with `Timeout`, not `Unreached`.
         let unknown = fails(&resolve(&bob, &ada, "/user/nobody")).await;
         assert_eq!(unknown, AskError::Failed(Reason::UnknownPath));
         let wait = Duration::from_millis(50);

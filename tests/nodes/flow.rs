@@ -1,5 +1,7 @@
-//! Tests of flow control: a slow actor slows its own senders and nobody else, and nothing is lost,
-//! reordered or piled up.
+//! Tests of flow control (backpressure).
+//!
+//! A slow actor slows down only its own senders. No message is lost or reordered, and all queues
+//! stay bounded.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +17,7 @@ use tellwire::node::{
 };
 use tellwire::{Node, RemoteRef, Settings};
 
-/// Checks the order of what it gets, and takes its time.
+/// A slow actor that counts the messages received out of order.
 struct Slow {
     next: Arc<AtomicU64>,
     misplaced: Arc<AtomicU64>,
@@ -51,7 +53,7 @@ async fn send(target: &RemoteRef, numbers: std::ops::Range<u64>) {
     within("the sender", sending).await;
 }
 
-/// Tells until the target is reported as full; returns how many tells were taken.
+/// Sends tells until `tell` returns `Full`, and returns the number of accepted tells.
 fn tell_until_full(target: &RemoteRef, from: u64) -> u64 {
     let taken = (from..from + 1_000_000).find(|seq| match target.tell(&note(*seq)) {
         Ok(()) => false,
@@ -63,7 +65,7 @@ fn tell_until_full(target: &RemoteRef, from: u64) -> u64 {
     taken.expect("no bound in sight") - from
 }
 
-/// Takes the next messages out of a mailbox, which must be these.
+/// Receives messages from `inbox`, and asserts that their sequence numbers match `numbers`.
 async fn take(inbox: &mut Inbox<Note>, numbers: std::ops::Range<u64>) {
     for seq in numbers {
         let delivery = within("the next message", inbox.recv()).await.unwrap();
@@ -130,7 +132,7 @@ async fn a_starved_target_is_full_while_others_on_the_link_go_on() {
         assert!((256 + 100..=most).contains(&told), "{told} were taken");
         assert!(association(&bob, &ada.address()).held.frames >= 100);
 
-        // As the actor takes them out, a sender that waits gets through.
+        // A waiting sender resumes as the actor drains its mailbox.
         let waiting = tokio::spawn(async move { send(&slow, told..told + 1000).await });
         take(&mut inbox, 0..told + 1000).await;
         waiting.await.unwrap();
@@ -156,7 +158,8 @@ async fn many_senders_together_are_held_to_the_documented_sum() {
         }
         for round in 0..20 {
             for (bob, slow) in &bobs {
-                // It goes the way of the tells, behind those that had credit.
+                // The ask uses the same lane as the tells, so the reply proves that all tells with
+                // credit have arrived.
                 let _: Doubled =
                     bob.resolve(&double).unwrap().ask(&Double(round), LONG).await.unwrap();
                 told += tell_until_full(slow, 0);
@@ -206,8 +209,8 @@ async fn broken_links_take_no_credit_along() {
             }
         };
         within("the rest", rest).await;
-        // The whole window is there: what is left of the first words would have been used up long
-        // ago.
+        // The full credit window must still be available. If the broken links had leaked credit,
+        // the initial grant would have been used up long ago.
         let first = bob.stats().tells_sent;
         let sending = tokio::spawn(async move { send(&slow, 0..5000).await });
         while taken < first + 5000 - bob.stats().possibly_lost {
@@ -222,7 +225,7 @@ async fn broken_links_take_no_credit_along() {
     .await;
 }
 
-/// What waits may be more than the new incarnation has granted anybody.
+/// The queued messages may exceed the credit that the new incarnation has granted.
 #[tokio::test]
 async fn what_waits_for_a_peer_that_restarts_is_held_back_by_its_slow_actor() {
     on_each(async |net| {
@@ -292,7 +295,8 @@ async fn an_ask_waits_for_a_full_mailbox_as_long_as_its_deadline_says() {
         while target.tell(&Double(told)).is_ok() && told < 280 {
             told += 1;
         }
-        // Without a link, it would be the node that does not answer.
+        // Wait for the link. Without a link, the ask would fail with `Unreached` instead of
+        // `Timeout`.
         until("the first to arrive", || ada.stats().tells_received > 0).await;
         let wait = Duration::from_millis(30);
         let late = target.ask::<_, Doubled>(&Double(999), wait).await;
@@ -330,12 +334,14 @@ async fn what_waits_for_credit_ends_with_the_peer() {
             arrived > 0 && held > 300 && arrived + held == 601
         })
         .await;
-        // With time for its last words, also on a busy machine.
+        // The deadline leaves the node time to send its final frames, even on a busy machine.
         within("the end", ada.shutdown(Duration::from_secs(3))).await;
-        // Some may get credit at the end, as what waited in front of the mailbox is gone by then.
+        // The shutdown discards the backlog, so some of the held messages may still get credit. The
+        // reason for the ask's failure therefore varies.
         let asked = within("the answer", asking).await.unwrap();
         assert!(matches!(asked, Err(AskError::Failed(_))), "{asked:?}");
-        // The mailbox took one; of the others, and perhaps of the ask, the sender learns.
+        // The mailbox accepted a single tell. The sender is notified of the other 599 tells, and
+        // possibly of the ask.
         let refused = || bob.stats().refused_by_peers.iter().map(|(_, count)| count).sum::<u64>();
         let ended = || refused() + bob.stats().dead_letters_total();
         until("the sender to learn of them", || ended() >= 599).await;
@@ -361,7 +367,7 @@ async fn what_waits_for_credit_is_flushed_before_a_node_ends() {
     .await;
 }
 
-/// Takes one message at a time and cannot tell when there is room.
+/// A mailbox that holds a single message and does not signal when capacity becomes available.
 struct Hatch(std::sync::Mutex<Option<u64>>);
 
 impl Mailbox<Note> for Arc<Hatch> {
@@ -477,7 +483,8 @@ async fn clients_that_come_and_go_leave_no_more_than_a_bound_in_front_of_a_full_
     for _ in 0..20 {
         tell("/user/stuck").await;
     }
-    // One is in the mailbox, and the fourteenth in front of it has filled 2 MiB.
+    // The mailbox holds the first message. The next 14 fill the node-wide backlog limit of 2 MiB
+    // (eight times `max_held_bytes`), so the last 5 are refused.
     until("the rest", || node.stats().dead_letters_for(Reason::MailboxFull) == 5).await;
     tell("/user/well").await;
     within("the actor that has room", inbox.recv()).await.unwrap();

@@ -1,7 +1,7 @@
-//! Stores that a released version wrote must open with all their contents.
+//! Golden file tests: stores written by a released version must open with all their contents.
 //!
-//! With `WRITE_GOLDEN` set, a test writes its golden file first. Never replace the file of a
-//! released format: add a new one.
+//! If `WRITE_GOLDEN` is set, each test writes its golden file first. Never replace the file of a
+//! released format; add a new file instead.
 
 use std::path::Path;
 use std::time::Duration;
@@ -90,8 +90,8 @@ mod postgres {
     const GOLDEN: &str = "tests/golden/postgres-2.sql";
     const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
-    /// Writes five records with a snapshot, a follower that has parked the third, a lease, and the
-    /// entity states.
+    /// Writes five records, a snapshot, a follower with record 3 parked, a lease, and the entity
+    /// states.
     async fn fill(url: &str) {
         let store = Store::connect(url).await.unwrap();
         let node = Net::Tcp.builder().start().await.unwrap();
@@ -157,7 +157,7 @@ mod postgres {
         };
         node.spawn_with("/user/reader", sender, forward).unwrap();
         node.group("readers").join("/user/reader").unwrap();
-        // The follower's lease may end in this machine's future.
+        // The expiry time of the follower's stored lease may be ahead of this machine's clock.
         let expire = "UPDATE tellwire.leases SET until = '-infinity' WHERE name LIKE 'follow/%'";
         server.run(&url, expire).unwrap();
         let _follower = numbers.share(&node.group("readers")).start().unwrap();
@@ -171,7 +171,7 @@ mod postgres {
         assert_eq!(leases.take("leader", "ada", CENTURY).await, Ok(Taken::Yours { number }));
 
         check_states(&store).await;
-        // Released nodes refuse to start on a higher version.
+        // Released versions refuse to start on a higher schema version.
         let version = server.run(&url, "SELECT value FROM tellwire.about WHERE name = 'version'");
         assert_eq!(version.unwrap(), "2");
     }

@@ -1,4 +1,4 @@
-//! Groups: actors under one name, found and told by every member.
+//! Tests of groups: sets of actors that every cluster member can address by a common name.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use crate::common::{Doubled, LONG, Net, Text, ask_service, until, within};
 use crate::state::{cluster, join};
 
-/// Starts an actor that says who it is, and has it join.
+/// Starts an actor that replies with its own path, and adds the actor to `group`.
 fn worker(node: &Node, group: &str, name: &str) -> ActorPath {
     let path = format!("/user/{name}");
     let own = node.path(&path).unwrap();
@@ -31,7 +31,7 @@ async fn has(group: &Group, members: &[&ActorPath]) {
     until("the members of the group", || group.members() == members).await;
 }
 
-/// Asks any member who it is.
+/// Asks any member of the group, and returns the path of the member that replied.
 async fn who(group: &Group) -> String {
     group.ask_any(&1_u32, LONG).await.unwrap()
 }
@@ -63,7 +63,7 @@ async fn every_member_finds_the_actors_of_a_group_until_they_end() {
         joined.extend(within("who is there", changes.next()).await);
     }
     assert!(paths.iter().all(|path| joined.contains(&GroupChange::Joined(path.clone()))));
-    // One leaves, one ends, one goes with its node.
+    // The first actor leaves the group, the second stops, and the third stops with its node.
     groups[0].leave("/user/a").unwrap().unwrap();
     assert!(groups[0].leave("/user/a").unwrap().is_none());
     for group in &groups {
@@ -79,12 +79,12 @@ async fn every_member_finds_the_actors_of_a_group_until_they_end() {
     has(&groups[0], &[]).await;
     assert_eq!(within("the end", changes.next()).await, None);
     has(&groups[1], &[]).await;
-    // An actor that begins at the same path is another one.
+    // A new actor at the same path does not inherit the group membership.
     nodes[1].spawn("/user/a", async |_: u32, _: &mut Context| {}).unwrap();
     assert_eq!(groups[1].members(), []);
 }
 
-/// What [`worker`] starts.
+/// The marker type for actors started by [`worker`].
 struct Worker;
 
 impl Takes<u32> for Worker {
@@ -119,13 +119,13 @@ async fn messages_go_to_one_member_to_that_of_a_key_or_to_all() {
     }
     let mut turns = BTreeMap::new();
     for _ in 0..10 {
-        // Whatever handle is used.
+        // All handles of a group on the same node share the round-robin order.
         for group in [&group, &group.clone(), &nodes[1].group("g")] {
             *turns.entry(who(group).await).or_insert(0) += 1;
         }
     }
     assert_eq!(turns.into_values().collect::<Vec<_>>(), [10, 10, 10]);
-    // A key has the same member on each node.
+    // A key maps to the same group member on every node.
     for key in 0..50 {
         let member =
             |node: &Node| node.group("g").member_for(&key.to_string()).unwrap().path().clone();
@@ -164,8 +164,8 @@ async fn a_busy_member_is_passed_over_and_a_slow_one_holds_up_nobody() {
     let group = node.group("g");
     group.join("/user/slow").unwrap();
     group.join("/user/fast").unwrap();
-    // The slow one gets its first credit, 256 messages, and what is held back; the fast one the
-    // rest.
+    // The slow actor is sent only its initial credit of 256 messages, plus the messages that the
+    // sender holds back. The fast actor receives the rest.
     for number in 0..2_000 {
         within("room", group.send_any(&Text(number.to_string()))).await.unwrap();
     }
@@ -189,7 +189,7 @@ async fn asks_go_on_to_another_member_only_where_they_may() {
     let nodes = cluster(3).await;
     let (asked, mut is_asked) = mpsc::unbounded_channel::<()>();
     for node in &nodes[1..] {
-        // Never replies.
+        // These actors never reply.
         let asked = asked.clone();
         node.spawn_with(
             "/user/a",
@@ -271,7 +271,7 @@ async fn a_node_that_comes_back_brings_its_actors_and_no_others() {
     assert_eq!(worker(&again, "g", "a"), path);
     has(&group, &[&path]).await;
     assert_eq!(who(&group).await, path.to_string());
-    // Somebody takes it for dead; it begins anew, and says again who is there.
+    // After being downed, the node rejoins and announces its group members again.
     nodes[1].cluster().down(&address).await.unwrap();
     has(&group, &[]).await;
     has(&group, &[&path]).await;
@@ -302,7 +302,7 @@ async fn wrong_use_has_its_own_answer() {
     let narrow = nodes[0].group("x").role("gpu").role("new").tell_any(&1_u32).unwrap_err();
     let expected = "nobody is in the group `x` with the role `gpu` and the role `new`";
     assert_eq!(narrow.to_string(), expected);
-    // Refused by everybody, it says why.
+    // If every member refuses the ask, the error carries the reason.
     let refused = nodes[0].group("x").ask_any::<_, Doubled>(&Text(String::new()), LONG).await;
     assert_eq!(refused, Err(AskAnyError::Ask(AskError::Failed(Reason::NotAccepted))));
     let write = nodes[0].group("y").join("/user/a").unwrap();
@@ -314,7 +314,7 @@ async fn wrong_use_has_its_own_answer() {
 
 #[tokio::test]
 async fn a_node_sets_right_whatever_another_one_says_of_its_actors_however_much_that_is() {
-    // More than are noted between two looks.
+    // Exceeds the number of changed entries that the group service records between two polls.
     const GHOSTS: usize = 20_000;
     let nodes = cluster(2).await;
     let group = nodes[0].group("ghosts");

@@ -1,5 +1,5 @@
-//! Tests of what a program does with the handles of a node beside telling: it keeps refs in maps,
-//! combines streams, and returns errors from `main`.
+//! Tests of the standard traits of a node's handles: references as map keys, subscriptions as
+//! `Stream`s, and errors returned from `main`.
 #![expect(clippy::mutable_key_type, reason = "the hash of a ref is that of its path")]
 
 use std::collections::HashMap;
@@ -26,7 +26,7 @@ async fn node() -> Node {
     builder.listen("mem://here:1").start().await.unwrap()
 }
 
-/// Takes the next item by the trait alone, as combinators do.
+/// Returns the next item using only the `Stream` trait, as combinators do.
 async fn next<S: Stream + Unpin>(stream: &mut S) -> Option<S::Item> {
     poll_fn(|cx| Pin::new(&mut *stream).poll_next(cx)).await
 }
@@ -53,7 +53,7 @@ async fn streams_of_a_node_are_streams() {
     node.resolve("/user/nobody").unwrap().tell(&Ping).unwrap();
     let Some(Observed::Item(letter)) = next(&mut letters).await else { panic!("no dead letter") };
     assert_eq!(letter.reason, Reason::UnknownPath);
-    // Half a wait, dropped, loses nothing.
+    // `next` is cancel safe: dropping the pending future loses no item.
     assert!(tokio::time::timeout(std::time::Duration::ZERO, letters.next()).await.is_err());
     node.resolve("/user/nobody").unwrap().tell(&Ping).unwrap();
     assert!(matches!(letters.next().await, Some(Observed::Item(_))));

@@ -1,4 +1,4 @@
-//! Journals that actors of other nodes follow.
+//! Tests of journal delivery to followers and worker groups, on local and remote nodes.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +27,7 @@ async fn node() -> Node {
     Net::Tcp.builder().start().await.unwrap()
 }
 
-/// Starts an actor that passes on what it hears.
+/// Starts an actor that forwards each received number to the returned channel.
 fn listener(node: &Node) -> (RemoteRef, mpsc::UnboundedReceiver<u64>) {
     let (heard, inbox) = mpsc::unbounded_channel();
     let pass_on = async |heard: &mut Heard, number: u64, _: &mut Context| heard.send(number);
@@ -75,7 +75,7 @@ async fn an_actor_elsewhere_gets_each_record_once_and_in_order() {
         }
         hears(&mut inbox, 5_001..=5_100).await;
         assert!(within("the last one", follower.when_confirmed(5_100)).await);
-        // Stopped, it goes on where it was.
+        // A stopped follower resumes from its offset.
         follower.stop();
         numbers.append(&5_101).await.unwrap();
         let again = numbers.follow(&listener).start().unwrap();
@@ -89,7 +89,7 @@ async fn an_actor_elsewhere_gets_each_record_once_and_in_order() {
 
 #[tokio::test]
 async fn a_slow_actor_is_known_to_have_come_as_far_as_it_has() {
-    // In the middle of a batch, as those double.
+    // Batch sizes double, so this record falls in the middle of a batch.
     const FAST: u64 = 2_500;
     on_each_store(async |store| {
         let node = node().await;
@@ -168,16 +168,15 @@ async fn a_record_can_be_confirmed_by_hand_and_the_next_one_waits() {
     .await;
 }
 
-/// An actor that enters each record into a journal of its own, in one transaction with its
-/// position.
+/// An actor that appends each record to its own journal, in the same transaction as its offset.
 struct Ledger {
     store: Store,
     entries: Journal<u64>,
-    /// What it gets, and whether that is new.
+    /// Reports each received record, and whether the transaction was committed now or earlier.
     heard: mpsc::UnboundedSender<(u64, Committed)>,
 }
 
-/// Both ends of a journal, and what they have on disk.
+/// A fixture for a journal's node and its follower's node, with the store files of both.
 struct Ends {
     folder: tempfile::TempDir,
     heard: mpsc::UnboundedSender<(u64, Committed)>,
@@ -189,7 +188,8 @@ impl Ends {
         store::open(self.folder.path().join(name)).await
     }
 
-    /// Starts the ledger; with `positions`, its node knows what it has handled before.
+    /// Starts the ledger's node. If `positions` is true, the node loads the ledger's offsets from
+    /// the store.
     async fn ledger(&mut self, positions: bool) -> (Node, Journal<u64>) {
         let store = self.open("ledger").await;
         let mut builder = Net::Tcp.builder_at(format!("tcp://127.0.0.1:{}", self.port)).closed();
@@ -205,7 +205,7 @@ impl Ends {
             let committed = entry.commit().await?;
             ledger.heard.send((number, committed)).unwrap();
             if (number, committed) == (3, Committed::Now) {
-                // The crash comes before it can say that it is done.
+                // Hang, so that the crash happens after the commit but before the confirmation.
                 std::future::pending::<()>().await;
             }
             Ok::<_, JournalError>(())
@@ -215,7 +215,7 @@ impl Ends {
         (node, entries)
     }
 
-    /// Appends a record, and has the ledger follow.
+    /// Starts the journal's node, appends a record, and makes the ledger follow the journal.
     async fn write(&self, number: u64) -> (Node, Follower) {
         let here = node().await;
         let numbers = here.journal::<u64>("numbers", &self.open("numbers").await).unwrap();
@@ -266,7 +266,7 @@ async fn a_journal_that_was_restored_from_a_backup_goes_on() {
         assert!(within("the record", follower.when_confirmed(number)).await);
         assert_eq!(inbox.recv().await, Some((number, Committed::Now)));
         drop((here, follower));
-        // Closed, as a file is that somebody copies.
+        // Wait until the store is closed before copying its file.
         drop(ends.open("numbers").await);
         std::fs::copy(from, to).unwrap();
     }
@@ -316,7 +316,7 @@ async fn an_actor_that_runs_on_while_it_is_forgotten_gets_all_records_when_it_fo
         }
         hears(&mut inbox, 1..=3).await;
         assert!(within("the last one", follower.when_confirmed(3)).await);
-        // Whom nobody has forgotten goes on where it was.
+        // Without `forget`, the follower resumes from its offset.
         follower.stop();
         let follower = numbers.follow(&listener).start().unwrap();
         numbers.append(&4).await.unwrap();
@@ -332,7 +332,8 @@ async fn records_are_kept_for_a_follower_that_has_not_handled_any() {
         let node = node().await;
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         let (listener, _inbox) = listener(&node);
-        // From the first one on, though it follows before there is any.
+        // The follower protects records from the first record on, even though the follower starts
+        // while the journal is empty.
         let absent = numbers.follow(&node.resolve("/user/absent").unwrap()).start().unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
         numbers.append(&0).await.unwrap();
@@ -342,7 +343,7 @@ async fn records_are_kept_for_a_follower_that_has_not_handled_any() {
         for _ in 0..3 {
             let last = numbers.append_all(&[0; 3_000]).await.unwrap();
             assert!(within("all", follower.when_confirmed(last)).await);
-            // The store learns that each second.
+            // Offsets are persisted once per second.
             tokio::time::sleep(Duration::from_millis(1_100)).await;
         }
         let first = async || numbers.records(1).next().await.unwrap().map(|record| record.number);
@@ -434,7 +435,8 @@ async fn records_that_come_one_by_one_get_past_a_member_that_fails_with_all() {
     on_each_store(async |store| {
         let node = node().await;
         let (workers, (heard, mut inbox)) = (node.group("workers"), mpsc::unbounded_channel());
-        // Whichever of them is offered records first.
+        // Failing workers sort before and after the healthy worker, so the test does not depend on
+        // which worker is offered records first.
         for sick in ["/user/a", "/user/c"] {
             node.spawn(sick, async |_: u64, _: &mut Context| Err::<(), _>("sick")).unwrap();
             workers.join(sick).unwrap();
@@ -471,7 +473,8 @@ async fn several_members_that_fail_with_all_leave_the_last_try_to_the_sound_one(
             tokio::time::sleep(Duration::from_millis(250)).await;
         }
         assert!(follower.when_confirmed(100).await);
-        // Nobody knows of a member that it is sick before it has failed once.
+        // A worker is known to be failing only after its first failure, so the first few records
+        // may be parked.
         let aside = numbers.set_aside().await.unwrap();
         assert!(aside.iter().all(|it| it.number < sick), "{sick} sick ones: {aside:?}");
     }
@@ -498,7 +501,7 @@ async fn what_was_set_aside_outlives_a_restart_and_is_tried_again_when_somebody_
         node.spawn_with("/user/worker", worker, work).unwrap();
         node.group("workers").join("/user/worker").unwrap();
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
-        // By a path that is the same after a restart.
+        // Use a group, whose follower name stays the same after a restart.
         let follower = numbers.share(&node.group("workers")).tries(2).start().unwrap();
         (node, numbers, follower)
     };
@@ -514,7 +517,7 @@ async fn what_was_set_aside_outlives_a_restart_and_is_tried_again_when_somebody_
     let of = |number| ("group workers".to_owned(), number, Some(number), "even".to_owned());
     assert_eq!(aside.iter().map(said).collect::<Vec<_>>(), [of(2), of(4)]);
     assert_eq!(numbers.try_again("nobody", ..).await, Ok(0));
-    // Once more in vain, and set aside again.
+    // The retry fails, and the record is parked again.
     assert_eq!(numbers.try_again(follower.name(), 3..).await, Ok(1));
     let time = aside[1].time;
     until_async(async || numbers.set_aside().await.unwrap()[1].time > time).await;
@@ -528,7 +531,7 @@ async fn what_was_set_aside_outlives_a_restart_and_is_tried_again_when_somebody_
     assert!(within("it", follower.when_confirmed(5)).await);
 }
 
-/// Looks again and again whether something is so.
+/// Polls an asynchronous condition until the condition is true.
 async fn until_async(is_so: impl AsyncFn() -> bool) {
     let looking = async {
         while !is_so().await {
@@ -557,7 +560,7 @@ async fn an_actor_gets_again_what_it_alone_has_failed_with() {
         let time = numbers.set_aside().await.unwrap()[0].time;
         assert_eq!(numbers.try_again(follower.name(), 1..=1).await, Ok(1));
         hears(&mut inbox, 1..=1).await;
-        // It has failed with it once more, and so it is set aside again.
+        // The retry has failed, so the record is parked again.
         until_async(async || numbers.set_aside().await.unwrap()[0].time > time).await;
         assert_eq!(numbers.discard(follower.name(), ..).await, Ok(1));
         assert_eq!(numbers.set_aside().await, Ok(Vec::new()));
@@ -589,7 +592,8 @@ async fn records_behind_one_that_fails_do_not_come_again_after_a_restart() {
             let follower = numbers.share(&workers).start().unwrap();
             hears(&mut inbox, expected..=last).await;
             expected = last + 1;
-            // It hears of the last one too before it is stopped.
+            // Wait until the follower has processed the last confirmation before stopping the
+            // follower.
             until("it to know", || format!("{follower:?}").ends_with("waiting: 1 }")).await;
             follower.stop();
         }
@@ -598,13 +602,14 @@ async fn records_behind_one_that_fails_do_not_come_again_after_a_restart() {
     .await;
 }
 
-/// Appends the next numbers to a journal.
+/// Appends the next `count` consecutive numbers to a journal.
 async fn append_next(numbers: &Journal<u64>, count: u64) -> Result<u64, JournalError> {
     let last = numbers.last()?;
     numbers.append_all(&(last + 1..=last + count).collect::<Vec<_>>()).await
 }
 
-/// Shuts a node down while some records of its journal are in hand, and others are appended.
+/// Shuts a node down while records of its journal are being handled and new records are being
+/// appended.
 async fn shut_down_amid(node: Node, numbers: Journal<u64>) {
     let appending = tokio::spawn(async move {
         while append_next(&numbers, 1).await.is_ok() {
@@ -617,7 +622,7 @@ async fn shut_down_amid(node: Node, numbers: Journal<u64>) {
     assert!(appending.await.is_err());
 }
 
-/// Starts an actor that needs some time for each record.
+/// Starts an actor that takes 15 ms per record.
 fn slow_worker(node: &Node, path: &str, heard: &Heard) {
     let work = async |heard: &mut Heard, number: u64, _: &mut Context| {
         tokio::time::sleep(Duration::from_millis(15)).await;
@@ -725,12 +730,13 @@ async fn after_an_orderly_stop_a_journal_knows_what_its_follower_has_handled() {
             last = number;
         }
         assert!(last < FAST + 300, "it had a long batch, and was to end with one record: {last}");
-        // So only the store can tell.
+        // Stop the follower's node, so that the offset can only come from the store.
         there.shutdown(LONG).await;
         let here = node().await;
         let numbers = here.journal::<u64>("numbers", &store).unwrap();
         let follower = numbers.follow(&here.resolve(path).unwrap()).start().unwrap();
-        // A database is asked by the follower's task; until then it is what was seen last.
+        // With PostgreSQL, the follower's task loads the offset asynchronously. Until then,
+        // `confirmed` returns the last cached value.
         until("its position", || follower.confirmed() >= last).await;
         assert_eq!(follower.confirmed(), last);
     })
@@ -751,7 +757,8 @@ async fn a_follower_that_cannot_be_reached_does_not_hold_up_the_end_of_the_journ
     .await;
 }
 
-/// A member that has left is never talked to again, unless it has begun anew.
+/// Also covers a member that has left the cluster, which is never contacted again except as a new
+/// incarnation.
 #[tokio::test]
 async fn a_follower_whose_program_has_ended_is_missed_in_the_words_of_the_system() {
     for is_member in [false, true] {
@@ -796,7 +803,7 @@ async fn journals_work_in_paused_time() {
     }
 }
 
-/// Minutes are in order for one record, as long as no others wait.
+/// An actor may take minutes for a record, as long as no other records are waiting.
 #[tokio::test(start_paused = true)]
 async fn follower_that_blocks_later_records_is_reported_within_half_a_minute() {
     let (log, node) = (Log::start(), node().await);
@@ -839,7 +846,7 @@ async fn an_actor_that_hangs_with_the_only_record_is_named_after_some_minutes() 
     tokio::time::sleep(Duration::from_secs(240)).await;
     assert!(followers.iter().all(|follower| follower.trouble().is_none()));
     tokio::time::sleep(Duration::from_secs(120)).await;
-    // Also after the journal has asked anew.
+    // The error also remains after the journal has repeated its ask.
     for minute in 6..30 {
         for follower in &followers {
             let trouble = follower.trouble().unwrap_or_default();
@@ -927,7 +934,7 @@ async fn the_records_of_a_node_that_has_left_reach_no_actor_for_members() {
         let first = within("a record", taken.recv()).await.unwrap();
         within("it to be out", here.cluster().leave()).await.unwrap();
         until("the other to know", || there.cluster().members().len() == 1).await;
-        // The second one has come with the first.
+        // The second record arrived in the same batch as the first, before the node left.
         first.envelope.reply.unwrap().confirm();
         until("the reason", || follower.trouble().is_some()).await;
         let why = "record 2: it takes messages of members only";

@@ -1,4 +1,4 @@
-//! What comes again after the node of a journal was killed.
+//! Tests of record redelivery after the journal's node is killed.
 
 use std::time::Duration;
 
@@ -10,16 +10,18 @@ use tokio::sync::mpsc;
 
 use crate::common::{Net, within};
 
-/// The node of a journal, which two workers share. It has a runtime of its own, so that it can end
-/// as a killed process does: at once, and without a word.
+/// A node with a journal that two workers share.
+///
+/// The node has its own runtime, so that the node can stop like a killed process: immediately, and
+/// without notifying its peers.
 struct Killable {
     runtime: Option<Runtime>,
     _node: Node,
     numbers: Journal<u64>,
     follower: Follower,
-    /// What a worker has in hand that takes long.
+    /// The mailbox of the slow worker, which holds records without confirming them.
     slow: mpsc::Receiver<Delivery<u64>>,
-    /// What the other one has done.
+    /// The records that the fast worker has handled.
     fast: mpsc::UnboundedReceiver<u64>,
 }
 
@@ -47,7 +49,7 @@ impl Killable {
                     Ok(follower) => {
                         return Self { runtime: None, _node: node, numbers, follower, slow, fast };
                     }
-                    // The former one is about to end.
+                    // The follower of the killed node has not stopped yet.
                     Err(FollowError::Twice { .. }) => {
                         tokio::time::sleep(Duration::from_millis(5)).await;
                     }
@@ -60,7 +62,7 @@ impl Killable {
     }
 }
 
-/// Ends a node that was killed.
+/// Kills the node by shutting down its runtime.
 fn kill(here: Killable) {
     here.runtime.into_iter().for_each(Runtime::shutdown_background);
 }
@@ -73,13 +75,14 @@ async fn records_behind_one_that_takes_long_do_not_all_come_again() {
         here.numbers.append(&1).await.unwrap();
         tokio::select! {
             long = here.slow.recv() => break long,
-            // The other one was faster.
+            // The fast worker received the record; try again.
             _ = here.fast.recv() => {}
         }
     };
     let mut last = 0;
     for _ in 0..10 {
-        // With each one, the journal knows of the one before.
+        // By the time the worker receives a record, the journal knows that the previous record was
+        // handled.
         last = here.numbers.append(&1).await.unwrap();
         within("it", here.fast.recv()).await.unwrap();
     }
@@ -87,7 +90,8 @@ async fn records_behind_one_that_takes_long_do_not_all_come_again() {
     drop(long);
     let mut here = Killable::start(&store).await;
     here.slow.close();
-    // It may have got a record before that, which somebody else has to do.
+    // The slow worker may have received a record before its mailbox was closed. Drop the record, so
+    // that the fast worker takes over.
     while here.slow.recv().await.is_some() {}
     assert!(within("all", here.follower.when_confirmed(last)).await);
     let mut again = 0;

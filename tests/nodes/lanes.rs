@@ -1,5 +1,7 @@
-//! Tests of large messages: like small ones they arrive in order, once and whole, and they delay
-//! nobody else.
+//! Tests of large messages and the bulk lane.
+//!
+//! Like small messages, large messages arrive in order, intact and without duplicates. They do not
+//! delay messages to other actors.
 
 use std::io;
 use std::pin::Pin;
@@ -18,7 +20,7 @@ use tellwire::transport::Link;
 use tellwire::{Node, Settings};
 use tokio::io::AsyncWrite;
 
-/// A message of any size, whose content follows from its number.
+/// A message of arbitrary size, whose content is derived from its sequence number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Load {
     seq: u64,
@@ -42,7 +44,8 @@ impl Load {
     }
 }
 
-/// Draws sizes around the bounds of a chunk as often as far from them.
+/// Returns a random message size. Sizes near a chunk boundary are about as likely as other large
+/// sizes.
 fn size(random: &mut fastrand::Rng) -> usize {
     match random.u8(..10) {
         0 => random.usize(65_400..65_700),
@@ -56,7 +59,7 @@ fn size(random: &mut fastrand::Rng) -> usize {
 async fn what_is_told_by_a_mailbox_while_the_link_is_read_goes_out_without_another_cause() {
     on_each(async |net| {
         let mut settings = Settings::local();
-        // Nothing else is written meanwhile.
+        // Suppress pings, so that no other traffic wakes the writer.
         settings.association.ping_interval = LONG;
         settings.association.liveness_timeout = 2 * LONG;
         let [ada, bob] = [(); 2].map(|()| net.builder().settings(settings.clone()));
@@ -65,7 +68,8 @@ async fn what_is_told_by_a_mailbox_while_the_link_is_read_goes_out_without_anoth
         let back = ada.resolve(bob.register("/user/echoes", mailbox).unwrap()).unwrap();
         let echo = move |note: Note| {
             back.tell(&note).unwrap();
-            // For long enough that the writer, on the other thread, sees that this one still reads.
+            // Block long enough for the writer, on the other thread, to see that the reader is
+            // still active.
             std::thread::sleep(Duration::from_millis(5));
         };
         let target = bob.resolve(ada.register("/user/echo", echo).unwrap()).unwrap();
@@ -113,7 +117,8 @@ async fn messages_of_all_sizes_reach_each_actor_in_the_order_told() {
     .await;
 }
 
-/// Returns the next message, or none once all 800 were delivered and this actor's are through.
+/// Returns the next message, or `None` once all 800 messages have been delivered and `loads` is
+/// empty.
 async fn within_reach(loads: &mut crate::common::Collected<Load>, node: &Node) -> Option<Load> {
     let mut next = None;
     until("the next message", || {
@@ -196,7 +201,7 @@ async fn what_the_peer_turns_out_not_to_take_is_a_dead_letter_and_costs_no_link(
         let (mailbox, mut loads) = collector::<Load>();
         let target = bob.resolve(ada.register("/user/loads", mailbox).unwrap()).unwrap();
         let mut letters = bob.dead_letters();
-        // Nothing is awaited before: the peer's limit is not known yet.
+        // No `await` precedes these tells, so the peer's size limit is not known yet.
         for (seq, size) in [(0, 10), (1, 99_000), (2, 200_000), (3, 10), (4, 99_000)] {
             target.tell(&Load::new(seq, size)).unwrap();
         }
@@ -225,7 +230,8 @@ async fn a_full_bulk_lane_refuses_large_messages_and_takes_small_ones_to_others(
         let resolve = |name: String| bob.resolve(nobody.path(&format!("/user/{name}"))).unwrap();
         let small = resolve("small".to_owned());
         let load = Load::new(0, 300_000);
-        // Each has credit for one of them that overshoots its bytes.
+        // Use a separate target for each message, because a target's initial credit allows only a
+        // single message to exceed its byte limit.
         let mut large = (0..100).map(|number| resolve(format!("large{number}")).tell(&load));
         assert_eq!(large.by_ref().take_while(Result::is_ok).count(), 4);
         assert_eq!(large.next(), Some(Err(TellError::Full)));
@@ -294,7 +300,8 @@ async fn a_link_that_breaks_anywhere_in_a_large_message_loses_and_doubles_nothin
             lost_in_all += bob.stats().possibly_lost;
             until_accounted(&bob, &ada).await;
         }
-        // Only what was wholly handed to the link can be lost: seldom is that where it breaks.
+        // Only a message that was completely written to the link can be lost, and few of the cuts
+        // cause such a loss.
         assert!(lost_in_all < 40, "{lost_in_all} lost");
     })
     .await;
@@ -316,7 +323,7 @@ async fn a_large_ask_whose_link_breaks_before_its_end_is_answered_over_the_next(
     .await;
 }
 
-/// Starts a node whose first link breaks after so many bytes.
+/// Starts a node whose first link breaks after `bytes` bytes have been written.
 async fn fragile(net: &Net, bytes: usize) -> Node {
     let left = AtomicUsize::new(bytes);
     let transport = Wrapped::over(net, move |link| match left.swap(0, Ordering::SeqCst) {
@@ -329,7 +336,7 @@ async fn fragile(net: &Net, bytes: usize) -> Node {
     net.builder_over(transport).start().await.unwrap()
 }
 
-/// A writer that takes so many bytes and then fails.
+/// A writer that accepts `left` bytes and then fails.
 struct Breaking<W> {
     writer: W,
     left: usize,

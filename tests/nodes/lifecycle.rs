@@ -1,5 +1,5 @@
-//! Tests of the life of a node: it starts or says why not, survives its peers, and leaves nothing
-//! behind at its end.
+//! Tests of the node lifecycle: startup and its errors, restarts of peers, and shutdown without
+//! leaked resources.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,7 +32,7 @@ async fn talk_goes_on_when_the_peer_restarts_at_the_same_port() {
         let ada = net.restart(&address).await;
         let (mailbox, mut notes) = collector::<Note>();
         ada.register("/user/notes", mailbox).unwrap();
-        // What is told while the link's end is not yet known may be lost with it.
+        // Tells sent before the sender notices the broken link may be lost.
         until("a tell to arrive", || {
             target.tell(&note(1)).unwrap();
             !notes.drain().is_empty()
@@ -68,7 +68,8 @@ async fn every_tell_around_a_restart_is_received_or_a_dead_letter() {
         });
         until("half of the tells", || received.load(Ordering::SeqCst) > 5_000).await;
         drop(ada);
-        // The path is not there at once: those tells are dead letters of the new incarnation.
+        // Tells that arrive before the path is registered become dead letters of the new
+        // incarnation.
         let ada = net.restart(&address).await;
         ada.register("/user/counter", counter(&received)).unwrap();
         telling.await.unwrap();
@@ -79,8 +80,8 @@ async fn every_tell_around_a_restart_is_received_or_a_dead_letter() {
             received.load(Ordering::SeqCst) + letters + at_the_old
         };
         until("every tell to end", || ended() >= 20_000).await;
-        // Frames that reached the old incarnation unacknowledged count twice, as received and as
-        // possibly lost.
+        // Frames that the old incarnation received but did not acknowledge are counted twice: as
+        // received and as possibly lost.
         let certain = ended() - bob.stats().possibly_lost;
         assert!(certain <= 20_000, "{certain} ends of 20000 tells");
         assert_eq!(bob.stats().tells_sent, 20_000);
@@ -88,7 +89,7 @@ async fn every_tell_around_a_restart_is_received_or_a_dead_letter() {
     .await;
 }
 
-/// Counts the dead letters of a node that is gone.
+/// Counts the dead letters of a stopped node.
 async fn count_letters(letters: &mut DeadLetterStream) -> u64 {
     let mut count = 0;
     while let Some(observed) = within("the stream to end", letters.next()).await {
@@ -104,11 +105,11 @@ async fn count_letters(letters: &mut DeadLetterStream) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_flushes_a_hundred_thousand_queued_tells() {
     on_each(async |net| {
-        // They all have to be out in the time for draining.
+        // All tells must be flushed within the drain timeout.
         let mut settings = patient();
         settings.outbox.max_frames = 200_000;
         settings.outbox.max_bytes = 32 << 20;
-        // What the actor has not granted yet waits beside the lanes.
+        // Tells without credit are held outside the lanes, under separate limits.
         settings.outbox.max_held_frames = 200_000;
         settings.outbox.max_held_bytes = 32 << 20;
         let ada = net.node().await;
@@ -196,7 +197,8 @@ async fn a_peer_that_stops_amid_a_stream_of_tells_loses_none_silently() {
             let report = ada.shutdown(LONG).await;
             assert_eq!((report.unflushed, report.in_time), (0, true));
             telling.await.unwrap();
-            // What was told after the goodbye waits for a peer that is not there.
+            // Tells sent after the goodbye are still queued for the stopped peer. The shutdown
+            // turns these tells into dead letters.
             bob.shutdown(LONG).await;
             let (here, there) = (bob.stats(), ada.stats());
             let letters = here.dead_letters_total() + there.dead_letters_total();
@@ -234,7 +236,8 @@ fn dropping_the_last_handle_ends_everything() {
     leaves_nothing(async |node: Node| drop(node));
 }
 
-/// Ends two nodes in full swing by `end`, in a runtime of their own.
+/// Stops two active nodes with `end`, and asserts that their ports, tasks and mailboxes are
+/// released. The nodes run in a dedicated runtime.
 fn leaves_nothing(end: impl AsyncFn(Node)) {
     let runtime = Runtime::new().unwrap();
     runtime.block_on(on_each(async |net| {
@@ -245,7 +248,7 @@ fn leaves_nothing(end: impl AsyncFn(Node)) {
         let (mailbox, mut notes) = collector::<Note>();
         let echo = ada.resolve("/user/notes").unwrap();
         let relay = move |note: Note| {
-            // A mailbox that holds a ref of its own node is the usual one.
+            // Mailboxes commonly hold a reference that belongs to their own node.
             assert_eq!(echo.path().local(), "/user/notes");
             assert_eq!(Arc::strong_count(&held), 2);
             mailbox(note);
@@ -264,7 +267,7 @@ fn leaves_nothing(end: impl AsyncFn(Node)) {
             drop(net.restart(&address).await);
         }
         let tasks = || Handle::current().metrics().num_alive_tasks();
-        // The socket that all dials over QUIC share is open for as long as the transport lives.
+        // All QUIC dials share a socket, whose task runs as long as the transport exists.
         let kept = usize::from(net.free_port().starts_with("quic"));
         until("the tasks to end", || tasks() <= kept).await;
         until("the mailboxes to be dropped", || Arc::strong_count(&before) == 1).await;
@@ -380,7 +383,8 @@ fn a_start_outside_a_runtime_is_a_start_error() {
     }
 }
 
-/// Leads whoever dials the public endpoint to the private one, as a port mapping does.
+/// A transport that redirects dials of the public endpoint to the private endpoint, like a port
+/// mapping.
 #[derive(Debug, Clone)]
 struct Mapping(InProcessNetwork);
 
@@ -417,7 +421,7 @@ async fn the_advertised_host_and_port_are_what_peers_see() {
     ada.spawn("/user/echo", async |text: Text, cx: &mut Context| cx.reply(&text)).unwrap();
     let target = bob.resolve("mem://Test@public:9/user/echo").unwrap();
     assert_eq!(target.ask(&Text("hi".into()), LONG).await, Ok(Text("hi".into())));
-    // The link belongs to the advertised address in the other direction too.
+    // Both sides associate the link with the peer's advertised address.
     assert_eq!(ada.associations()[0].peer, Some(bob.unique_address()));
     assert_eq!(bob.associations()[0].peer, Some(ada.unique_address()));
 }
@@ -455,7 +459,7 @@ async fn a_peer_of_another_system_is_refused_and_both_sides_know_why() {
         assert!(matches!(foreign, Err(ResolveError::OtherSystem { .. })), "{foreign:?}");
         let (mut here, mut there) = (ada.events(), bob.events());
         let mut letters = bob.dead_letters();
-        // Bob believes that a node of his own system answers there.
+        // Bob addresses the endpoint as if a node of his own system listened there.
         let path = format!("{}/user/notes", endpoint.with_system("Other").unwrap());
         bob.resolve(path).unwrap().tell(&note(0)).unwrap();
         let letter = letter(&mut letters).await;
@@ -489,7 +493,7 @@ async fn a_peer_that_says_goodbye_is_told_again_once_it_is_back() {
             matches!(event, NodeEvent::AssociationDown { .. }).then_some(())
         })
         .await;
-        // Told while nobody is there: it waits, and is not lost.
+        // A tell sent while the peer is stopped waits in the outbox and is not lost.
         target.tell(&Text("two".into())).unwrap();
         let ada = net.restart(&address).await;
         let (mailbox, mut texts) = collector::<Text>();
@@ -517,7 +521,7 @@ fn note(seq: u64) -> Note {
     Note { from: 0, seq }
 }
 
-/// Where the node of the port mapping listens.
+/// The address at which the node behind the port mapping listens.
 const PRIVATE: &str = "mem://Test@private:1";
 static NOTHING: &[CodecEntry] = &[];
 

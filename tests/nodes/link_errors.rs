@@ -1,4 +1,5 @@
-//! How a node reacts to the kind of a transport's error, whatever its wording.
+//! Tests of link error classification: a node reacts to the kind of a transport error, regardless
+//! of the error's wording.
 
 use std::io;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use tellwire::transport::{
     InProcessNetwork, Link, LinkError, LinkErrorKind, Listener, Privacy, Transport, TransportError,
 };
 
-/// A transport whose dials fail with one error.
+/// A transport whose dials always fail with the given error.
 #[derive(Debug)]
 struct Rejected {
     network: InProcessNetwork,

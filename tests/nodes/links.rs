@@ -1,4 +1,4 @@
-//! Links that come to nothing, and what is said of them.
+//! Tests of failed connection attempts, and of how a node reports them.
 
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
@@ -15,7 +15,7 @@ use crate::common::diagnostics::not_joined;
 use crate::common::log::Log;
 use crate::common::{Double, Doubled, LONG, Net, SYSTEM, association, event, until, within};
 
-/// Returns why a node has refused somebody.
+/// Runs `act`, and returns the reason of the next handshake refusal on `host`.
 async fn refusal(host: &Node, act: impl FnOnce()) -> String {
     let mut events = host.events();
     act();
@@ -39,11 +39,12 @@ async fn who_only_looks_whether_the_port_is_open_is_nobody_s_fault() {
         for number in 0..40 {
             let stream = TcpStream::connect(("127.0.0.1", host.address().port())).unwrap();
             if number % 2 == 0 {
-                // Ends the link with a reset, as many load balancers do.
+                // Close the connection with a reset, as many load balancers do.
                 socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
             }
         }
-        // Served after them.
+        // The host accepts the guest's connection after the probes, so the reply shows that the
+        // probes were processed.
         let double =
             async |Double(number): Double, cx: &mut Context| cx.reply(&Doubled(2 * number));
         host.spawn("/user/double", double).unwrap();
@@ -86,7 +87,7 @@ async fn a_client_with_a_certificate_hears_that_a_node_speaks_no_tls() {
     assert!(why.contains("has no transport for `tls`"), "{why}");
 }
 
-/// A network whose first link cannot be accepted.
+/// A transport whose listener returns the given errors from `accept` before accepting links.
 #[derive(Debug, Default)]
 struct Starved(InProcessNetwork, Mutex<Vec<std::io::Error>>);
 
@@ -140,7 +141,7 @@ async fn accept_failure_is_logged_with_the_os_error() {
     drop(host);
 }
 
-/// A network that never answers, with a name that leads to two places.
+/// A transport whose dials never complete, and which resolves every name to two addresses.
 #[derive(Debug)]
 struct Silent;
 
@@ -186,7 +187,7 @@ async fn ask_reports_a_listener_that_accepts_and_never_answers() {
         format!("tcp://{SYSTEM}@{}", of.local_addr().unwrap()).parse().unwrap()
     };
     let (hung_at, proxy_at) = (address(&hung), address(&proxy));
-    // Its node is gone, so it closes each link.
+    // Simulate a proxy whose backend node is gone: the proxy closes every connection.
     std::thread::spawn(move || proxy.incoming().take(100).for_each(drop));
     let node = Net::Tcp.builder().seeds([hung_at.clone()]).start().await.unwrap();
     for (address, expected) in [(&hung_at, "it stands still"), (&proxy_at, "")] {

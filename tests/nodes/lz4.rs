@@ -1,4 +1,4 @@
-//! Frames that travel compressed between nodes that both want that.
+//! Tests of LZ4 frame compression, which is used only if both nodes enable compression.
 
 #[allow(dead_code, reason = "each test binary uses its part of this file")]
 #[path = "../common/raw.rs"]
@@ -8,7 +8,7 @@ use crate::common::{LONG, Net, Text, collector, on_each};
 use raw::{Raw, SYSTEM, chooser, frame};
 use tellwire::wire::FrameKind;
 
-/// Sends texts of many sizes, and returns the bytes that travelled for each that was sent.
+/// Sends texts of many sizes, and returns the ratio of bytes on the wire to payload bytes.
 async fn travel(net: &Net, are_packed: [bool; 2]) -> f64 {
     let [ada, bob] = are_packed.map(|is| if is { net.builder().compress() } else { net.builder() });
     let (ada, bob) = (ada.start().await.unwrap(), bob.start().await.unwrap());
@@ -44,9 +44,9 @@ async fn a_pack_that_breaks_the_rules_costs_the_link() {
     let pack = |length: u32, block: &[u8]| {
         frame(FrameKind::PACKED, &[&length.to_be_bytes()[..], block].concat())
     };
-    // A block with 5 literals: an empty frame of an unknown kind.
+    // An LZ4 block with 5 literal bytes, which form an empty frame of an unknown kind.
     let unknown = [0x50, 0, 0, 0, 1, 200];
-    // The same in a pack of its own, which is in another one.
+    // A compressed frame with the same block, nested inside another block.
     let inner = pack(5, &unknown);
     let nested = [&[u8::try_from(inner.len()).unwrap() << 4][..], &inner].concat();
     for (number, (name, bytes)) in (1..).zip([

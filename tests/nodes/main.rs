@@ -1,7 +1,7 @@
-//! Tests of nodes as their users see them, most of them over each transport.
+//! Integration tests of nodes through the public API. Most tests run over every transport.
 //!
-//! One program: building and linking twenty would take longer than running them. So each message
-//! type has a name that no other file uses.
+//! The tests form a single binary, because building and linking twenty binaries would take longer
+//! than running the tests. Message type names must therefore be unique across all files.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 mod actors;

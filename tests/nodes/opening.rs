@@ -1,4 +1,5 @@
-//! Nodes that have their actors before any peer gets in, and actors with state.
+//! Tests of node startup with actors registered before any peer is admitted, and of actors spawned
+//! with state.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,5 @@
-//! Tests of the order of tells: from one node to one path they arrive in order, none lost or twice.
+//! Tests of message ordering: tells from a node to a path arrive in order, without loss or
+//! duplicates.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +29,7 @@ async fn a_million_tells_of_eight_senders_arrive_once_and_in_order() {
     }
     until("everything to arrive", || next.iter().all(|n| n.load(Ordering::Relaxed) >= EACH)).await;
     assert_eq!(wrong.load(Ordering::Relaxed), 0);
-    // A message is counted after its mailbox has it.
+    // The counters are updated after delivery to the mailbox, so they may lag behind.
     until_accounted(&bob, &ada).await;
     assert_eq!(bob.stats().tells_sent, EACH * SENDERS as u64);
     assert_eq!(ada.stats().tells_received, EACH * SENDERS as u64);
@@ -49,7 +50,8 @@ async fn tells_told_before_the_handshake_arrive_first_and_in_order() {
         let (ada, bob) = net.pair().await;
         let (mailbox, mut notes) = collector::<Note>();
         let target = bob.resolve(ada.register("/user/notes", mailbox).unwrap()).unwrap();
-        // One thread and nothing awaited: no link can be up before the last of these.
+        // The runtime is single-threaded and the loop does not yield, so no link can come up before
+        // the last of these tells.
         for seq in 0..1000 {
             target.tell(&Note { from: 0, seq }).unwrap();
         }
@@ -211,7 +213,8 @@ async fn more_paths_than_the_dictionary_holds_keep_each_actors_order() {
     on_each(async |net| interleave(net, 1500, 3).await).await;
 }
 
-/// Tells each of `actors` its `rounds` numbers, round by round.
+/// Sends `rounds` numbered messages to each of `actors` actors in round-robin order, and checks the
+/// order at each actor.
 async fn interleave(net: Net, actors: u32, rounds: u64) {
     let (ada, bob) = net.pair().await;
     let mut all = Vec::new();
@@ -261,7 +264,7 @@ async fn who_sends_much_lets_the_writer_and_others_run() {
     let (ada, bob) = Net::Mem(InProcessNetwork::new()).pair().await;
     let (mailbox, mut notes) = collector::<Note>();
     let target = bob.resolve(ada.register("/user/notes", mailbox).unwrap()).unwrap();
-    // With the first turn others run, and the link comes up.
+    // The first time the sender yields, other tasks run and the link comes up.
     send_range(&target, 0..300).await;
     notes.take(300).await;
     let others = tokio::spawn(async {});
@@ -313,7 +316,7 @@ async fn send_range(target: &RemoteRef, numbers: std::ops::Range<u64>) {
     }
 }
 
-/// Runs a future on a thread without any runtime.
+/// Runs a future to completion on the current thread, without a runtime.
 fn block_on(future: impl Future<Output = ()>) {
     struct Unpark(std::thread::Thread);
     impl std::task::Wake for Unpark {

@@ -1,4 +1,4 @@
-//! Whom a node lets in by its shared secret, and who may send to which of its actors.
+//! Tests of access control: authentication by shared secret, and per-actor sender restrictions.
 
 use crate::common::diagnostics::{explained, single};
 use crate::common::{
@@ -20,7 +20,7 @@ async fn double(
     cx.reply(&Doubled(2 * number))
 }
 
-/// Starts a node with a doubling actor.
+/// Starts a node with an actor that doubles numbers.
 async fn start(builder: NodeBuilder) -> Node {
     builder.spawn("/user/double", double).start().await.unwrap()
 }
@@ -34,7 +34,7 @@ async fn ask(from: &Node, to: &Node) -> Result<Doubled, AskError> {
 async fn nodes_with_the_same_secret_let_each_other_in() {
     on_each(async |net| {
         let ada = start(net.builder().shared_secret(SECRET)).await;
-        // As it is read from a file.
+        // A secret read from a file may have a byte order mark and a trailing newline.
         let bob = net.builder().shared_secret(format!("\u{feff}{SECRET}\r\n"));
         let bob = start(bob.seeds([ada.address()])).await;
         within("bob to be up", bob.cluster().when_up()).await.unwrap();
@@ -209,7 +209,7 @@ async fn who_has_left_the_cluster_watches_no_actor_for_members_any_more() {
     within("bob to be up", bob.cluster().when_up()).await.unwrap();
     let watch = bob.resolve(ada.path("/user/double").unwrap()).unwrap().watch();
     let end = tokio::spawn(watch.into_future());
-    // The second one follows the watch, and the answer to that.
+    // The second ask is ordered after both the watch request and its response.
     for _ in 0..2 {
         assert_eq!(ask(&bob, &ada).await, Ok(Doubled(8)));
     }

@@ -1,4 +1,4 @@
-//! What a node knows of the messages that it has sent, and of the way there.
+//! Tests of acknowledgements and round-trip time measurement.
 
 use std::time::Duration;
 

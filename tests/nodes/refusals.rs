@@ -1,4 +1,5 @@
-//! Tests that a sender learns which messages the receiving node could not deliver.
+//! Tests of refusal reports, which tell a sender about messages that the receiving node could not
+//! deliver.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -57,7 +58,7 @@ async fn a_refused_ask_is_answered_and_not_told_twice() {
     .await;
 }
 
-/// Is full for some offers, and then takes nothing.
+/// A mailbox that returns `Full` for the first five attempts, and `Overflow` afterwards.
 struct Undecided(AtomicU32);
 
 impl Mailbox<Text> for Undecided {

@@ -1,4 +1,5 @@
-//! Followers whose store was put back from a backup, and such that only look like it.
+//! Tests of backup and restore for the stores of followers and journals, including cases that only
+//! resemble a restore.
 
 use std::fs;
 use std::path::PathBuf;
@@ -16,34 +17,35 @@ use crate::store;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// How an actor writes a bill for a visit.
+/// How the actor writes the bill for a visit.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Writes {
-    /// In one transaction with its position.
+    /// The bill and the offset are written in the same transaction.
     Together,
-    /// Its position comes some time later.
+    /// The bill is written first, and the offset some time later.
     Apart,
 }
 
-/// An actor that enters each visit into a journal of its own, but for those that it fails with.
+/// An actor that appends a bill for each visit to its own journal, except for the visits that are
+/// set to fail.
 #[derive(Clone)]
 struct Billing {
     writes: Writes,
-    /// It fails with this visit, and later ones.
+    /// The lowest visit number for which the handler fails.
     fails_from: u64,
     tried: mpsc::UnboundedSender<u64>,
-    /// Where its node is; none before the first start.
+    /// The address of the actor's node, or `None` before the first start.
     at: Option<Address>,
 }
 
-/// A run of the node that has the actor.
+/// A running instance of the actor's node.
 struct Run {
     node: Node,
     store: Store,
     bills: Journal<u64>,
 }
 
-/// A journal of visits, and the file of the actor that follows it.
+/// A fixture with a journal of visits, its follower, and the store files of both sides.
 struct Clinic {
     folder: tempfile::TempDir,
     node: Node,
@@ -88,7 +90,7 @@ async fn bill(
 }
 
 impl Clinic {
-    /// Has an actor follow, which gets its first visits.
+    /// Starts both nodes, and waits until the actor has handled visits 1 to 3.
     async fn begin(writes: Writes) -> (Self, Run) {
         let folder = tempfile::tempdir().unwrap();
         let (heard, tried) = mpsc::unbounded_channel();
@@ -97,7 +99,7 @@ impl Clinic {
         billing.at = Some(run.node.address());
         let clinic = Self::follow(folder, billing, tried).await;
         clinic.visit(&[1, 2, 3]).await;
-        // With that, the position is written that was noted before.
+        // This write also flushes the pending offset.
         run.bills.keep(Keep::All).await.unwrap();
         (clinic, run)
     }
@@ -115,7 +117,7 @@ impl Clinic {
         Self { folder, node, store, visits, follower, billing, tried }
     }
 
-    /// Has the node of the journal end as in a crash, and start again, maybe with a backup.
+    /// Simulates a crash and restart of the journal's node, optionally restoring a backup.
     async fn go_on(self, backup: Option<&str>) -> Self {
         let Self { folder, node, store, visits, follower, billing, tried } = self;
         drop((node, store, visits, follower));
@@ -127,14 +129,14 @@ impl Clinic {
         Self::follow(folder, billing, tried).await
     }
 
-    /// Has the journal note how far the actor has come.
+    /// Stops the follower gracefully, so that the journal persists the offset.
     async fn end_in_order(self) -> Self {
         self.follower.stop();
         assert!(!self.follower.when_confirmed(u64::MAX).await);
         self
     }
 
-    /// Returns the way from the journal to the actor.
+    /// Returns a reference to the actor from the journal's node.
     fn actor(&self) -> RemoteRef {
         self.node.resolve(self.follower.name()).unwrap()
     }
@@ -147,13 +149,13 @@ impl Clinic {
         self.folder.path().join(name)
     }
 
-    /// Appends visits, and waits until the journal is past them.
+    /// Appends visits, and waits until the follower's offset has passed them.
     async fn visit(&self, visits: &[u64]) {
         let last = self.visits.append_all(visits).await.unwrap();
         assert!(within("the bills", self.follower.when_confirmed(last)).await);
     }
 
-    /// Has the node of the actor end as in a crash, and start again, maybe with a backup.
+    /// Simulates a crash and restart of the actor's node, optionally restoring a backup.
     async fn restart(&self, run: Run, backup: Option<&str>) -> Run {
         drop(run);
         drop(store::open(self.file("bills")).await);
@@ -163,7 +165,7 @@ impl Clinic {
         self.billing.start(self.file("bills")).await
     }
 
-    /// Returns what the actor was given.
+    /// Returns the visits delivered to the actor since the last call.
     fn tried(&mut self) -> Vec<u64> {
         std::iter::from_fn(|| self.tried.try_recv().ok()).collect()
     }
@@ -190,14 +192,15 @@ async fn a_follower_whose_store_was_restored_gets_again_what_that_has_lost() {
         let run = clinic.restart(run, Some("backup")).await;
         clinic.visit(&[7]).await;
         assert_eq!(run.bills().await, [1, 2, 3, 4, 5, 6, 7], "{writes:?}");
-        // Once more, though it has come further since.
+        // Restore the same backup again, after the follower has advanced further.
         let run = clinic.restart(run, Some("backup")).await;
         clinic.visit(&[8]).await;
         assert_eq!(run.bills().await, [1, 2, 3, 4, 5, 6, 7, 8], "{writes:?}");
     }
 }
 
-/// The records that its backup knows have the numbers of others by then.
+/// By the time the follower is restored, the record numbers in its backup refer to different
+/// records.
 #[tokio::test]
 async fn a_follower_is_restored_after_its_journal_was() {
     for after in 1..=6 {
@@ -215,9 +218,13 @@ async fn a_follower_is_restored_after_its_journal_was() {
     }
 }
 
-/// Numbers stand for visits. `J` takes a backup of the journal and `j` goes back to it; `F` and
-/// `f` do so for the follower. With `r` the journal's program starts again. `L` keeps a later file
-/// of the journal, to which it goes forward with `l`.
+/// Each scenario is a sequence of steps:
+///
+/// - A number appends a visit.
+/// - `J` backs up the journal, and `j` restores the backup.
+/// - `F` backs up the follower's store, and `f` restores the backup.
+/// - `r` restarts the journal's node.
+/// - `L` saves a newer file of the journal, and `l` returns to the newer file.
 #[tokio::test]
 async fn a_restored_follower_gets_all_that_it_lacks_however_often_its_journal_has_started() {
     for story in [
@@ -253,7 +260,7 @@ async fn a_restored_follower_gets_all_that_it_lacks_however_often_its_journal_ha
     }
 }
 
-/// The journal's backup has the record, and knows nothing of what has become of it.
+/// The journal's backup contains the records, but predates their parking.
 #[tokio::test]
 async fn what_was_set_aside_since_the_backup_of_a_journal_comes_again() {
     for writes in [Writes::Together, Writes::Apart] {
@@ -268,7 +275,7 @@ async fn what_was_set_aside_since_the_backup_of_a_journal_comes_again() {
             let mut clinic = clinic.go_on(None).await;
             assert!(within("the bills", clinic.follower.when_confirmed(7)).await);
             assert_eq!(clinic.visits.set_aside().await.unwrap().len(), 2);
-            // One of them fails again.
+            // One of the two parked records fails again.
             clinic.billing.fails_from = FAILS + 1;
             run.bills.keep(Keep::All).await.unwrap();
             let run = clinic.restart(run, None).await;
@@ -276,7 +283,7 @@ async fn what_was_set_aside_since_the_backup_of_a_journal_comes_again() {
             clinic.visit(&[8]).await;
             let mut bills = run.bills().await;
             if writes == Writes::Apart {
-                // Its last position may not have been written.
+                // The last offset may not have been persisted, so duplicates are possible.
                 bills.sort_unstable();
                 bills.dedup();
                 assert_eq!(bills, [1, 2, 3, 5, 7, 8, FAILS], "{begins_term}");
@@ -316,7 +323,7 @@ async fn a_follower_that_was_forgotten_gets_what_was_set_aside_and_is_not_handle
     }
 }
 
-/// Its node keeps no positions, and lives on.
+/// The actor's node does not persist offsets, and keeps running throughout.
 #[tokio::test]
 async fn an_actor_without_a_store_gets_what_a_restored_journal_has_not_set_aside() {
     let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
@@ -359,8 +366,7 @@ async fn nothing_comes_again_after_a_crash() {
     for writes in [Writes::Together, Writes::Apart] {
         let (mut clinic, mut run) = Clinic::begin(writes).await;
         for visit in [4, 6] {
-            // The store hears of the position only once a second, unless that is in the
-            // transaction.
+            // Offsets are persisted only once per second, unless they are part of the transaction.
             clinic.visit(&[visit]).await;
             clinic.visit(&[visit + 1]).await;
             run = clinic.restart(run, None).await;
@@ -416,7 +422,7 @@ async fn a_follower_whose_store_is_gone_goes_on_and_both_nodes_log_what_it_does_
     }
 }
 
-/// The new store may have much else by then.
+/// Keeping the new store matters, because the store may already contain other data.
 #[tokio::test]
 async fn a_follower_whose_store_is_gone_gets_what_it_lacks_and_keeps_the_new_one() {
     for writes in [Writes::Together, Writes::Apart] {
@@ -456,14 +462,15 @@ async fn a_follower_that_was_forgotten_while_it_was_away_gets_no_more() {
     until("it to be missed", || clinic.follower.trouble().is_some()).await;
     clinic.visits.forget(clinic.follower.name()).await.unwrap();
     let _run = clinic.billing.start(clinic.file("bills")).await;
-    // Behind whatever waits for its node.
+    // This tell is ordered after any messages that are still queued for the actor's node.
     clinic.actor().tell(&7_u64).unwrap();
     until("a word", || clinic.tried.len() >= 4).await;
     assert_eq!(clinic.tried(), [1, 2, 3, 7]);
     assert_eq!(clinic.follower.trouble(), None);
 }
 
-/// The file is away for a moment, into which the store writes all the same.
+/// The file is moved away briefly. The store still writes to the moved file, although the commit
+/// fails.
 #[cfg(unix)]
 #[tokio::test]
 async fn a_commit_that_fails_with_its_store_costs_no_try_and_is_not_done_again() {
@@ -512,5 +519,5 @@ async fn what_the_journal_no_longer_keeps_is_lost_to_a_restored_follower_and_the
     assert!(log.text().contains(lost), "{}", log.text());
 }
 
-/// Visits from this one on are more than the actor can do.
+/// The lowest visit number for which the actor fails by default.
 const FAILS: u64 = 1_000;

@@ -18,7 +18,7 @@ use crate::common::{Double, Doubled, LONG, SYSTEM, ask_service, patient, until, 
 
 const PAGE: &str = include_str!("../../docs/reference/security.md");
 
-/// What is asked, in the order of the columns.
+/// The operations to attempt, in the order of the table's columns.
 const COLUMNS: [&str; 10] = [
     "join",
     "tell",
@@ -32,12 +32,12 @@ const COLUMNS: [&str; 10] = [
     "dashboard",
 ];
 
-/// Somebody who asks a node for all that there is.
+/// A peer that attempts every operation on a node.
 struct Guest {
     node: Node,
-    /// The name by which it calls the machine of the other node, for a browser.
+    /// The host name that the peer sends in requests to the dashboard.
     host: &'static str,
-    /// How long it waits for an answer: one that is not let in gets none.
+    /// The timeout for service requests. A peer that is not admitted gets no response.
     patience: Duration,
 }
 
@@ -124,7 +124,8 @@ impl Guest {
             "queries" => admin.ping().await.is_ok(),
             "commands" => {
                 let nobody = "tcp://Nobody@127.0.0.1:1".parse().unwrap();
-                // It does what it is told, and there is no such member.
+                // `Refused` means that the command was authorized, and failed only because there is
+                // no such member.
                 matches!(admin.down(&nobody).await, Err(AdminError::Refused { .. }))
             }
             "dashboard" => shows(shop.page_address().unwrap(), self.host).await,
@@ -132,7 +133,8 @@ impl Guest {
         }
     }
 
-    /// Writes into a shared state as the service of a member does.
+    /// Attempts a write to a shared state, using the message that a member's service sends. Returns
+    /// whether the write was accepted.
     async fn writes(&self, state: &str, shop: &Node) -> bool {
         let content = (0_u8, "bincode:a.v1.A", [1_u8].as_slice());
         let store = (6_u8, state, "key", 1_u64, content);
@@ -144,7 +146,7 @@ impl Guest {
     }
 }
 
-/// Returns whether somebody who calls the machine by this name gets to see the page.
+/// Returns whether the dashboard serves a request with `host` in the `Host` header.
 async fn shows(page: SocketAddr, host: &str) -> bool {
     let mut stream = TcpStream::connect(page).await.unwrap();
     let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
@@ -154,5 +156,5 @@ async fn shows(page: SocketAddr, host: &str) -> bool {
     answer.starts_with("HTTP/1.1 200")
 }
 
-/// How long somebody waits who is not let in.
+/// The timeout for a peer that is not admitted.
 const SHORT: Duration = Duration::from_secs(1);

@@ -1,5 +1,5 @@
-//! Tests of seeds as people have them: other spellings, lists in one text, names of many nodes,
-//! files.
+//! Tests of seed discovery: alternative spellings of addresses, lists in a single string, names
+//! that resolve to several nodes, seeds files and members files.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -70,7 +70,7 @@ async fn a_first_seed_that_remembers_its_cluster_forms_no_other_alone() {
 
     let ada = start(0).await;
     let held = [hold(&places[1]).await, hold(&places[2]).await];
-    // Far longer than a first seed waits.
+    // Wait much longer than a first seed normally waits before forming a cluster.
     tokio::time::sleep(5 * ClusterSettings::local().join.seed_timeout).await;
     assert_eq!(ada.cluster().phase(), Phase::Joining);
     drop(held);
@@ -79,7 +79,8 @@ async fn a_first_seed_that_remembers_its_cluster_forms_no_other_alone() {
     (0..3).for_each(|n| std::fs::remove_file(path(n)).unwrap());
 }
 
-/// As when its cluster has given itself up for that one, and the network is cut at that moment.
+/// This happens if the network fails just after the node's cluster has dissolved to merge into the
+/// other cluster.
 #[tokio::test]
 async fn a_node_that_was_let_into_another_cluster_does_not_go_back_to_its_former_one() {
     let mut settings = ClusterSettings::local();
@@ -88,7 +89,7 @@ async fn a_node_that_was_let_into_another_cluster_does_not_go_back_to_its_former
     let ada = patient(tcp()).start().await.unwrap();
     let bob = patient(tcp()).seeds([ada.address()]).start().await.unwrap();
     members(&[&ada, &bob]).await;
-    // So that nobody comes up.
+    // An unreachable member prevents convergence, so no joining node becomes `Up`.
     let _bob = hold_after(bob).await;
     until("it to be missed", || !ada.cluster().state().unreachable().is_empty()).await;
 
@@ -108,7 +109,7 @@ async fn a_node_that_was_let_into_another_cluster_does_not_go_back_to_its_former
     assert_eq!(cy.cluster().phase(), Phase::Joining);
 }
 
-/// Ends a node as in a crash, and keeps others from its port.
+/// Simulates a crash of `node`, and reserves its port.
 async fn hold_after(node: Node) -> impl Sized {
     let at = format!("tcp://{}", place(&node));
     drop(node);
@@ -146,7 +147,7 @@ async fn nodes_that_change_their_ports_one_after_the_other_stay_one_cluster() {
     let known = format!("# tellwire members 1 of 1\n{}\n{}\n", ada.address(), bob.address());
     let file = Scratch::new("new-ports", &known);
     bob.shutdown(Duration::from_secs(1)).await;
-    // The first of the new seeds, of which the others know nothing yet.
+    // The node is the first of the new seeds, which the other members do not know yet.
     let here = format!("tcp://{}", place(&tcp().start().await.unwrap()));
     let bob = start_at(&here, |node| node.seeds([&here]).members_file(&file.0)).await;
     members(&[&ada, &bob]).await;
@@ -173,7 +174,7 @@ async fn a_file_of_seeds_is_read_again_while_the_node_looks() {
     let file = Scratch::new("changing", &format!("{} # gone\n", nobody.address.endpoint()));
     let bob = tcp().seeds_file(&file.0).start().await.unwrap();
     assert_eq!(bob.cluster().phase(), Phase::Joining);
-    // A file that is half written does no harm.
+    // A partially written file is harmless.
     file.write("tcp://");
     tokio::time::sleep(2 * brisk().join.ask_interval).await;
     file.write(&format!("# moved\r\n{}\r\n", ada.address()));
@@ -221,7 +222,8 @@ async fn a_name_that_leads_to_one_node_at_a_time_leads_into_the_cluster() {
     members(&[&ada, &bob, &cleo]).await;
 }
 
-/// A network in which `shop` is a name for all nodes, and `10.0.0.N` a place of the node `web-N`.
+/// A transport that simulates a service name: `shop` resolves to all nodes, and `10.0.0.N` is an
+/// address of the node `web-N`.
 #[derive(Debug, Clone)]
 struct Service {
     network: InProcessNetwork,
@@ -235,7 +237,7 @@ struct Running {
     dials: usize,
 }
 
-/// What a look-up of the service's name gives.
+/// The addresses returned by a lookup of the service name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Places {
     All,
@@ -261,7 +263,8 @@ impl Service {
         node
     }
 
-    /// Returns the node that a link to the host leads to: each in turn for the name of all.
+    /// Returns the node that a dial of `host` reaches. The service name selects the nodes in
+    /// round-robin order.
     fn node_at(&self, host: &str) -> String {
         if let Some(number) = host.strip_prefix("10.0.0.") {
             return format!("web-{number}");
@@ -304,7 +307,7 @@ impl Transport for Service {
     }
 }
 
-/// A file that is removed with the value.
+/// A temporary file that is deleted on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -326,25 +329,25 @@ impl Drop for Scratch {
     }
 }
 
-/// Starts a node where another one was until now.
+/// Starts a node at the endpoint of a stopped node, retrying until the port is free.
 async fn start_at(place: &str, set: impl Fn(NodeBuilder) -> NodeBuilder) -> Node {
     loop {
         match set(tcp().listen(place)).start().await {
             Ok(node) => return node,
-            // The socket of the node before is about to go.
+            // The previous node's socket is not closed yet.
             Err(error) => assert!(error.to_string().contains("in use"), "{error}"),
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Takes the place of a node that is gone, and refuses links: the node of another test could get
-/// its port, and answer.
+/// Reserves the port of a stopped node with a socket that refuses connections. Otherwise, a node of
+/// another test could take the port and answer.
 async fn hold(place: &str) -> TcpSocket {
     let at = place.trim_start_matches("tcp://").parse().unwrap();
     loop {
         let socket = TcpSocket::new_v4().unwrap();
-        // Its last links may still be about to go.
+        // The stopped node's connections may still be closing.
         socket.set_reuseaddr(true).unwrap();
         if socket.bind(at).is_ok() {
             return socket;
@@ -357,7 +360,7 @@ fn tcp() -> NodeBuilder {
     Net::Tcp.builder().cluster_settings(brisk())
 }
 
-/// Returns `host:port` of a node.
+/// Returns the `host:port` of a node.
 fn place(node: &Node) -> String {
     format!("{}:{}", node.address().host(), node.address().port())
 }
@@ -368,7 +371,7 @@ fn brisk() -> ClusterSettings {
     settings
 }
 
-/// Waits until these nodes are the members of one cluster, and all Up.
+/// Waits until `nodes` are the only members of the same cluster, and all are `Up`.
 async fn members(nodes: &[&Node]) {
     for node in nodes {
         within("the node to be Up", node.cluster().when_up()).await.unwrap();

@@ -1,4 +1,4 @@
-//! Singletons: one of each runs in the whole cluster.
+//! Tests of cluster singletons: each singleton runs on a single member at a time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,14 +16,15 @@ use tokio::sync::mpsc;
 use crate::common::diagnostics::wait_for;
 use crate::common::{LONG, Net, SYSTEM, ask_service, until, within};
 
-/// What all runs of a singleton in a test have in common.
+/// The state shared by all runs of a singleton in a test.
 #[derive(Debug, Default)]
 struct Books {
     is_running: AtomicBool,
     last: AtomicU64,
 }
 
-/// Fails if another one runs, or has run with a higher number.
+/// A singleton actor that panics if another run is active, or if an earlier run had an equal or
+/// higher number.
 struct Billing {
     books: Arc<Books>,
     heard: mpsc::UnboundedSender<u32>,
@@ -106,7 +107,8 @@ impl Fleet {
         self.nodes.push((node.clone(), billing.start().unwrap()));
     }
 
-    /// Waits until all know that all are up: who has just come up has no vote on who stays.
+    /// Waits until every node sees all members as `Up` and the cluster has converged. A member that
+    /// has only just become `Up` does not count in the downing decision.
     async fn agrees(&self) {
         let is_up = |member: &Member| member.status() == MemberStatus::Up;
         let agreeing = async {
@@ -121,7 +123,7 @@ impl Fleet {
         within("all to know the same", agreeing).await;
     }
 
-    /// Waits until it runs on one of the nodes.
+    /// Waits until the singleton runs on the node with index `place`.
     async fn runs_on(&self, place: usize) {
         let runs = || self.nodes[place].1.runs_here().is_some();
         until("the singleton to run there", runs).await;
@@ -185,7 +187,8 @@ async fn all_that_waits_for_a_slow_one_is_done_before_its_node_leaves() {
         groups[0].tell_any(&number).unwrap();
         groups[1].tell_any(&(TOLD + number)).unwrap();
     }
-    // By its own deadline: two thousand naps take long on a busy machine.
+    // Use the long shutdown deadline as the only timeout, because 2,000 sleeps are slow on a busy
+    // machine.
     let report = nodes.remove(0).shutdown(LONG).await;
     assert!(report.is_whole(), "{report}");
     let (mut near, mut far) = (Vec::new(), Vec::new());
@@ -207,7 +210,7 @@ async fn a_node_that_leaves_waits_until_one_that_moves_has_been_told() {
         let number = async |heard: &mut mpsc::UnboundedSender<u32>, number, _: &mut Context| {
             heard.send(number).unwrap();
         };
-        // Not yet: a path that is no path is refused.
+        // Until `may_start` is set, the empty path makes the spawn fail.
         let path =
             if may_start.load(Ordering::SeqCst) { run.path.to_string() } else { String::new() };
         node.spawn_with(path, heard.clone(), number)
@@ -234,7 +237,7 @@ async fn it_starts_elsewhere_after_a_crash_and_what_was_told_waits() {
     let crashed = fleet.nodes.remove(0);
     let address = crashed.0.address();
     let group = fleet.nodes[1].0.group("billing");
-    // Who has not heard of it yet cannot miss it.
+    // The node must see the singleton first, in order to notice its loss.
     within("it", group.when_members(1)).await.unwrap();
     drop(crashed);
     until("the others to miss it", || group.members().is_empty()).await;
@@ -274,11 +277,11 @@ async fn a_run_that_fails_is_followed_by_the_next() {
     let group = fleet.nodes[1].0.group("billing");
     within("it", group.when_members(1)).await.unwrap();
     group.tell_any(&u32::MAX).unwrap();
-    // What waits behind the one that it panics on is asked again of the next run.
+    // An ask queued behind the panicking message is retried on the next run.
     assert_eq!(within("a reply", group.ask_any::<_, u32>(&7_u32, LONG)).await, Ok(7));
     let runs_again = || fleet.nodes[0].1.runs_here().is_some_and(|number| number > first);
     until("the next run", runs_again).await;
-    // Who has it stop on one node has it run on another.
+    // Stopping the singleton on its node moves the singleton to another node.
     fleet.nodes[0].1.stop();
     fleet.runs_on(1).await;
     assert_eq!(fleet.nodes[0].1.runs_here(), None);

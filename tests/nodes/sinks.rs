@@ -1,4 +1,4 @@
-//! Tests of sinks of one's own: for tells, in place of the directory of actors, and for gossip.
+//! Tests of custom sinks: message sinks, which replace the actor directory, and gossip sinks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,11 +15,11 @@ use tellwire::node::{
     RemoteMessageSink,
 };
 
-/// A sink that answers `Double` itself, shows all other messages, and fails where the test wants
-/// it.
+/// A sink that replies to `Double` asks and reports all other messages to a callback. The sink
+/// refuses messages to `/user/refuses`, and panics on messages to `/user/panics`.
 struct OwnSink<F>(F, CodecRegistry);
 
-/// What a sink was given.
+/// A message that the sink has received.
 #[derive(Debug, PartialEq, Eq)]
 struct Seen {
     target: String,
@@ -135,7 +135,7 @@ async fn nothing_can_be_registered_beside_a_sink() {
     .await;
 }
 
-/// Shows the gossip that comes in.
+/// A gossip sink that reports each PDU to a callback.
 struct Ear<F>(F);
 
 impl<F: Fn((UniqueAddress, Vec<u8>)) + Send + Sync + 'static> GossipSink for Ear<F> {

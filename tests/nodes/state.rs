@@ -1,4 +1,4 @@
-//! Shared state: every member has what one of them has written.
+//! Tests of shared state: a write on any member is replicated to all members.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use tellwire::node::{AskError, Observed};
 use tellwire::service::state::{Change, Members, State, StateError};
 use tellwire::{Node, Settings};
 
-/// Starts nodes that are all members.
+/// Starts a cluster of `size` nodes, and waits until every node sees all members.
 pub(crate) async fn cluster(size: usize) -> Vec<Node> {
     let mut nodes = vec![Net::Tcp.node().await];
     nodes[0].cluster().join([nodes[0].address()]).await.unwrap();
@@ -47,7 +47,7 @@ async fn every_member_has_what_one_of_them_writes_and_removes() {
         panic!("a change was due")
     };
     assert_eq!((key.as_str(), value), ("tea", Ok(Some(5))));
-    // A write after that, from a node that has seen it, is the later one.
+    // A write from a node that has seen the earlier write wins.
     states[2].set("tea", &6).unwrap();
     states[2].set("milk", &1).unwrap();
     for state in &states {
@@ -75,7 +75,7 @@ async fn a_write_says_who_has_it() {
     for node in &nodes {
         assert_eq!(node.state::<u64>("stock").get("tea"), Ok(Some(1)));
     }
-    // One that is gone and not yet downed does not say that it has it.
+    // A member that has stopped but is not yet downed does not acknowledge the write.
     let gone = nodes.pop().unwrap();
     let address = gone.unique_address();
     gone.shutdown(Duration::ZERO).await;
@@ -89,12 +89,12 @@ async fn a_write_says_who_has_it() {
             if missed.lacks.len() == 1 {
                 return;
             }
-            // The other one may be slow to say that it has it.
+            // The remaining member may be slow to acknowledge the write.
             wait *= 2;
         }
     };
     within("who lacks it", lacking).await;
-    // Unless it has been removed by now.
+    // Ignore the error, because the member may already have been removed.
     drop(nodes[0].cluster().down(address.address()).await);
     assert_eq!(written.reached(Members::All, LONG).await.unwrap().members.len(), 2);
 }
@@ -119,7 +119,7 @@ async fn a_new_member_gets_a_large_state_and_brings_its_own() {
 
 #[tokio::test]
 async fn a_member_that_leaves_has_handed_over_all_that_it_alone_had() {
-    // A quarter of that is for handing over.
+    // A quarter of the leave timeout is available for handing off the state.
     let first = Net::Tcp.node_with(|settings| settings.cluster.leave_timeout = LONG).await;
     first.cluster().join([first.address()]).await.unwrap();
     let stock: State<u64> = first.state("stock");
@@ -178,7 +178,7 @@ async fn wrong_use_has_its_own_answer() {
 #[tokio::test]
 async fn a_member_that_speaks_before_it_is_known_as_one_is_heard_later_and_nothing_is_lost() {
     let (ada, bob) = Net::Tcp.pair().await;
-    // The sum of a table, and that nothing is forgotten.
+    // An encoded `StatePdu::Sum` with a table checksum of 5 and `forgotten` set to 0.
     let sum = (1_u8, 5_u64, 0_u64);
     let ask = async || ask_service((&bob, &ada), ("state", "State"), &sum, LONG).await;
     assert_eq!(ask().await, Err(AskError::Failed(Reason::NotAccepted)));

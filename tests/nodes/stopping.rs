@@ -1,4 +1,5 @@
-//! Nodes that stop when their work is done, or at their deadline, and say what they have left.
+//! Tests of graceful shutdown: a node stops when its work is done or the deadline passes, and
+//! reports unfinished work.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -18,12 +19,13 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
-/// What an actor needs to go on with each message.
+/// A semaphore from which an actor needs a permit for each message.
 type Leave = Arc<Semaphore>;
-/// Where an actor says what it has done.
+/// A callback through which an actor reports handled messages.
 type Done<T> = Arc<dyn Fn(T) + Send + Sync>;
 
-/// Spawns an actor that handles a note, or answers, each time it is given leave.
+/// Spawns an actor for notes and an actor for `Double` asks, and returns the handled notes. Both
+/// actors wait for a permit from `leave` for each message.
 fn spawn_worker(node: &Node, leave: &Arc<Semaphore>) -> Collected<Note> {
     let (done, seen) = collector();
     let state = (Arc::clone(leave), Arc::new(done) as Done<Note>);
@@ -88,8 +90,8 @@ async fn actors_finish_what_they_have_and_nothing_new_comes_in() {
 #[tokio::test]
 async fn senders_learn_what_a_stuck_actor_has_left() {
     on_each(async |net| {
-        // The actor takes three quarters of the deadline, and the rest may be too short on a busy
-        // machine.
+        // The stuck actor uses up three quarters of the deadline. The remainder may be too short on
+        // a busy machine, so retry with longer deadlines.
         for deadline in [300, 3_000, 12_000] {
             if learn_what_is_left(&net, Duration::from_millis(deadline)).await {
                 return;
@@ -100,8 +102,8 @@ async fn senders_learn_what_a_stuck_actor_has_left() {
     .await;
 }
 
-/// Stops a node with a stuck actor, and checks what its peer learns; returns false if the deadline
-/// was not kept.
+/// Shuts down a node with a stuck actor, and checks the failures reported to its peer. Returns
+/// `false` if the shutdown missed the deadline.
 async fn learn_what_is_left(net: &Net, deadline: Duration) -> bool {
     let (ada, bob) = net.pair().await;
     let leave = Arc::new(Semaphore::new(0));
@@ -204,7 +206,7 @@ async fn each_message_until_the_last_moment_is_accounted_for() {
             assert!(not_processed.iter().any(|it| asked == AskError::Failed(*it)), "{asked:?}");
             let ended = refused(&bob) + bob.stats().dead_letters_total();
             let arrived = arrived.load(Ordering::Relaxed);
-            let asks = 0..=1; // the last one is a dead letter too
+            let asks = 0..=1; // the last ask may be a dead letter too
             assert!(
                 asks.contains(&(arrived + ended - told)),
                 "{told}: {arrived}, {:?}",
@@ -249,7 +251,7 @@ async fn an_actor_may_stop_its_own_node() {
         let (ada, bob) = net.pair().await;
         let node = ada.clone();
         ada.spawn_with("/user/stop", node, async |node: &mut Node, _: Double, _: &mut Context| {
-            // The actor ends with its node, so it does not hear of the end.
+            // The actor is stopped with its node, so this call never returns.
             node.shutdown(LONG).await;
         })
         .unwrap();
@@ -307,8 +309,7 @@ async fn who_has_left_still_answers_what_was_asked_before() {
     assert_eq!(late, Err(AskError::Failed(Reason::Quarantined)));
 }
 
-/// Returns how many tells of a node its peers have refused.
-/// Registers a mailbox for notes; returns its path, and how many have arrived.
+/// Registers a mailbox for notes, and returns its path and a counter of received notes.
 fn count_notes(node: &Node) -> (ActorPath, Arc<AtomicU64>) {
     let arrived = Arc::<AtomicU64>::default();
     let count = Arc::clone(&arrived);
@@ -322,7 +323,8 @@ fn refused(node: &Node) -> u64 {
     node.stats().refused_by_peers.iter().map(|(_, count)| count).sum()
 }
 
-/// Returns a link that carries nothing more after `freeze`, without ending, and then says so.
+/// Wraps `link` so that the link stays open but stops carrying data once `freeze` is notified.
+/// `frozen` is notified when the traffic has stopped.
 fn wire_that_freezes(link: Link, frozen: &Arc<Notify>, freeze: &Arc<Notify>) -> Link {
     let (near, mut far) = duplex(64 * 1024);
     let (frozen, freeze) = (Arc::clone(frozen), Arc::clone(freeze));
@@ -371,7 +373,7 @@ async fn a_node_that_has_left_before_stops_at_once() {
     bob.cluster().leave().await.unwrap();
     let prices = ada.state::<u64>("prices");
     assert_eq!(prices.get("tea"), Ok(Some(250)), "who has left has handed over");
-    // The members talk to it no more.
+    // Wait until the members have quarantined the node.
     tokio::time::sleep(Duration::from_secs(10)).await;
     bob.state::<u64>("prices").set("tea", &260).unwrap();
     let begun = Instant::now();

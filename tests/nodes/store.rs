@@ -1,4 +1,4 @@
-//! The files of stores: which are opened, what is kept in them, and what they refuse.
+//! Tests of the file store: format compatibility, damaged and replaced files, and retention.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use crate::common::log::Log;
 use crate::common::{Net, until, within};
 use crate::stores::on_each_store;
 
-/// Opens a store, as soon as what used it before is gone.
+/// Opens a store, waiting until its previous user has closed the file.
 pub(crate) async fn open(path: impl AsRef<Path>) -> Store {
     loop {
         match Store::open(&path) {
@@ -31,14 +31,14 @@ async fn node() -> Node {
     Net::Tcp.builder().start().await.unwrap()
 }
 
-/// Makes a store with two journals and what a follower has confirmed.
+/// Creates a store with two journals, a synced record and a snapshot.
 async fn fill(path: &Path) {
     let (node, store) = (node().await, Store::open(path).unwrap());
     let numbers = node.journal::<u64>("numbers", &store).unwrap();
     numbers.append_all(&(1..=100).collect::<Vec<_>>()).await.unwrap();
     let texts = node.journal::<String>("texts", &store).unwrap();
     texts.append(&"kept".to_owned()).await.unwrap();
-    // One of another store, and a state.
+    // Add a record synced from another store, and a snapshot.
     let other = node.journal::<String>("texts", &Store::in_memory()).unwrap();
     other.append(&"foreign".to_owned()).await.unwrap();
     other.open_to(Peers::Any);
@@ -55,8 +55,8 @@ async fn numbers(node: &Node, store: &Store) -> Vec<u64> {
     numbers
 }
 
-/// One file for each format that there ever was, packed since most of it is empty. With
-/// `WRITE_GOLDEN`, the test writes that of the present format.
+/// There is a golden file for every format version, compressed because most of the file is empty.
+/// If `WRITE_GOLDEN` is set, the test writes the file of the current format.
 #[tokio::test]
 async fn stores_of_all_formats_can_be_opened() {
     let folder = tempfile::tempdir().unwrap();
@@ -77,7 +77,7 @@ async fn stores_of_all_formats_can_be_opened() {
         let texts = node.journal::<String>("texts", &store).unwrap();
         let first = texts.records(1).next().await.unwrap().unwrap();
         assert_eq!((first.number, &*first.message), (1, "kept"));
-        // What came with later formats works too.
+        // Features added in later formats also work.
         let mut length = texts.fold(0_u64, |length, text| *length += text.message.len() as u64);
         assert_eq!(length.state().await, Ok(&if format == 1 { 4 } else { 11 }));
         texts.open_to(Peers::Any);
@@ -88,7 +88,8 @@ async fn stores_of_all_formats_can_be_opened() {
     }
 }
 
-/// As [`fill`] makes it, with a record that was set aside, since there are such ones.
+/// The golden file has the contents written by [`fill`], plus parked records, which were introduced
+/// later.
 #[tokio::test]
 async fn what_earlier_versions_have_set_aside_is_found() {
     let folder = tempfile::tempdir().unwrap();
@@ -139,7 +140,7 @@ async fn damaged_files_and_newer_ones_are_refused_and_stay_as_they_are() {
     let newer = StoreError::Newer { path: whole.clone(), version: u32::from(PRESENT) + 1 };
     assert_eq!(Store::open(&whole).unwrap_err(), newer);
 
-    // What is left of a store whose making was cut short is no hindrance.
+    // A leftover file from an interrupted store creation does not prevent opening.
     fs::write(folder.path().join("late.unfinished"), &bytes[..5_000]).unwrap();
     drop(Store::open(folder.path().join("late")).unwrap());
     assert!(!folder.path().join("late.unfinished").exists());
@@ -173,7 +174,7 @@ fn the_log_says_where_a_new_store_begins() {
     }
 }
 
-/// Appends until the reason that this fails for has some words.
+/// Appends repeatedly until the error message contains `words`. Every append must fail.
 #[cfg(unix)]
 async fn refused(journal: &Journal<u64>, words: &str) {
     let mut refused = journal.append(&0).await.unwrap_err().to_string();
@@ -186,7 +187,8 @@ async fn refused(journal: &Journal<u64>, words: &str) {
     within(words, appends).await;
 }
 
-/// How far its follower has come would be written into the copy, and the record be lost.
+/// Otherwise, the follower's offset would be written to the copy, and the parked record would be
+/// lost.
 #[cfg(unix)]
 #[tokio::test]
 async fn a_copy_that_has_all_records_and_lacks_what_was_set_aside_is_refused() {
@@ -208,7 +210,7 @@ async fn a_copy_that_has_all_records_and_lacks_what_was_set_aside_is_refused() {
     assert_eq!(journal.set_aside().await.unwrap().len(), 1);
 }
 
-/// The very next record is refused, whatever lies in the place of the file.
+/// The very next append fails, regardless of what has replaced the file.
 #[cfg(unix)]
 #[tokio::test]
 async fn no_record_goes_into_a_file_that_was_taken_away() {
@@ -226,7 +228,7 @@ async fn no_record_goes_into_a_file_that_was_taken_away() {
         refused(&journal, "No such file").await;
         fs::rename(&copy, &path).unwrap();
         refused(&journal, "a copy without the last writes lies in its place").await;
-        // Nor does it help that it has gone on by itself.
+        // The copy is still refused after receiving more records of its own.
         fs::rename(&path, &copy).unwrap();
         refused(&journal, "No such file").await;
         let of_copy = node.journal::<u64>("numbers", &open(&copy).await).unwrap();
@@ -247,7 +249,7 @@ async fn no_record_goes_into_a_file_that_was_taken_away() {
         drop(journal);
         fs::rename(&away, &path).unwrap();
         let mut kept = numbers(&node, &open(opened).await).await;
-        // A record that was refused may be there.
+        // A record whose append failed may still have been written.
         kept.retain(|number| *number != 0);
         assert_eq!(kept, [1, 2, 3]);
         fs::remove_file(&path).unwrap();
@@ -255,7 +257,7 @@ async fn no_record_goes_into_a_file_that_was_taken_away() {
     }
 }
 
-/// As by a redirection of a shell.
+/// A shell redirection can truncate the file in this way.
 #[cfg(unix)]
 #[tokio::test]
 async fn no_record_goes_into_a_file_that_somebody_has_emptied() {
@@ -292,7 +294,7 @@ async fn caught_up_follower_is_not_stalled_when_the_store_file_is_gone() {
     assert_eq!(done.trouble(), None);
 }
 
-/// As one that is mounted alone: its path still leads to it when it has no name any more.
+/// Simulates a bind-mounted file, whose path still resolves after the file has been unlinked.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn no_record_goes_into_a_mounted_file_that_was_removed() {
@@ -357,7 +359,8 @@ fn a_store_is_its_owners_alone_unless_its_owner_says_otherwise() {
     assert_eq!(mode(), 0o640);
 }
 
-/// Waits until the first record that a journal has is this one or a later one, and returns that.
+/// Waits until the journal's first record has the number `least` or higher, and returns the
+/// record's number.
 async fn until_first<M: RemoteMessage>(journal: &Journal<M>, least: u64) -> u64 {
     let gone = async {
         loop {
@@ -399,7 +402,7 @@ async fn records_go_when_their_time_is_over_though_nobody_writes() {
         let node = node().await;
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         numbers.keep(Keep::For(Duration::from_millis(1))).await.unwrap();
-        // More than one commit removes.
+        // Append more records than retention deletes in a single commit.
         numbers.append_all(&(1..=12_000).collect::<Vec<_>>()).await.unwrap();
         until_first(&numbers, 12_000).await;
     })
@@ -431,7 +434,8 @@ async fn records_are_kept_for_a_follower_as_soon_as_it_has_started() {
             };
             let follower = follow.map(|follow| follow.start().unwrap());
             numbers.keep(Keep::UntilConfirmed).await.unwrap();
-            // Journals have their turns in this order.
+            // Retention processes the journals in this order, so `numbers` has been checked once
+            // `later` has been trimmed.
             later.keep(Keep::UntilConfirmed).await.unwrap();
             until_first(&later, 5).await;
             assert_eq!(until_first(&numbers, 1).await, 1, "{kind}");
@@ -448,5 +452,5 @@ async fn records_are_kept_for_a_follower_as_soon_as_it_has_started() {
     .await;
 }
 
-/// The format that this version writes.
+/// The store format written by this version.
 const PRESENT: u8 = 2;

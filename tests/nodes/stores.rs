@@ -1,5 +1,5 @@
-//! Stores of both kinds: in memory, and in a database of a server that all tests of a process
-//! share.
+//! Store fixtures: in-memory stores, and PostgreSQL databases on a server shared by all tests of
+//! the process.
 
 #[cfg(all(feature = "postgres", unix))]
 use std::sync::OnceLock;
@@ -8,7 +8,7 @@ use tellwire::service::journal::Store;
 #[cfg(all(feature = "postgres", unix))]
 use tellwire::testkit::Postgres;
 
-/// Runs a test with each kind of store.
+/// Runs a test with an in-memory store and, if available, with a PostgreSQL store.
 pub(crate) async fn on_each_store<F: AsyncFn(Store)>(test: F) {
     test(Store::in_memory()).await;
     #[cfg(all(feature = "postgres", unix))]
@@ -17,7 +17,8 @@ pub(crate) async fn on_each_store<F: AsyncFn(Store)>(test: F) {
     }
 }
 
-/// Returns the server; none if this machine has no such program. It ends with the process.
+/// Returns the shared server, or `None` if PostgreSQL is not installed. The server stops when the
+/// process exits.
 #[cfg(all(feature = "postgres", unix))]
 pub(crate) fn server() -> Option<&'static Postgres> {
     static SERVER: OnceLock<Option<Postgres>> = OnceLock::new();
@@ -28,7 +29,7 @@ pub(crate) fn server() -> Option<&'static Postgres> {
     server.as_ref()
 }
 
-/// Returns the URL of a new database.
+/// Creates a database and returns its URL, or `None` if PostgreSQL is not installed.
 #[cfg(all(feature = "postgres", unix))]
 pub(crate) fn database() -> Option<String> {
     Some(server()?.database().unwrap())

@@ -1,4 +1,4 @@
-//! Journals that several nodes have, and exchange with each other.
+//! Tests of journal sync, which exchanges records between the stores of several nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,13 +14,13 @@ use crate::common::{Net, within};
 use crate::store::open;
 use crate::stores::on_each_store;
 
-/// Orders that are answered while others sync.
+/// The number of order records that the hub answers while other sites sync.
 const ORDERS: usize = 100;
 
-/// What was in a journal when a record was written there.
+/// Maps each record to the records that were in its writer's journal at the time of the write.
 type Seen = BTreeMap<String, Vec<String>>;
 
-/// A node with a journal that others may sync with.
+/// A node with a journal that is open to sync.
 struct Site {
     node: Node,
     visits: Journal<String>,
@@ -47,14 +47,14 @@ impl Site {
         self.visits.append_all(&texts).await.unwrap();
     }
 
-    /// Writes a text, and notes what it comes behind.
+    /// Appends a text, and stores its causal predecessors in `seen`.
     async fn write_seeing(&self, text: String, seen: &mut Seen) {
         let before = self.all().await;
         self.write(&[&text]).await;
         seen.insert(text, before);
     }
 
-    /// Makes sure that no record comes before one that its writer had seen.
+    /// Asserts causal order: every record follows all records that its writer had seen.
     async fn check_order(&self, seen: &Seen, what: &str) {
         let all = self.all().await;
         for (at, text) in all.iter().enumerate() {
@@ -71,7 +71,7 @@ impl Site {
         self.visits.sync(&with.node.address()).await.unwrap()
     }
 
-    /// Returns what it has, in its order.
+    /// Returns all records of the site, in journal order.
     async fn all(&self) -> Vec<String> {
         let (mut records, mut all) = (self.visits.records(1), Vec::new());
         while let Some(record) = records.next().await.unwrap() {
@@ -81,7 +81,7 @@ impl Site {
         all
     }
 
-    /// Has all records removed but the last one.
+    /// Deletes all records except the last, using a retention policy.
     async fn keep_last(&self) {
         self.visits.keep(Keep::Bytes(0)).await.unwrap();
         let last = self.visits.newest().await.unwrap();
@@ -136,7 +136,7 @@ async fn records_pass_through_a_third_node_in_their_order_and_with_their_time() 
         assert_eq!(late.all().await, ["late", "question", "answer"]);
         let written = a.visits.records(1).next().await.unwrap().unwrap().time;
         assert_eq!(late.visits.records(2).next().await.unwrap().unwrap().time, written);
-        // Nothing comes back to who has it from elsewhere.
+        // A site is not sent records that were already received by another route.
         let all = a.sync(&late).await;
         assert_eq!((all.sent, all.received), (0, 2));
         assert_eq!(a.sync(&b).await.sent, 1);
@@ -224,7 +224,7 @@ async fn a_bound_on_the_bytes_ends_a_sync_and_the_next_one_goes_on_there() {
     .await;
 }
 
-/// Records that fill the bound to the last byte are among them.
+/// The range of limits includes cases in which the records fill the budget to the last byte.
 #[tokio::test]
 async fn no_byte_passes_beyond_the_bound() {
     let (site, hub) = (Site::in_memory().await, Site::in_memory().await);
@@ -255,7 +255,8 @@ async fn stores_that_go_on_with_copies_of_one_file_lose_nothing() {
         site.sync(&hub).await;
         drop(site);
 
-        // The restored one goes on without the last records, and tells a third node first.
+        // The restored store lacks the latest records, and syncs its new records with a third node
+        // first.
         let restored = Site::at(&path("backup")).await;
         restored.write(&["4 again", "5 again"]).await;
         restored.sync(&third).await;
@@ -266,7 +267,7 @@ async fn stores_that_go_on_with_copies_of_one_file_lose_nothing() {
         assert_eq!(hub.sorted().await, all);
         third.sync(&hub).await;
         assert_eq!(third.sorted().await, all);
-        // And the former one is still in use.
+        // The original store is still in use as well.
         let site = Site::at(&path("site")).await;
         site.write(&["7"]).await;
         for (one, other) in [(&site, &third), (&third, &restored), (&restored, &hub), (&hub, &site)]
@@ -282,8 +283,8 @@ async fn stores_that_go_on_with_copies_of_one_file_lose_nothing() {
     .await;
 }
 
-/// While one sync finds out that the store was restored, another one has learnt before how far it
-/// is.
+/// Covers a race: a sync detects that the store was restored, after a concurrent sync has already
+/// read the store's position.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_store_may_sync_with_two_at_once_while_it_writes() {
     for _ in 0..6 {
@@ -411,7 +412,7 @@ async fn who_may_not_or_has_other_messages_is_told_so() {
     assert!(refused.contains("Tset") && refused.contains("Test"), "{refused}");
 }
 
-/// Where nodes share a store, the type of a journal is looked at by the sync.
+/// With a shared store, the journal's type is checked during the sync.
 #[cfg(all(feature = "postgres", unix))]
 #[tokio::test]
 async fn a_shared_journal_of_another_type_is_refused_by_the_sync() {
@@ -433,8 +434,8 @@ async fn a_shared_journal_of_another_type_is_refused_by_the_sync() {
     assert_eq!(wrong.newest().await, Ok(1));
 }
 
-/// Among many short journals, which the server takes for the rule. The answer takes a fraction of a
-/// second, or minutes.
+/// The table also holds many short journals, which the query planner takes as typical. The query
+/// takes a fraction of a second with a good plan, and minutes with a bad plan.
 #[cfg(all(feature = "postgres", unix))]
 #[tokio::test]
 async fn a_database_passes_on_what_two_have_written_by_turns_for_long() {
@@ -462,8 +463,8 @@ async fn a_database_passes_on_what_two_have_written_by_turns_for_long() {
     assert_eq!(site.sync(&hub).await.received, 0);
 }
 
-/// Sites that write, sync with whom they like, are copied, restored and cut off; at the end all
-/// have all, each in an order that its writer could have seen.
+/// A randomized test in which sites write, sync with random peers, are copied or restored, and have
+/// syncs interrupted. In the end, all sites must have the same records, in causal order.
 #[tokio::test]
 async fn whatever_happens_all_end_with_the_same_records() {
     for seed in 0..SEEDS {
@@ -473,7 +474,7 @@ async fn whatever_happens_all_end_with_the_same_records() {
     }
 }
 
-/// Every second site has a database in place of a file.
+/// Every second site uses a database instead of a file.
 #[cfg(all(feature = "postgres", unix))]
 #[tokio::test]
 async fn whatever_happens_to_files_and_databases_all_end_with_the_same_records() {
@@ -490,11 +491,12 @@ async fn whatever_happens_to_files_and_databases_all_end_with_the_same_records()
     }
 }
 
-/// Sites, each with a file or a database of its number, and maybe a backup of that.
+/// A set of simulated sites. Each site has a file or database named after its index, and possibly a
+/// backup.
 struct Region {
     random: fastrand::Rng,
     folder: tempfile::TempDir,
-    /// The names of those that have a database.
+    /// The names of the sites and backups stored in a database.
     databases: BTreeSet<String>,
     sites: Vec<Site>,
     seen: Seen,
@@ -519,7 +521,7 @@ impl Region {
         Site::at(&self.path(name)).await
     }
 
-    /// Returns the URL of a database, which is made if there is none.
+    /// Returns the URL of a database, creating the database if necessary.
     #[cfg(all(feature = "postgres", unix))]
     fn database(&self, name: &str) -> String {
         let server = crate::stores::server().unwrap();
@@ -531,7 +533,7 @@ impl Region {
         server.url("postgres", &name)
     }
 
-    /// Returns the name of a database on the server, which other regions use too.
+    /// Returns a database name unique to this region, because other regions share the server.
     #[cfg(all(feature = "postgres", unix))]
     fn name(&self, name: &str) -> String {
         let folder = self.folder.path().file_name().unwrap().to_str().unwrap();
@@ -551,7 +553,7 @@ impl Region {
             match self.random.u8(..20) {
                 0..8 => site.write_seeing(text, &mut self.seen).await,
                 8..12 => drop(sync().max_bytes(bound).await),
-                // Here, there, or at a third one.
+                // Write during a sync, at either side of the sync or at a third site.
                 12..16 => {
                     let writer = &self.sites[self.random.usize(..self.sites.len())];
                     let write = writer.write_seeing(text, &mut self.seen);
@@ -573,15 +575,15 @@ impl Region {
         }
     }
 
-    /// Copies the file of a site while nobody has it open.
+    /// Closes a site, copies its store to `to`, and reopens the site.
     async fn copy(&mut self, index: usize, to: &str) {
         self.close(index).await;
         self.put(&index.to_string(), to).await;
         self.sites.insert(index, self.open(&index.to_string()).await);
     }
 
-    /// Goes back to the backup of a site. What nobody else has is lost, and so is what was seen
-    /// there.
+    /// Restores the backup of a site, if a backup exists. Records that no other site has are lost,
+    /// along with their causal dependencies.
     async fn restore(&mut self, index: usize) {
         let backup = format!("backup of {index}");
         if self.path(&backup).exists() || self.databases.contains(&backup) {
@@ -591,7 +593,7 @@ impl Region {
         }
     }
 
-    /// Puts a copy into the place of another file or database.
+    /// Replaces the file or database `to` with a copy of `from`.
     async fn put(&mut self, from: &str, to: &str) {
         if !self.databases.contains(from) {
             fs::copy(self.path(from), self.path(to)).unwrap();
@@ -603,7 +605,7 @@ impl Region {
             let server = crate::stores::server().unwrap();
             let (from, to) = (self.name(from), self.name(to));
             let run = |sql: String| server.run(&server.url("postgres", "postgres"), &sql);
-            // As long as somebody is connected to either, the server refuses.
+            // The server refuses these statements while either database has connections.
             crate::common::until("the connections to end", || {
                 run(format!("DROP DATABASE IF EXISTS \"{to}\"")).is_ok()
                     && run(format!("CREATE DATABASE \"{to}\" TEMPLATE \"{from}\"")).is_ok()
@@ -655,7 +657,7 @@ async fn a_state_is_folded_from_a_snapshot_and_the_rest() {
     }
 }
 
-/// Random courses that are tried.
+/// The number of random scenarios to run.
 const SEEDS: u64 = 8;
 
 #[tokio::test]

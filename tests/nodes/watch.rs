@@ -1,4 +1,5 @@
-//! Who watches an actor learns of its end: once, behind its last message, whatever ends it.
+//! Tests of death watch: a watcher is notified exactly once, after the actor's last message,
+//! regardless of the cause of termination.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tellwire::settings::WhenDowned;
 use tellwire::{Node, RemoteRef, Settings, Terminated};
 use tokio::runtime::Runtime;
 
-/// What a watcher takes: notes, large and small, and ends.
+/// The messages that a watcher accepts: small notes, large texts and termination notices.
 #[derive(Debug, PartialEq)]
 enum Heard {
     Note(u64),
@@ -39,7 +40,8 @@ impl From<Terminated> for Heard {
     }
 }
 
-/// Watches one actor from its first note on, and repeats what it hears.
+/// An actor that starts watching `watched` on receiving note 0, and reports every message to a
+/// callback.
 struct Watcher {
     watched: RemoteRef,
     heard: Box<dyn Fn(Heard) + Send>,
@@ -58,7 +60,7 @@ impl Actor<Heard> for Watcher {
     }
 }
 
-/// Starts a watcher of `watched`, which is watching when this returns.
+/// Starts a watcher of `watched`, and returns once the watcher has called `watch`.
 async fn watcher(node: &Node, name: &str, watched: RemoteRef) -> (RemoteRef, Collected<Heard>) {
     let (take, mut heard) = collector::<Heard>();
     let path = &*format!("/user/{name}");
@@ -70,15 +72,15 @@ async fn watcher(node: &Node, name: &str, watched: RemoteRef) -> (RemoteRef, Col
     (watcher, heard)
 }
 
-/// Starts an actor that does nothing, and returns it with the ref that another node has of it.
+/// Starts an idle actor on `node`, and returns the actor and a reference from the node `from`.
 fn idle(node: &Node, from: &Node, path: &str) -> (LocalActor, RemoteRef) {
     let actor = node.spawn(path, async |_: Note, _: &mut Context| {}).unwrap();
     (actor, from.resolve(node.path(path).unwrap()).unwrap())
 }
 
-/// Waits until a node has told another one of its watches, and knows that they stand.
+/// Waits until the node `watched` has confirmed all earlier watch requests from the node `watcher`.
 async fn settled(watcher: &Node, watched: &Node) {
-    // A later watch is told, and answered, behind them.
+    // A new watch request is sent and answered after all earlier requests.
     let nobody = watcher.resolve(watched.path("/user/nobody").unwrap()).unwrap();
     let end = nobody.watch().unreachable_after(LONG).into_future();
     assert_eq!(within("the watches to stand", end).await.unwrap().cause, Cause::Unknown);
@@ -90,7 +92,7 @@ async fn the_end_comes_behind_the_last_message_and_once() {
         let (ada, bob) = net.pair().await;
         let path = ada.path("/user/speaker").unwrap();
         let (listener, mut heard) = watcher(&bob, "listener", bob.resolve(&path).unwrap()).await;
-        // Tells the watcher small and large messages, and stops.
+        // The actor sends the watcher small and large messages, and then stops.
         let speak = async |Text(to): Text, cx: &mut Context| {
             let to = cx.resolve(to.as_str()).unwrap();
             for seq in 1..=50 {
@@ -100,7 +102,7 @@ async fn the_end_comes_behind_the_last_message_and_once() {
             cx.tell(&to, &Note { from: 0, seq: 51 }).unwrap();
             cx.stop();
         };
-        // Nobody is there yet.
+        // No actor is registered at the path yet.
         assert_eq!(heard.next().await, Heard::End(Cause::Unknown));
         ada.spawn("/user/speaker", speak).unwrap();
         listener.tell(&Note { from: 0, seq: 0 }).unwrap();
@@ -114,7 +116,7 @@ async fn the_end_comes_behind_the_last_message_and_once() {
         assert_eq!(heard.next().await, Heard::Text(300_000));
         assert_eq!(heard.next().await, Heard::Note(51));
         assert_eq!(heard.next().await, Heard::End(Cause::Stopped));
-        // Nothing more comes: not even when it is said again on another link.
+        // No second `Terminated` arrives before this note.
         listener.tell(&Note { from: 0, seq: 9 }).unwrap();
         assert_eq!(heard.next().await, Heard::Note(9));
         assert_eq!(ada.stats().dead_letters_total() + bob.stats().dead_letters_total(), 0);
@@ -150,7 +152,7 @@ async fn the_end_of_a_former_actor_is_told_although_another_one_is_there() {
     let (actor, there) = idle(&ada, &bob, "/user/one");
     let (_, mut heard) = watcher(&bob, "watcher", there.clone()).await;
     settled(&bob, &ada).await;
-    // While there is no link, one goes and another one comes.
+    // Replace the actor while the link is down.
     wires.break_links();
     actor.stop();
     actor.stopped().await;
@@ -197,7 +199,7 @@ async fn a_node_that_stops_ends_its_actors() {
         settled(&bob, &ada).await;
         ada.shutdown(LONG).await;
         assert_eq!(within("the end", end).await.unwrap().unwrap().cause, Cause::NodeLeft);
-        // A task of a node that has stopped itself waits for nothing.
+        // A watch does not keep waiting after the watcher's own node has stopped.
         let (_actor, here) = idle(&bob, &bob, "/user/two");
         let end = tokio::spawn(here.watch().into_future());
         bob.shutdown(LONG).await;
@@ -213,7 +215,8 @@ async fn a_node_that_stops_ends_its_actors() {
     .await;
 }
 
-/// Starts a node with an idle actor in a runtime of its own, which dies with it.
+/// Starts a node with an idle actor in a dedicated runtime. Shutting down the runtime kills the
+/// node.
 fn mortal(endpoint: &str) -> (Runtime, Node) {
     let runtime = Runtime::new().unwrap();
     let node = runtime.block_on(async {
@@ -238,7 +241,7 @@ fn a_killed_node_is_gone_when_it_is_back_or_after_a_time() {
     let (life, ada) = mortal("tcp://127.0.0.1:0");
     let address = ada.address();
     let (patient, hasty) = (watch(&ada, LONG), watch(&ada, Duration::from_millis(10)));
-    // Without a word: the runtime takes all tasks and sockets with it.
+    // Simulate a crash: the runtime drops all tasks and sockets without notifying peers.
     life.shutdown_background();
     std::mem::forget(ada);
     let hasty = survivor.block_on(within("a time", hasty)).unwrap().unwrap();
@@ -253,7 +256,7 @@ fn a_killed_node_is_gone_when_it_is_back_or_after_a_time() {
 #[tokio::test]
 async fn a_cluster_decides_about_its_members() {
     let (ada, bob) = (Net::Tcp.node().await, Net::Tcp.node().await);
-    // One that begins anew at once would count as restarted.
+    // A node that rejoined immediately would be reported as restarted instead of downed.
     let mut settings = Settings::local();
     settings.cluster.when_downed = WhenDowned::GoOn;
     let cleo = Net::Tcp.builder().settings(settings).seeds([ada.address()]).start().await.unwrap();
@@ -274,7 +277,7 @@ async fn ten_thousand_watches_end_and_leave_nothing() {
     let (actor, there) = idle(&ada, &bob, "/user/one");
     let ends: Vec<_> = (0..10_000).map(|_| tokio::spawn(there.watch().into_future())).collect();
     until("all to stand", || bob.stats().tells_received >= 10_000).await;
-    // Whoever gives up is forgotten on both sides.
+    // Cancelled watches are removed on both nodes.
     let (given_up, waiting) = ends.split_at(5_000);
     let before = ada.stats().tells_received;
     given_up.iter().for_each(tokio::task::JoinHandle::abort);
@@ -350,7 +353,7 @@ async fn a_panic_and_a_dropped_receiver_end_an_actor_too() {
         let end = tokio::spawn(there.watch().into_future());
         settled(&bob, &ada).await;
         drop(told);
-        // A node sees that a receiver is gone when somebody asks for it.
+        // The node detects a dropped receiver only when the mailbox is next used.
         drop(there.tell(&Note { from: 0, seq: 1 }));
         assert_eq!(within("the end", end).await.unwrap().unwrap().cause, Cause::Stopped);
         assert_eq!(there.watch().await.unwrap().cause, Cause::Unknown);
@@ -366,12 +369,12 @@ async fn a_node_that_has_left_its_cluster_does_not_wait_for_it() {
     let end = there.watch().unreachable_after(Duration::from_secs(2)).into_future();
     settled(&bob, &ada).await;
     bob.cluster().leave().await.unwrap();
-    // The cluster does not talk to it any more.
+    // The members no longer communicate with the node that has left.
     let end = within("the end", end).await.unwrap();
     assert!(matches!(end.cause, Cause::Unreachable | Cause::NodeDowned), "{end:?}");
 }
 
-/// Spells the end of an actor as its watchers are told of it.
+/// Returns the encoded `Terminated` message for the actor at `path`.
 pub(crate) fn spell_end(path: &str) -> Vec<u8> {
     let path = [&[u8::try_from(path.len()).unwrap()], path.as_bytes()].concat();
     [path, vec![2]].concat()
