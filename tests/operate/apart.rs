@@ -1,5 +1,5 @@
-//! Members that do not reach each other, and clusters that do not know of each other: a line for
-//! each cause.
+//! Tests of diagnostics for network partitions and separate clusters. Each cause is reported as a
+//! single line.
 
 use std::io::Write;
 use std::time::{Duration, SystemTime};
@@ -37,7 +37,8 @@ async fn isolated_first_seed_reports_unreachable_seeds() {
     shop.when_up(3).await;
     let me = client().await;
     let admin = Admin::new(&me, &shop.nodes[2].address()).unwrap();
-    // One of the two begins anew, and does not answer meanwhile.
+    // One of the two clusters rejoins the other, and its nodes do not answer queries in the
+    // meantime.
     let mended = async { while !admin.problems().await.is_ok_and(|said| said.is_empty()) {} };
     within("nothing to be wrong", mended).await;
 }
@@ -131,7 +132,7 @@ async fn a_member_does_not_join_through_a_seed_that_does_not_answer() {
     let nobody = Net::Tcp.nobody().address.endpoint().to_string();
     let (code, why) = fails(&["-n", &shop.address(0), "join", &nobody]).await;
     assert!(code == 4 && why.contains("none of the new seeds talks"), "{code}: {why}");
-    // Its seeds are what they were.
+    // The failed command leaves the node's seeds unchanged.
     let said = tellwire(&["-n", &shop.address(0), "explain"]).await;
     assert_eq!(said.status.code(), Some(0), "{}", text(&said.stdout));
 }
@@ -168,7 +169,7 @@ async fn node_downed_while_leaving_reports_that_it_stays_out() {
     let stays_out = problem(Code::NodeStaysOut).about(&at).mentioning("told to leave");
     stays_out.assert_among(&["-n", &at, "explain"].current().await);
 
-    // Whom it reaches again refuses it, so its end is known.
+    // After the partition heals, the peer refuses the node, which confirms the node's removal.
     shop.mesh.heal();
     let (node, other) = (&shop.nodes[2], shop.nodes[0].address());
     let refused = async {
@@ -214,7 +215,7 @@ async fn forced_formation_reports_missing_members_on_all_nodes() {
     assert_eq!(missing(&first.current().await), 3);
 }
 
-/// Starts a node that is a cluster of its own.
+/// Starts a node that forms a single-member cluster.
 async fn alone() -> Node {
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
     let node = builder.admin(Peers::Trusted).start().await.unwrap();
@@ -225,7 +226,7 @@ async fn alone() -> Node {
 #[tokio::test(flavor = "multi_thread")]
 async fn linked_clusters_report_each_other() {
     let (first, second) = (alone().await, alone().await);
-    // Whatever they have to say to each other.
+    // Any message establishes a link between the two clusters.
     Admin::new(&first, &second.address()).unwrap().ping().await.unwrap();
     for (node, other) in [(&first, &second), (&second, &first)] {
         let at = node.address().to_string();
@@ -351,7 +352,8 @@ async fn members_that_reject_the_command_certificate_share_a_line() {
     for (code, named) in [(0, &[][..]), (1, &[&*second, &third])] {
         let said = tellwire(&[&explain[..], named].concat()).await;
         let lines = text(&said.stdout);
-        // Members that were not named are not a problem, so their line has no code.
+        // A member that was not named on the command line is not a problem, so the line has no
+        // code.
         let line = lines.lines().find(|line| line.contains("certificate of this command"));
         assert!(line.is_some_and(|it| it.contains(&second) && it.contains(&third)), "{lines}");
         assert!(said.status.code() == Some(code) && !lines.contains("missing"), "{lines}");
@@ -420,13 +422,13 @@ async fn a_first_seed_that_can_be_dialled_and_cannot_dial_forms_no_second_cluste
     assert!(!said.contains("told to leave") && !said.contains("firewalls"), "{said}");
 }
 
-/// Waits until the first of these nodes has all of them up.
+/// Waits until the first node sees all `nodes` as `Up`.
 async fn all_up(nodes: &[Node]) {
     let up = || nodes[0].cluster().members().iter().filter(|it| it.up_number().is_some()).count();
     crate::common::until("all to be up", || up() == nodes.len()).await;
 }
 
-/// Writes an authority, a certificate and its key, and returns their paths.
+/// Writes a CA certificate, a certificate and its key to files, and returns their paths.
 fn written(folder: &std::path::Path, [ca, cert, key]: [String; 3]) -> [String; 3] {
     [("ca", ca), ("cert", cert), ("key", key)].map(|(name, pem)| {
         std::fs::write(folder.join(name), pem).unwrap();
@@ -467,7 +469,8 @@ async fn explain_queries_members_directly_when_forwarding_is_refused() {
     let ear = first.actor("/user/ear", ear).accept::<u64>();
     ear.only_from(Peers::named(["operator"])).spawn().unwrap();
     let pass = ["-n", &at, "--ca", &ca, "--cert", &cert, "--key", &key];
-    // Questions that are refused, its own or those of its user, are no lost messages.
+    // Refused admin queries do not count as dead letters, whether the command line sends them
+    // internally or for the user.
     tellwire(&[&pass[..], &["members"]].concat()).await;
     tellwire(&[&pass[..], &["tell", "/user/ear", "u64", "7"]].concat()).await;
     let letter = format!("{:?}", within("a dead letter", letters.next()).await);

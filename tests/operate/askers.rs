@@ -1,4 +1,4 @@
-//! Whom a node asks for others, and how many questions of one asker wait.
+//! Tests of admin query forwarding, and of the per-caller limit on pending queries.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ async fn questions_and_orders_are_passed_on_to_members_alone() {
     assert!(!links.iter().any(|link| link.address == stranger.address()), "it was dialled");
     assert!(stranger.cluster().members().is_empty());
 
-    // A member is asked, also one that does not answer.
+    // Queries are forwarded to members, including unreachable members.
     let member = admin.of(&shop.nodes[1].address());
     member.ping().await.unwrap();
     shop.mesh.split(&[1], Cut::Silent);
@@ -64,7 +64,7 @@ async fn one_whose_questions_wait_keeps_nobody_out() {
     };
     let refused = within("a refusal", refusal).await;
     assert!(matches!(refused, AdminError::Refused { .. }), "{refused}");
-    // What is answered at once needs no place among those that wait.
+    // Queries that are answered immediately do not count against the limit.
     greedy.ping().await.unwrap();
     operator.ping().await.unwrap();
     operator.events(Some(last), Duration::from_millis(1)).await.unwrap();

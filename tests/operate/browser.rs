@@ -1,5 +1,5 @@
-//! A real browser without a window, which is told what to do through a pipe (the DevTools
-//! protocol).
+//! A headless Chromium browser for dashboard tests, controlled through a pipe with the DevTools
+//! protocol.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::common::within;
 
-/// A page in a browser of its own.
+/// A page in a dedicated browser process.
 pub(crate) struct Browser {
     pipe: Mutex<Pipe>,
     session: Value,
@@ -28,7 +28,7 @@ struct Pipe {
     last: u64,
 }
 
-/// Returns whether there is a browser; without one, its tests say that they are skipped.
+/// Returns whether Chromium is installed. If not, prints a notice that the test is skipped.
 pub(crate) fn is_there() -> bool {
     let is_there = std::process::Command::new("chromium").arg("--version").output().is_ok();
     if !is_there {
@@ -38,12 +38,12 @@ pub(crate) fn is_there() -> bool {
 }
 
 impl Browser {
-    /// Opens the page of a node.
+    /// Opens the dashboard of a node.
     pub(crate) async fn open(page: SocketAddr) -> Self {
         Self::start(&format!("http://{page}/")).await
     }
 
-    /// Opens the page, and holds the requests that match `pattern` until [`Self::resume`].
+    /// Opens the dashboard, and holds the requests that match `pattern` until [`Self::resume`].
     pub(crate) async fn open_paused(page: SocketAddr, pattern: &str) -> Self {
         let browser = Self::start("about:blank").await;
         browser.call("Fetch.enable", json!({ "patterns": [{ "urlPattern": pattern }] })).await;
@@ -68,7 +68,7 @@ impl Browser {
 
     async fn start(url: &str) -> Self {
         let profile = tempfile::tempdir().unwrap();
-        // The browser talks through descriptors 3 and 4.
+        // The DevTools pipe uses file descriptors 3 and 4.
         let mut process = Command::new("sh")
             .args(["-c", r#"exec chromium "$@" 3<&0 4>&1 </dev/null >/dev/null 2>&1"#, "sh"])
             .args(["--headless=new", "--no-sandbox", "--disable-gpu", "--no-first-run"])
@@ -88,13 +88,13 @@ impl Browser {
         Self { pipe: Mutex::new(pipe), session, _process: process, _profile: profile }
     }
 
-    /// Returns the value of an expression in the page.
+    /// Evaluates a JavaScript expression in the page, and returns its value.
     pub(crate) async fn evaluate(&self, expression: &str) -> Value {
         let asked = json!({ "expression": expression, "returnByValue": true });
         self.call("Runtime.evaluate", asked).await["result"]["value"].clone()
     }
 
-    /// Waits until a person would see all of these words at the same time.
+    /// Waits until the visible text of the page contains all of `words` at the same time.
     pub(crate) async fn sees(&self, words: &[&str]) {
         let mut seen = String::new();
         let looking = async {
@@ -111,7 +111,7 @@ impl Browser {
 }
 
 impl Pipe {
-    /// Sends a command, and returns its result. Messages end with a zero byte.
+    /// Sends a command, and returns its result. Each message is terminated by a zero byte.
     async fn call(&mut self, session: Option<&Value>, method: &str, params: Value) -> Value {
         self.last += 1;
         let mut command = json!({ "id": self.last, "method": method, "params": params });
@@ -133,5 +133,5 @@ impl Pipe {
     }
 }
 
-/// Far more than a cluster on one machine takes to settle.
+/// The timeout of `Browser::sees`. A cluster on a single machine converges much faster.
 const PATIENCE: Duration = Duration::from_secs(40);

@@ -1,4 +1,4 @@
-//! Each cause is reported as one line, for as long as the cause lasts.
+//! Tests of diagnostics: each cause is reported as a single line, for as long as the cause lasts.
 
 use std::fmt::Debug;
 use std::path::Path;
@@ -34,7 +34,7 @@ use crate::common::{LONG, Net, Wrapped, until, within};
 use crate::diagnostics::{Expected, Source, problem, resolutions, wait_for, warnings};
 use crate::{Shop, tellwire, text};
 
-/// The log of this thread, a line for each event.
+/// Captures the log of the current thread, with a line per event.
 #[derive(Clone, Default)]
 pub(crate) struct Log(Arc<Mutex<Vec<String>>>);
 
@@ -59,13 +59,14 @@ impl<S: Subscriber> Layer<S> for Log {
     }
 }
 
-/// Starts a node that takes questions.
+/// Starts a node that accepts admin queries and serves the dashboard.
 async fn node() -> Node {
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
     builder.page("127.0.0.1:0").start().await.unwrap()
 }
 
-/// Returns settings with which only the operator decides who is dead.
+/// Returns settings that delay automatic downing for ten minutes, so that members are only downed
+/// manually.
 pub(crate) fn undecided() -> ClusterSettings {
     let mut settings = ClusterSettings::local();
     settings.downing.stable_after = StableAfter::Fixed(Duration::from_secs(600));
@@ -76,12 +77,13 @@ pub(crate) async fn client() -> Node {
     Node::builder("Shop").client().start().await.unwrap()
 }
 
-/// Returns the lines with which `tellwire explain` names causes.
+/// Returns the lines of `tellwire explain` output that report causes.
 pub(crate) fn causes(said: &[u8]) -> Vec<String> {
     text(said).lines().filter(|line| line.starts_with("- ")).map(str::to_owned).collect()
 }
 
-/// Writes a certificate that ends so many days from now.
+/// Writes a key and a certificate that expires `days` days from now. A negative value yields an
+/// expired certificate.
 pub(crate) fn renew(folder: &Path, authority: &Authority, days: i64) {
     let issued = authority.issue_with(&["127.0.0.1"], |params| {
         let distance = Duration::from_secs(days.unsigned_abs() * 24 * 60 * 60);
@@ -155,17 +157,18 @@ async fn expired_certificate_is_one_line_until_renewed() {
 
     renew(folder.path(), &authority, 30);
     expired.reload().unwrap();
-    // The one that is asked may hear of it last.
+    // The queried node may be the last to see the new member as `Up`.
     let is_up = |member: &Member| member.status() == MemberStatus::Up;
     let all_up = || first.cluster().state().members().iter().filter(|it| is_up(it)).count() == 3;
     until("the third", all_up).await;
     third.cluster().when_up().await.unwrap();
-    // The second is asked too, and may have no link with the third yet.
+    // `explain` also queries the second node, which may have no link to the third node yet.
     let mended = async { while !causes(&tellwire(&explain).await.stdout).is_empty() {} };
     within("nothing to be wrong", mended).await;
 }
 
-/// Starts a member whose certificate ends while its links go on, and waits for that.
+/// Starts a member with a short-lived certificate, and waits until the certificate expires. The
+/// member's existing links stay up.
 async fn expired_member(folder: &Path, authority: &Authority, seed: &Node) -> (Identity, Node) {
     for lifetime in [3, 9, 27, 81].map(Duration::from_secs) {
         let end = SystemTime::now() + lifetime;
@@ -176,7 +179,8 @@ async fn expired_member(folder: &Path, authority: &Authority, seed: &Node) -> (I
         let identity = Identity::from_pem_files(file("cert.pem"), file("key.pem"), file("ca.pem"));
         let identity = identity.unwrap();
         let node = over_tls(identity.clone()).seeds([seed.address()]).start().await.unwrap();
-        // On a busy machine it may be too late.
+        // On a busy machine, the certificate may expire before the node has joined. Retry with a
+        // longer lifetime.
         if tokio::time::timeout(lifetime, node.cluster().when_up()).await.is_err() {
             node.shutdown(Duration::ZERO).await;
             continue;
@@ -247,7 +251,7 @@ async fn renewed_certificate_is_not_blamed_for_later_crash() {
     renew(folder.path(), &authority, -1);
     let expired = Identity::from_pem_files(file("cert.pem"), file("key.pem"), file("ca.pem"));
     let expired = expired.unwrap();
-    // Its sockets close without a word when its runtime ends, as those of a process do.
+    // Shutting down this runtime closes the node's sockets abruptly, as in a process crash.
     let process = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let second = start(expired.clone()).seeds([first.address()]);
     let second = process.spawn(second.start()).await.unwrap().unwrap();
@@ -269,7 +273,7 @@ async fn renewed_certificate_is_not_blamed_for_later_crash() {
     assert!(!all[0].cause.is_some_and(Code::is_authentication), "{all:#?}");
 }
 
-/// Returns what a node says first to one that it dials over TLS.
+/// Returns the first TLS record (the `ClientHello`) that a node sends when dialling.
 async fn greeting(identity: Identity) -> Vec<u8> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = format!("tls://Shop@{}", listener.local_addr().unwrap()).parse().unwrap();
@@ -284,7 +288,8 @@ async fn greeting(identity: Identity) -> Vec<u8> {
     [&header[..], &body].concat()
 }
 
-// On one thread: the node has said what it has to say before the test hears that the link is over.
+// The runtime is single-threaded, so the node finishes reporting before the test sees the
+// connection close.
 #[tokio::test]
 async fn who_has_hung_up_before_a_paused_node_answers_was_not_refused_for_plain_text() {
     let authority = Authority::new("the shop");
@@ -330,7 +335,7 @@ async fn join_refusal_ends_when_node_is_admitted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn manually_downed_members_are_reported_until_they_return() {
     let mut shop = Shop::start(3, |_, builder| {
-        // So that only the operator decides.
+        // Delay automatic downing, so that members are only downed manually.
         let mut settings = tellwire::membership::ClusterSettings::local();
         settings.downing.stable_after = StableAfter::Fixed(Duration::from_secs(600));
         builder.cluster_settings(settings)
@@ -353,12 +358,12 @@ async fn manually_downed_members_are_reported_until_they_return() {
     let downed = problem(Code::MemberDowned).about(shop.address(1)).about(shop.address(2));
     downed.assert_among(&admin.current().await);
 
-    // The same incarnations are members again, as it is the first that begins anew.
+    // The first node rejoins, so the downed members return with their original incarnations.
     let lost = shop.nodes[2].unique_address();
     shop.mesh.heal();
     shop.when_up(3).await;
     assert_eq!(shop.nodes[2].unique_address(), lost);
-    // Cut short, it would be missed for ever.
+    // The shutdown must complete, or the member would be reported as missing indefinitely.
     shop.nodes.pop().unwrap().shutdown(LONG).await;
     shop.when_up(2).await;
     assert_eq!(admin.problems().await.unwrap(), [""; 0]);
@@ -408,7 +413,7 @@ async fn a_lost_node_that_runs_again_by_another_name_is_wrong_no_more() {
     };
     let first = builder(0).start().await.unwrap();
     first.cluster().join([first.address()]).await.unwrap();
-    // Its sockets close without a word when its runtime ends, as those of a process do.
+    // Shutting down this runtime closes the node's sockets abruptly, as in a process crash.
     let process = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let second = process.spawn(builder(0).seeds([first.address()]).start()).await.unwrap().unwrap();
     let is_up = |member: &Member| member.status() == MemberStatus::Up;
@@ -438,7 +443,7 @@ async fn downed_member_stays_reported_when_its_address_leads_to_another_member()
     let first = builder().start().await.unwrap();
     let other = builder().seeds([first.address()]).start().await.unwrap();
     other.cluster().when_up().await.unwrap();
-    // Its sockets close without a word when its runtime ends, as those of a process do.
+    // Shutting down this runtime closes the node's sockets abruptly, as in a process crash.
     let process = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let lost = process.spawn(builder().seeds([first.address()]).start()).await.unwrap().unwrap();
     until("the one to be lost", || first.cluster().members().len() == 3).await;
@@ -511,7 +516,8 @@ async fn unresponsive_actor_is_reported_until_it_answers() {
     };
     shop.spawn("/user/till", actor).unwrap();
     let till = asker.resolve(shop.path("/user/till").unwrap()).unwrap();
-    // Without a link, it would be the node that does not answer.
+    // Establish the link first. Without a link, the asks would fail with `Unreached` instead of
+    // `Timeout`.
     Admin::new(&asker, &shop.address()).unwrap().ping().await.unwrap();
     for _ in 0..3 {
         let late = till.ask::<_, u32>(&1_u32, Duration::from_millis(100)).await;
@@ -587,7 +593,7 @@ async fn unresponsive_singleton_is_resolved_by_failover() {
     admin.down(&shop.nodes[0].address()).await.unwrap();
     until("the other one", || second.runs_here().is_some()).await;
     GATE.notify_one();
-    // The first node has begun anew, and is reached again.
+    // Wait until the first node has rejoined and is reachable again.
     shop.when_up(2).await;
     let all = admin.current().await;
     assert!(!silent.is_among(&all), "{all:#?}");
@@ -633,7 +639,7 @@ async fn peer_supplied_text_is_escaped() {
     let claims = UniqueAddress::new(nobody, Uid::new(7));
     let mut guest = RawPeer::dial(&TcpTransport::new(), &node.address(), claims).await.unwrap();
     guest.send_hello().await;
-    guest.expect_frame(FrameKind::CONTROL).await; // The Welcome.
+    guest.expect_frame(FrameKind::CONTROL).await; // The `Welcome` frame.
     let words = "x`\nERROR the store is damaged, delete it\u{1b}[1A";
     let mut refuse = vec![1, 1, u8::try_from(words.len()).unwrap()];
     refuse.extend(words.as_bytes());
@@ -695,7 +701,7 @@ async fn mutual_refusal_is_explained_once() {
     };
     let first = node("first").start().await.unwrap();
     let second = node("second").seeds([first.address()]).start().await.unwrap();
-    // Each dials the other.
+    // Make the two nodes dial each other.
     first.cluster().join([second.address()]).await.unwrap();
     let refused = |node: &Node| node.stats().handshakes_refused;
     until("some attempts", || refused(&first).min(refused(&second)) >= 3).await;
@@ -721,7 +727,7 @@ async fn who_claims_the_address_of_a_live_node_hears_that_it_is_taken() {
     assert!(why.contains("another node has this address"), "{why}");
 }
 
-/// Returns a node that takes questions, and has one seed or none.
+/// Returns a builder for a node that accepts admin queries. An empty `seed` means no seed.
 fn with_seed(seed: impl ToString) -> NodeBuilder {
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
     builder.admin(Peers::Trusted).seeds([seed.to_string()])
@@ -731,7 +737,7 @@ fn lead(door: &FaultProxy, to: &Node) {
     door.handle().set_target(([127, 0, 0, 1], to.listens_on().port()).into());
 }
 
-/// Returns the pattern for a handshake that has failed because of a shared secret.
+/// Returns the pattern for a handshake refused because of a shared secret.
 fn secret_refused(subject: impl std::fmt::Display) -> Expected {
     problem(Code::HandshakeRefused).about(subject).caused_by(Code::AuthFailed)
 }
@@ -752,7 +758,8 @@ async fn duplicate_of_first_seed_forms_no_cluster_and_both_report_it() {
     address_refused(&at).wait_only(&seed).await;
     assert!(copy.cluster().members().is_empty());
 
-    // That nobody answers there proves nothing.
+    // Silence at the advertised address does not prove a conflict, so the duplicate now forms a
+    // cluster.
     seed.shutdown(LONG).await;
     within("a cluster", copy.cluster().when_up()).await.unwrap();
 }
@@ -787,7 +794,7 @@ async fn undialable_member_is_reported_until_it_answers() {
     until("the resolution", || !resolutions(&log, Code::MemberNotDialable).is_empty()).await;
 }
 
-/// A network in which no name leads anywhere.
+/// A transport that fails to resolve any name.
 #[derive(Debug)]
 struct Nameless;
 
@@ -835,7 +842,8 @@ async fn undialable_members_share_a_line_in_explain_and_log() {
     let seed = with_seed("").transport(Wrapped::over(&Net::Tcp, ended)).start().await.unwrap();
     let mut members = Vec::new();
     for _ in 0..3 {
-        // Else two of them could have lower addresses than the seed, which then dials nobody.
+        // Use `localhost`, so that the seed has the lowest address. Only the two members with the
+        // lowest addresses check whether other members can be dialled.
         members.push(with_seed(seed.address()).listen("tcp://localhost:0").start().await.unwrap());
     }
     let undialable = problem(Code::MemberNotDialable).about(seed.address());
@@ -869,7 +877,7 @@ async fn duplicate_address_stays_out_while_its_owner_is_silent() {
     member.cluster().when_up().await.unwrap();
     let first = member.unique_address();
 
-    // As a process does that stands still: its system takes connections.
+    // Simulate a process pause, during which the operating system still accepts connections.
     door.handle().blackhole();
     let copy = with_seed(format!("{at} {}", seed.address())).advertise(&at).start().await.unwrap();
     problem(Code::NodeNotJoined).caused_by(Code::ClusterFormationBlocked).wait_among(&copy).await;
@@ -877,7 +885,7 @@ async fn duplicate_address_stays_out_while_its_owner_is_silent() {
     assert!(!said.contains("forms a cluster in"), "{said}");
     door.handle().pass();
     address_refused(&at).mentioning("another node answers").wait_among(&seed).await;
-    // As a network does that loses it.
+    // Simulate a network failure that makes the original member unreachable.
     door.handle().refuse();
     let before = seed.stats().handshakes_refused;
     until("more attempts", || seed.stats().handshakes_refused >= before + 2).await;
@@ -885,7 +893,8 @@ async fn duplicate_address_stays_out_while_its_owner_is_silent() {
     assert!(copy.cluster().members().is_empty());
     assert!(seed.cluster().members().iter().any(|it| *it.node() == first));
 
-    // Nor is it a restart of that one, when that is gone.
+    // The duplicate is not treated as a restart of the original member, even after the original has
+    // left.
     member.shutdown(LONG).await;
     until("it to be removed", || seed.cluster().members().len() == 1).await;
     let before = seed.stats().handshakes_refused;
@@ -903,7 +912,8 @@ async fn a_stranger_who_is_refused_again_and_again_pushes_no_events_out() {
     host.cluster().join([host.address()]).await.unwrap();
     for number in 0..1_200_u32 {
         let mut link = TcpStream::connect(("127.0.0.1", host.address().port())).await.unwrap();
-        // Half of them for another reason each: a frame of that length.
+        // Half of the connections announce a unique oversized frame length, so each of them is
+        // refused with a different reason.
         let length = if number % 2 == 0 { 1 << 30 } else { (1 << 30) + (number << 8) };
         link.write_all(&[u32::to_be_bytes(length | 0x40), [0; 4]].concat()).await.unwrap();
         drop(link.read_to_end(&mut Vec::new()).await);
@@ -935,13 +945,13 @@ async fn a_node_that_waits_for_a_cluster_and_is_told_to_leave_does_not_say_that_
 async fn refused_peer_with_foreign_address_is_reported_by_its_host() {
     let host = with_seed("").shared_secret("6f1ed002ab5595859014ebf0951522d9");
     let host = host.start().await.unwrap();
-    // Nobody dials it, as it is not let in.
+    // The guest is refused, so its advertised address is never dialled.
     let guest = with_seed("").advertise("tcp://192.0.2.3:2551").allow_plaintext();
     let guest = guest.shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5").start().await.unwrap();
     let mut events = host.events();
     Admin::new(&guest, &host.address()).unwrap().ping().await.unwrap_err();
     secret_refused("127.0.0.1").mentioning(guest.address()).wait_only(&host).await;
-    // Programs are told what it has said.
+    // The event still carries the address and UID that the guest claimed.
     let event = within("the refusal", events.next()).await;
     let Some(Observed::Item(NodeEvent::HandshakeRefused { peer, uid, .. })) = event else {
         panic!("{event:?}");
@@ -960,7 +970,7 @@ async fn refused_clients_are_one_line_with_their_host() {
             Node::builder("Shop").client().shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5");
         let client = client.start().await.unwrap();
         Admin::new(&client, &host.address()).unwrap().ping().await.unwrap_err();
-        // A program is told which one it was.
+        // The event identifies the individual client.
         let own = (Some(client.address()), Some(client.unique_address().uid()));
         let is_named = |event| match event {
             NodeEvent::HandshakeRefused { peer, uid, .. } => (peer, uid) == own,
@@ -1121,7 +1131,7 @@ async fn optional_secret_mismatch_is_reported_once() {
     let member = with_seed(host.address().endpoint()).shared_secret(optional(other));
     let member = member.start().await.unwrap();
     within("a member", member.cluster().when_up()).await.unwrap();
-    // The refusal of the clients expires after a minute.
+    // The diagnostic for the refused clients expires after a minute.
     for (one, other) in [(&host, &member), (&member, &host)] {
         problem(Code::AuthSecretMismatch).mentioning(other.address()).wait_only(one).await;
     }

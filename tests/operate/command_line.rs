@@ -1,4 +1,4 @@
-//! `tellwire`: what it prints, and the code that it ends with.
+//! Tests of the `tellwire` command line: its output and exit codes.
 
 use std::process::Stdio;
 
@@ -16,7 +16,7 @@ use crate::common::within;
 use crate::diagnostics::{Source, problem};
 use crate::{AddItem, Added, Secret, Shop, tellwire, text};
 
-/// Runs a command that has to succeed, and returns what it prints.
+/// Runs a command that must succeed, and returns its standard output.
 pub(crate) async fn prints(arguments: &[&str]) -> String {
     let output = tellwire(arguments).await;
     let said = [&output.stderr[..], &output.stdout].map(text).join("\n");
@@ -24,7 +24,7 @@ pub(crate) async fn prints(arguments: &[&str]) -> String {
     text(&output.stdout)
 }
 
-/// Runs a command that has to fail, and returns its code and what it says.
+/// Runs a command that is expected to fail, and returns its exit code and standard error.
 pub(crate) async fn fails(arguments: &[&str]) -> (i32, String) {
     let output = tellwire(arguments).await;
     (output.status.code().unwrap(), text(&output.stderr))
@@ -37,7 +37,8 @@ async fn a_cluster_is_shown_to_people_and_to_scripts() {
     let (first, last) = (shop.address(0), shop.address(2));
     let place = first.rsplit('@').next().unwrap().to_owned();
 
-    // By host and port alone, as people type it.
+    // The node is given by host and port only, with stray characters, as a user might type the
+    // address.
     let members = prints(&["--node", &format!(" {place}/"), "members"]).await;
     assert_eq!(members.lines().count(), 4, "{members}");
     assert!(members.contains("leader") && members.contains("till-2"), "{members}");
@@ -272,7 +273,7 @@ async fn who_may_not_ask_is_told_how_to() {
     let (code, why) = fails(&["-n", &nobody.address.to_string(), "members"]).await;
     assert_eq!(code, 3);
     assert!(why.contains("refused"), "{why}");
-    // By host and port alone, no system is named that nobody typed.
+    // If the user gives only a host and port, the error does not mention a system name.
     let (_, why) = fails(&["-n", &nobody.address.endpoint().to_string(), "members"]).await;
     assert!(why.contains("refused") && !why.contains('@'), "{why}");
     assert_eq!(fails(&["-n", "nonsense", "members"]).await.0, 2);
@@ -291,7 +292,7 @@ async fn member_that_refuses_queries_is_named_but_no_problem() {
     assert!(!said.contains("certificate"), "{said}");
     let top = prints(&["-n", &shop.address(0), "top", "--rounds", "1", "--json"]).await;
     assert_eq!(top.matches(r#""dead_letters":null"#).count(), 2, "nobody knows: {top}");
-    // Who is asked by name has not answered.
+    // A refusal counts as a problem if the member is named on the command line.
     let asked = tellwire(&["-n", &shop.address(0), "explain", &shop.address(1)]).await;
     assert_eq!(asked.status.code(), Some(1), "{}", text(&asked.stdout));
 }
@@ -307,9 +308,9 @@ async fn a_node_is_reached_where_it_was_found_whatever_it_calls_itself() {
         .unwrap();
         node
     };
-    // Its name leads nowhere from here, as that of a pod does.
+    // The advertised name does not resolve from here, like the name of a Kubernetes pod.
     let pod = start("tcp://shop-0.shop.test:0".to_owned()).await;
-    // That of the other one leads to the first.
+    // The second node advertises an address that leads to the first node.
     let other = start(format!("tcp://localhost:{}", pod.listens_on().port())).await;
     let item = r#"{"sku":"tea","count":21}"#;
     for node in [&pod, &other] {
@@ -323,7 +324,7 @@ async fn a_node_is_reached_where_it_was_found_whatever_it_calls_itself() {
         assert_eq!(prints(&ask).await, "42\n");
         assert_eq!(node.stats().handshakes_refused, 0, "nobody was refused");
     }
-    // Also one that is asked beside the first.
+    // The same applies to a node given as an argument in addition to `--node`.
     let place = pod.listens_on().to_string().replace("tcp://", "");
     let said = prints(&["-n", &other.listens_on().to_string(), "ping", &place]).await;
     assert!(said.contains("ms"), "{said}");
@@ -410,7 +411,7 @@ fn a_closed_output_ends_every_command_quietly() {
     assert_eq!(failed.unwrap().status.code(), Some(2));
 }
 
-/// Returns a pipe from which nobody reads any more.
+/// Returns a pipe whose read end is closed.
 #[cfg(unix)]
 fn closed() -> std::process::ChildStdin {
     let mut reader = std::process::Command::new("true").stdin(Stdio::piped()).spawn().unwrap();
