@@ -1,10 +1,11 @@
-//! Links between processes of one machine, over Unix domain sockets: scheme `unix`.
+//! Unix domain socket transport, for links between processes on the same machine (scheme `unix`).
 //!
-//! The system keeps other users out, and nothing of it is on any network. Each node has a file in a
-//! folder that they share: `unix://web:1` is `web-1.sock` there.
+//! File permissions keep other users out, and no traffic reaches the network. Each node has a
+//! socket file in a shared directory: the file for `unix://web:1` is `web-1.sock`.
 //!
-//! Where everybody may make files, as in `/tmp`, another user could be there first under the name
-//! of a node. So whoever dials looks whose the socket is before it sends anything.
+//! In a world-writable directory such as `/tmp`, another user could create a socket under a node's
+//! name first. The dialing node therefore checks the owner of the listening process before sending
+//! any data.
 //!
 //! ```no_run
 //! # async fn start() -> Result<(), Box<dyn std::error::Error>> {
@@ -34,7 +35,7 @@ use tokio::net::{UnixListener, UnixSocket, UnixStream};
 use super::{Link, Listener, Privacy, Transport, TransportError};
 use crate::address::{Address, Endpoint};
 
-/// The transport over Unix domain sockets.
+/// A transport over Unix domain sockets.
 #[derive(Debug, Clone)]
 pub struct UnixSockets {
     folder: PathBuf,
@@ -42,17 +43,20 @@ pub struct UnixSockets {
 }
 
 impl UnixSockets {
-    /// Creates the transport of the nodes with their sockets in this folder. Only processes of the
-    /// same user can dial them.
+    /// Creates a transport for nodes whose sockets are in the directory `folder`. By default, only
+    /// processes of the same user can connect.
     ///
-    /// A folder in which everybody may make files, or that is in such a one, leads to nodes of the
-    /// same user only.
+    /// If the directory or any of its ancestors is world-writable, the transport rejects outgoing
+    /// links unless the listening process belongs to the same user or to root.
     pub fn new(folder: impl Into<PathBuf>) -> Self {
         Self { folder: folder.into(), mode: 0o600 }
     }
 
-    /// Sets the rights of this node's socket: `0o660` lets the group dial it too, `0o666`
-    /// everybody. This node then dials the same, wherever the folder is.
+    /// Sets the permissions of this node's socket file. The default is `0o600`; `0o660` also lets
+    /// the group connect, and `0o666` lets all users connect.
+    ///
+    /// The mode also applies to outgoing links: this node dials listeners of the permitted users
+    /// even in a world-writable directory.
     #[must_use]
     pub fn mode(self, mode: u32) -> Self {
         Self { mode, ..self }
@@ -62,7 +66,7 @@ impl UnixSockets {
         self.folder.join(format!("{host}-{port}.sock"))
     }
 
-    /// Listens at the port, or at the first free one for port 0.
+    /// Binds the socket for the endpoint's port, or for the first free port if the port is 0.
     fn bind(&self, at: &Endpoint) -> io::Result<Acceptor> {
         let ports = if at.port() == 0 { 1..=u16::MAX } else { at.port()..=at.port() };
         let mut taken = ErrorKind::AddrInUse.into();
@@ -70,13 +74,15 @@ impl UnixSockets {
             let path = self.path(at.host(), port);
             match bind(&path, self.mode) {
                 Ok(listener) => {
-                    // Made first, so that the file goes if its rights cannot be set.
+                    // Create the acceptor first, so that its `Drop` removes the file if setting the
+                    // permissions fails.
                     let acceptor = Acceptor { endpoint: at.with_port(port), listener, path };
                     fs::set_permissions(&acceptor.path, Permissions::from_mode(self.mode))?;
                     return Ok(acceptor);
                 }
                 Err(error) if error.kind() == ErrorKind::AddrInUse => {
-                    // Programs go by the kind of the error, which has no room for that.
+                    // Log the details, because callers match on the error kind and `AddressInUse`
+                    // has no field for a reason.
                     if let Some(why) = (at.port() != 0).then(|| in_the_way(&path)).flatten() {
                         tracing::warn!("{why}");
                     }
@@ -133,7 +139,8 @@ impl Transport for UnixSockets {
 }
 
 impl UnixSockets {
-    /// Refuses a listener that may have taken the name of a node.
+    /// Rejects a listener that may be impersonating a node: a process of an untrusted user, with a
+    /// socket in or below a world-writable directory.
     fn check(&self, path: &Path, listener: Owner, own: Owner) -> io::Result<()> {
         let is_own = [ROOT, own.user].contains(&listener.user);
         let is_of_group = self.mode & GROUP != 0 && listener.group == own.group;
@@ -148,7 +155,7 @@ impl UnixSockets {
     }
 }
 
-/// Whose a process is.
+/// The user and group IDs of a process.
 #[derive(Debug, Clone, Copy)]
 struct Owner {
     user: u32,
@@ -161,13 +168,13 @@ impl From<UCred> for Owner {
     }
 }
 
-/// Returns whose this process is, which the system tells it only as it tells others.
+/// Returns the user and group of this process, read from the peer credentials of a socket pair.
 fn own() -> io::Result<Owner> {
     Ok(UnixStream::pair()?.0.peer_cred()?.into())
 }
 
-/// Returns whether everybody may make files in a folder, or in one above it, and so put another in
-/// its place.
+/// Returns whether `folder` or any of its ancestors is world-writable. A writable ancestor would
+/// let any user replace the directory.
 fn is_open(folder: &Path) -> io::Result<bool> {
     for folder in folder.canonicalize()?.ancestors() {
         if folder.metadata()?.permissions().mode() & OTHERS_WRITE != 0 {
@@ -177,7 +184,7 @@ fn is_open(folder: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-/// A listener, whose file goes with it.
+/// A listener that removes its socket file when dropped.
 #[derive(Debug)]
 struct Acceptor {
     endpoint: Endpoint,
@@ -201,14 +208,14 @@ impl Listener for Acceptor {
 
 impl Drop for Acceptor {
     fn drop(&mut self) {
-        // It still listens, so nobody has taken the file for an abandoned one.
+        // The socket is still listening, so no other node can have replaced the file as stale.
         if let Err(error) = fs::remove_file(&self.path) {
             tracing::debug!(path = %self.path.display(), %error, "a socket's file stays");
         }
     }
 }
 
-/// Listens at a path; a file that a killed process has left there is replaced.
+/// Binds a listener to `path`, replacing a stale socket file left by a killed process.
 fn bind(path: &Path, mode: u32) -> io::Result<UnixListener> {
     match listen(path, mode) {
         Err(error) if error.kind() == ErrorKind::AddrInUse && is_abandoned(path) => {
@@ -219,10 +226,12 @@ fn bind(path: &Path, mode: u32) -> io::Result<UnixListener> {
     }
 }
 
-/// Makes the file with no more than its rights, whatever the process gives to files that it makes.
+/// Creates a listening socket. On Linux, the file never has wider permissions than `mode`,
+/// regardless of the umask.
 fn listen(path: &Path, mode: u32) -> io::Result<UnixListener> {
     let socket = UnixSocket::new_stream()?;
-    // Linux makes the file with the rights of the socket. Elsewhere they are set once it is there.
+    // Linux creates the file with the permissions of the socket. On other systems, the permissions
+    // take effect only when `UnixSockets::bind` sets them on the file.
     let handle = File::from(socket.as_fd().try_clone_to_owned()?);
     if let Err(error) = handle.set_permissions(Permissions::from_mode(mode)) {
         tracing::trace!(%error, "a socket has no rights of its own here");
@@ -231,8 +240,10 @@ fn listen(path: &Path, mode: u32) -> io::Result<UnixListener> {
     socket.listen(BACKLOG)
 }
 
-/// Removes an abandoned file. Of two nodes that start at once, one may have replaced it already:
-/// what is there is put aside, looked at again, and put back if somebody listens.
+/// Removes a stale socket file.
+///
+/// If two nodes start simultaneously, the other node may already have replaced the file. The file
+/// is therefore renamed, checked again, and restored if a process is listening.
 fn clear(path: &Path) -> io::Result<()> {
     let aside = path.with_extension(format!("{:x}", std::process::id()));
     fs::rename(path, &aside)?;
@@ -250,7 +261,8 @@ fn is_abandoned(path: &Path) -> bool {
     is_socket && Blocking::connect(path).is_err_and(is_refused)
 }
 
-/// Says what has taken the path of a socket, unless a process of this user listens there.
+/// Describes the file that occupies a socket path. Returns `None` if a process of the current user
+/// is listening there.
 fn in_the_way(path: &Path) -> Option<String> {
     let file = path.symlink_metadata().ok()?;
     let what = match file.file_type().is_socket().then(|| Blocking::connect(path)) {
@@ -271,12 +283,13 @@ fn link(stream: UnixStream) -> Link {
 }
 
 const SCHEME: &str = "unix";
-/// Links that may wait to be accepted; the system may cap it lower.
+/// The listen backlog: the maximum number of connections waiting to be accepted. The operating
+/// system may impose a lower limit.
 const BACKLOG: u32 = 1024;
-/// The rights of the group, and those of all others.
+/// The permission bits for the group (`GROUP`) and for all other users (`OTHERS`).
 const GROUP: u32 = 0o070;
 const OTHERS: u32 = 0o007;
-/// The right of all others to make files in a folder.
+/// The permission bit that makes a directory world-writable.
 const OTHERS_WRITE: u32 = 0o002;
 const ROOT: u32 = 0;
 
@@ -290,7 +303,7 @@ mod tests {
         let path = folder.path().join("web-1.sock");
         let _listener = listen(&path, 0o600).unwrap();
         assert_eq!(in_the_way(&path), None);
-        // Only root can give it away.
+        // Only root can change the owner of the file.
         if std::os::unix::fs::chown(&path, Some(65534), None).is_ok() {
             assert!(in_the_way(&path).unwrap().contains("of user 65534"));
         }
@@ -314,7 +327,7 @@ mod tests {
         assert_eq!(bind(1).unwrap_err().kind(), ErrorKind::AddrInUse);
         assert_eq!(in_the_way(&sockets.path("web", 1)), None);
         fs::write(sockets.path("web", 2), "").unwrap();
-        // It cannot be dialled, as that of another user cannot.
+        // Connecting to a datagram socket fails, which simulates another user's socket.
         let _other = std::os::unix::net::UnixDatagram::bind(sockets.path("web", 3)).unwrap();
         for (port, words) in [(2, "is no socket"), (3, "cannot be dialled: ")] {
             assert_eq!(bind(port).unwrap_err().kind(), ErrorKind::AddrInUse);
@@ -343,7 +356,8 @@ mod tests {
             assert!(!is_dialled(folder, 0o660, 1001, 101));
             assert!(is_dialled(folder, 0o666, 1001, 101));
         }
-        // Whoever has a socket there was let in by the owner of the folder.
+        // The directory is not world-writable, so its owner must have authorized every socket
+        // there.
         assert!(is_dialled(Path::new("/usr"), 0o600, 1001, 101));
     }
 }
