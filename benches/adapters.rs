@@ -1,10 +1,10 @@
-//! Tells into actors of other frameworks, from another node and from a task beside the actor; and
-//! watches.
+//! Adapter benchmark: tell throughput to kameo and ractor actors, and the cost of death watches.
 //!
 //! `cargo bench --features kameo,ractor --bench adapters`
 //!
-//! Both nodes are in this process, with TCP between them. By turns, the actor gets all messages
-//! from one task here, and from one task over there. The figures are medians of nine.
+//! Both nodes run in this process and communicate over TCP. Rounds alternate between a local task
+//! and a task on the other node, which sends all messages to the actor. Each result is the median
+//! of nine rounds.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -33,7 +33,7 @@ tellwire::remote_messages! {
     "bench.v1.Add" => Add,
 }
 
-/// Counts, and tells when it has all.
+/// Counts messages, and notifies `done` when all messages of a round have arrived.
 struct Counter {
     left: u64,
     all: u64,
@@ -159,7 +159,8 @@ async fn compare(
     Ok(())
 }
 
-/// Sets and ends watches of one actor elsewhere.
+/// Measures the time and memory needed to set and complete `WATCHES` death watches on a single
+/// remote actor.
 async fn watches(ada: &Node, bob: &Node) -> Result<(), Failure> {
     let mut took = Vec::new();
     let mut before = 0;

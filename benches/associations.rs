@@ -1,11 +1,14 @@
-//! The cost of many associations for one node: idle ones, and many that tell at once.
+//! Association benchmark: the cost of many idle associations, and fairness among busy peers.
 //!
 //! `cargo bench --bench associations [-- PEERS]`
 //!
-//! A second process runs the peers, each a node of its own with default settings, over loopback
-//! TCP. First each peer tells once and falls silent: memory and processor time of the one process
-//! are divided by the peers. Then 64 of them tell as fast as they can for a while: the slowest
-//! one's share is compared with the mean.
+//! A second process runs the peers. Each peer is a separate node with default settings, connected
+//! over loopback TCP.
+//!
+//! First, each peer sends a single tell and then stays idle. The benchmark divides the memory and
+//! CPU time of the measured process by the number of peers. Then 64 peers send as fast as possible
+//! for a fixed time, and the benchmark compares the message count of the slowest peer with the
+//! mean.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -58,7 +61,7 @@ async fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Measures what associations cost that nobody uses.
+/// Measures the memory and CPU cost of idle associations.
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
 async fn rest(
     node: &Node,
@@ -79,7 +82,7 @@ async fn rest(
     Ok(())
 }
 
-/// Measures how even the shares of peers are that tell as fast as they can.
+/// Measures throughput and fairness while all `peers` send at full speed.
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
 fn share(
     node: &Node,
@@ -100,7 +103,7 @@ fn share(
     Ok(())
 }
 
-/// Runs the peers, as the lines on standard input say.
+/// Runs the peers in the second process, executing commands from standard input.
 async fn serve() -> Result<(), Failure> {
     let (lines, mut commands) = tokio::sync::mpsc::channel(1);
     std::thread::spawn(move || {

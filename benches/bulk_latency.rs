@@ -1,16 +1,19 @@
-//! The effect of large messages on other messages of the same link, and the speed of the transfer.
+//! Bulk transfer benchmark: the effect of large messages on the latency of other messages on the
+//! same link, and the transfer throughput.
 //!
 //! `cargo bench --bench bulk_latency [-- MEBIBYTES]`
 //!
-//! Two processes, loopback, default settings. Round trips of gossip PDUs (the Control lane) and of
-//! small asks to another actor (the Ordinary lane) are measured in turns on an idle link, beside
-//! threads that only compute, and during a transfer of 16 MiB messages, small tells to another
-//! actor beside one; then the throughput of messages of several sizes, with the memory that was
-//! resident at most in both processes.
+//! Two processes with default settings communicate over loopback. The benchmark measures:
 //!
-//! The bar, for pings and asks: p50 during a transfer is at most 5 times that of an idle link, p99
-//! at most 2 ms or 5 times what threads cost that only compute, whatever is more. The bench fails
-//! when it is missed.
+//! 1. The round-trip times of gossip PDUs (control lane) and of small asks to another actor
+//!    (ordinary lane). The measurement alternates between an idle link, an idle link with CPU-bound
+//!    threads running, and a transfer of 16 MiB messages.
+//! 2. The rate of small tells to another actor, with and without a transfer.
+//! 3. The throughput for several message sizes, and the peak resident memory of both processes.
+//!
+//! The benchmark fails if pings or asks exceed a latency limit during a transfer. The limit for p50
+//! is 5 times the p50 of the idle link. The limit for p99 is 2 ms or 5 times the p99 with CPU-bound
+//! threads, whichever is greater.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -30,21 +33,21 @@ use tokio::sync::mpsc;
 
 use common::{Arguments, Failure, Second};
 
-/// A message of any size.
+/// A message with a payload of any size.
 #[derive(Serialize, Deserialize)]
 struct Load {
     text: String,
 }
 
-/// A small message, and the question how many have arrived.
+/// A small message for measuring the tell rate.
 #[derive(Serialize, Deserialize)]
 struct Note(u64);
 
-/// Asks for what the receiver has counted.
+/// A query for the receiver's message counts.
 #[derive(Serialize, Deserialize)]
 struct Count;
 
-/// What the receiver has counted, and its peak memory in KiB.
+/// The receiver's message counts, and its peak memory in KiB.
 #[derive(Serialize, Deserialize)]
 struct Counted {
     loads: u64,
@@ -78,7 +81,7 @@ async fn main() -> Result<(), Failure> {
     if held || !arguments.is("--bench") { Ok(()) } else { Err("the bar is missed".into()) }
 }
 
-/// The sending node and the actors it talks to.
+/// The sending node, with references to the receiver's actors.
 struct Sender {
     node: Node,
     peer: Address,
@@ -101,8 +104,8 @@ impl Sender {
         Ok(sender)
     }
 
-    /// Shows round trips on an idle link, beside threads that compute, and during a transfer; tells
-    /// whether the bar is held.
+    /// Prints round-trip times on an idle link, with CPU-bound threads, and during a transfer.
+    /// Returns whether the latency limits are met.
     async fn compare_latency(self: &Arc<Self>, mebibytes: u64) -> Result<bool, Failure> {
         let (mut idle, mut computing, mut busy) = <(Trips, Trips, Trips)>::default();
         let mut took = Duration::ZERO;
@@ -122,7 +125,7 @@ impl Sender {
         Ok(pings && asks)
     }
 
-    /// Shows the rate of small tells with and without a transfer beside them.
+    /// Prints the rate of small tells with and without a concurrent transfer.
     async fn compare_tells(self: &Arc<Self>, mebibytes: u64) -> Result<(), Failure> {
         let idle = self.notes(tokio::time::sleep(IDLE)).await?;
         let busy = self.notes(self.transfer_beside(mebibytes)).await?;
@@ -139,15 +142,15 @@ impl Sender {
         Ok(())
     }
 
-    /// Transfers messages of 16 MiB on a task of its own, so that encoding them holds nothing else
-    /// up.
+    /// Transfers 16 MiB messages on a separate task, so that encoding does not delay the
+    /// measurement.
     async fn transfer_beside(self: &Arc<Self>, mebibytes: u64) -> Result<u64, Failure> {
         let this = Arc::clone(self);
         tokio::spawn(async move { this.transfer(16 * MIB - KIB, mebibytes).await }).await?
     }
 
-    /// Sends so much in messages of `size` bytes, until all of it has arrived; returns how many
-    /// bytes.
+    /// Sends `mebibytes` in messages of `size` bytes, and waits until all messages have arrived.
+    /// Returns the number of bytes sent.
     async fn transfer(&self, size: usize, mebibytes: u64) -> Result<u64, Failure> {
         let (load, size) = (Load { text: "x".repeat(size) }, size as u64);
         let messages = (mebibytes * MIB as u64).div_ceil(size);
@@ -161,7 +164,7 @@ impl Sender {
         Ok(messages * size)
     }
 
-    /// Measures round trips of pings and asks, in microseconds, for as long as `during` takes.
+    /// Measures the round-trip times of pings and asks, in microseconds, until `during` completes.
     async fn round_trips<T>(&self, during: impl Future<Output = T>) -> Result<Trips, Failure> {
         let mut trips = Trips::default();
         let measuring = async {
@@ -179,7 +182,7 @@ impl Sender {
         }
     }
 
-    /// Tells small messages for as long as `during` takes; returns how many arrived each second.
+    /// Sends small tells until `during` completes. Returns the number received per second.
     async fn notes<T>(&self, during: impl Future<Output = T>) -> Result<f64, Failure> {
         let before = self.counted().await?.notes;
         let note = self.note.clone();
@@ -200,7 +203,7 @@ impl Sender {
 
     async fn ping(&self) -> Result<(), Failure> {
         let mut echoes = self.echoes.lock().await;
-        // A measurement that was cut off may have left an echo.
+        // A cancelled measurement may have left an echo in the channel.
         while echoes.try_recv().is_ok() {}
         self.node.gossip(&self.peer, b"ping")?;
         echoes.recv().await.ok_or_else(|| "the node has ended".into())
@@ -211,7 +214,7 @@ impl Sender {
     }
 }
 
-/// Passes on that a gossip PDU came back.
+/// A gossip sink that signals each echoed PDU on a channel.
 struct Heard(mpsc::UnboundedSender<()>);
 
 impl GossipSink for Heard {
@@ -222,7 +225,7 @@ impl GossipSink for Heard {
     }
 }
 
-/// Sends gossip PDUs back.
+/// A gossip sink that echoes each PDU to its sender.
 struct Echo(Arc<OnceLock<Node>>);
 
 impl GossipSink for Echo {
@@ -258,7 +261,7 @@ async fn receive() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Round trips, in microseconds.
+/// Round-trip times in microseconds.
 #[derive(Default)]
 struct Trips {
     pings: Vec<f64>,
@@ -272,7 +275,8 @@ impl Trips {
     }
 }
 
-/// Keeps as many threads computing as a transfer keeps busy on this side, until it is dropped.
+/// Runs CPU-bound threads until dropped. The thread count matches the load of a transfer on the
+/// sending side.
 struct Computing(Arc<AtomicBool>);
 
 impl Computing {
@@ -292,7 +296,8 @@ impl Drop for Computing {
     }
 }
 
-/// Shows round trips beside each other, and tells whether those of the busy link are good enough.
+/// Prints the round-trip times for the three conditions. Returns whether the times during a
+/// transfer are within the limits.
 fn hold_bar(what: &str, trips: [Vec<f64>; 3]) -> bool {
     let [idle, computing, busy] = trips.map(Spread::of);
     let (p50, p99) = (MOST_TIMES * idle.p50, MOST_MICROS.max(MOST_TIMES * computing.p99));
@@ -309,7 +314,7 @@ fn hold_bar(what: &str, trips: [Vec<f64>; 3]) -> bool {
     held
 }
 
-/// Some durations, in microseconds.
+/// Summary statistics of round-trip times, in microseconds.
 struct Spread {
     p50: f64,
     p99: f64,
@@ -341,8 +346,7 @@ async fn micros<T>(trip: impl Future<Output = Result<T, Failure>>) -> Result<f64
     Ok(begun.elapsed().as_secs_f64() * 1e6)
 }
 
-/// Returns the most memory that was ever resident in this process, in KiB; 0 where the system does
-/// not tell.
+/// Returns the peak resident memory of this process in KiB, or 0 if unavailable.
 fn peak() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
@@ -359,10 +363,11 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 const MEBIBYTES: u64 = 256;
 const IDLE: Duration = Duration::from_secs(1);
-/// Times that the three are measured in turn, and how long each but the transfer.
+/// The number of rounds (`TURNS`), and the duration of each phase other than the transfer (`TURN`).
 const TURNS: u32 = 8;
 const TURN: Duration = Duration::from_millis(300);
-/// The bar.
+/// The latency limits: a factor over the baseline (`MOST_TIMES`), and a p99 in microseconds that is
+/// always acceptable (`MOST_MICROS`).
 const MOST_TIMES: f64 = 5.0;
 const MOST_MICROS: f64 = 2000.0;
 const PAUSE: Duration = Duration::from_micros(200);

@@ -1,10 +1,10 @@
-//! The time and traffic that clusters take to agree: simulated seconds, and bytes per node and
+//! Cluster convergence benchmark: time in simulated seconds, and traffic in bytes per node per
 //! second.
 //!
 //! `cargo bench --features testkit --bench cluster_convergence [-- SIZE ... | hour]`
 //!
-//! Nothing here depends on the machine it runs on, only the time to wait for it does: about half a
-//! minute for 100 members, some minutes for 1 000.
+//! The results are independent of the machine; only the running time varies. A run takes about half
+//! a minute for 100 members, and several minutes for 1,000.
 
 #![expect(clippy::print_stdout, reason = "a bench prints its figures")]
 
@@ -33,7 +33,8 @@ fn main() -> Result<(), Failure> {
     sizes.into_iter().try_for_each(course)
 }
 
-/// Lets so many nodes join at once, rest, take in one more, and lose one.
+/// Measures four phases: all `nodes` join at once, the cluster idles, another node joins, and a
+/// node crashes.
 fn course(nodes: u16) -> Result<(), Failure> {
     let wall = Instant::now();
     let mut cluster = SimCluster::with_invariants(settings(7), Vec::new());
@@ -51,7 +52,8 @@ fn course(nodes: u16) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits until it is there, and prints how long that took and what was sent meanwhile.
+/// Runs the cluster until `is_there` returns true or `LONGEST` expires, then prints the elapsed
+/// time and the traffic.
 fn measure(
     cluster: &mut SimCluster,
     nodes: u16,
@@ -71,13 +73,14 @@ fn measure(
     Ok(())
 }
 
-/// Counts what all nodes have sent: all bytes, and those of heartbeats.
+/// Returns the bytes sent by all nodes: first the total, then the bytes of heartbeats.
 fn sent(cluster: &SimCluster, nodes: u16) -> [u64; 2] {
     let traffic = (1..=nodes + 1).map(|node| cluster.traffic(node));
     traffic.fold([0; 2], |[all, beats], it| [all + it.bytes, beats + it.heartbeat_bytes])
 }
 
-/// Counts who is removed in an hour of 5 % loss, 200 ms jitter and a pause of 2 s each 10 s.
+/// Counts removals and unreachable events in a simulated hour with 5% loss, 200 ms jitter, and a 2
+/// s process pause every 10 s.
 fn hour(nodes: u16) -> Result<(), Failure> {
     let network = NetworkSettings::default()
         .with_delay(Duration::from_millis(20), Duration::from_millis(200))
@@ -107,7 +110,7 @@ fn settings(seed: u64) -> SimSettings {
     SimSettings::seeded(seed).with_wire(Wire::Counted).with_trace_lines(0)
 }
 
-/// How exactly times are measured.
+/// The resolution of the time measurements.
 const SLICE: Duration = Duration::from_millis(100);
-/// Waiting longer is in vain.
+/// The timeout for each phase, in simulated time.
 const LONGEST: Duration = Duration::from_secs(180);

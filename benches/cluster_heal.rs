@@ -1,14 +1,16 @@
-//! The time that a cluster of real processes takes to agree again after a partition, with limits
-//! that it must keep.
+//! Partition recovery benchmark: the time that a cluster of real processes takes to converge after
+//! a partition heals. The benchmark fails if the median exceeds a limit.
 //!
 //! `cargo bench --features testkit --bench cluster_heal [-- HEALS]`
 //!
-//! Two members of each cluster are cut off from the others for 13 s and longer, so that every
-//! back-off has grown to its longest; all settings are the defaults but for downing, which waits.
-//! Once links stay and are silent, as when cables are pulled; once they are reset and refused, as
-//! when a firewall loses its state. A heal ends when every process sees all members Up, none
-//! unreachable, and that all have seen the same. All clusters run at the same time, 28 processes in
-//! about three minutes.
+//! Two members of each cluster are partitioned from the others for at least 13 s, so that every
+//! backoff reaches its maximum. All settings are the defaults, except that downing is postponed.
+//!
+//! There are two kinds of partition. Either links stay open but carry no data, as with an unplugged
+//! cable, or links are reset and refused, as when a firewall loses its state. Recovery is complete
+//! when every process sees all members as Up and reachable, and sees convergence.
+//!
+//! All clusters run concurrently, with 28 processes in total. A run takes about three minutes.
 #![expect(clippy::unwrap_used, reason = "what cannot be set up cannot be measured")]
 #![expect(clippy::print_stdout, reason = "a bench prints its figures")]
 
@@ -33,7 +35,7 @@ async fn main() {
     }
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if !arguments.iter().any(|argument| argument == "--bench") {
-        // Only a test of the bench itself.
+        // Without `--bench`, run only a smoke test.
         heals(3, Cut::Reset, 1, Duration::ZERO).await;
         return;
     }
@@ -61,7 +63,7 @@ async fn main() {
     assert!(is_within, "a bar is missed");
 }
 
-/// Parts and heals a cluster again and again, and returns how long it took each time to agree.
+/// Partitions and heals a cluster `count` times, and returns the convergence time after each heal.
 async fn heals(members: usize, cut: Cut, count: u32, hold: Duration) -> Vec<Duration> {
     let stage =
         Stage::new(members, |name| Process::program(std::env::current_exe().unwrap(), name));
@@ -76,7 +78,7 @@ async fn heals(members: usize, cut: Cut, count: u32, hold: Duration) -> Vec<Dura
             let lost = if *member < 2 { members - 1 } else { 0 };
             stage.lost(*member, lost).await;
         }
-        // Each time another phase of the back-off.
+        // Heal at a different point of the backoff interval in each round.
         tokio::time::sleep_until(parted + hold + turn * PHASE).await;
         let healed = Instant::now();
         stage.mesh.heal();
@@ -88,7 +90,7 @@ async fn heals(members: usize, cut: Cut, count: u32, hold: Duration) -> Vec<Dura
     times
 }
 
-/// Prints the figures of one course, and tells whether they are within the bar.
+/// Prints the results of a scenario, and returns whether the median is within the limit `bar`.
 fn report(members: usize, cut: Cut, mut times: Vec<Duration>, bar: Duration) -> bool {
     times.sort();
     let median = times[times.len() / 2];
@@ -104,9 +106,9 @@ fn report(members: usize, cut: Cut, mut times: Vec<Duration>, bar: Duration) -> 
 
 const FIVE_WITHIN: Duration = Duration::from_secs(3);
 const NINE_WITHIN: Duration = Duration::from_secs(5);
-/// Time after which back-off has grown to its longest.
+/// The time after which every backoff has reached its maximum.
 const LONG_ENOUGH: Duration = Duration::from_secs(13);
-/// What each cut lasts longer than the one before.
+/// The amount by which each partition lasts longer than the previous partition.
 const PHASE: Duration = Duration::from_millis(2_700);
-/// Milliseconds after which downing would decide.
+/// The downing delay in milliseconds, long enough never to expire during a run.
 const NEVER: u64 = 3_600_000;

@@ -1,12 +1,16 @@
-//! A comparison of the wire formats in size and time, and of guarded with bare decoding.
+//! Codec benchmark: encoded size and speed of each format, and the overhead of the decoding guard.
 //!
 //! `cargo bench --bench codecs`
 //!
-//! Prints one table. Its last columns tell what decoding a flat message through the guard costs
-//! beside the same library without one and without any limit of its own (aim: 1.15 at most): in
-//! time here, in instructions by `benches/guard`, which runs this program with `--decode FORMAT
-//! guarded|bare TIMES` under callgrind. Every time is the median of rounds in which all contenders
-//! take turns, so that a machine that slows down slows all of them.
+//! The output is a single table. The last columns compare decoding a flat message through the guard
+//! with calling the same library directly, without the guard or any limits. The target ratio is at
+//! most 1.15.
+//!
+//! This program measures the overhead in time. `benches/guard` measures the overhead in
+//! instructions, by running this program under callgrind with `--decode FORMAT guarded|bare TIMES`.
+//!
+//! Each time is the median of many rounds. Every round runs all formats, so that a slowdown of the
+//! machine affects them equally.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -48,7 +52,8 @@ struct Line {
     price: f64,
 }
 
-/// A message of fixed fields only: it decodes fastest, so the cost of the guard shows most.
+/// A flat message without nested collections. Such a message decodes fastest, which makes the
+/// guard's overhead most visible.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Flat {
     id: u64,
@@ -100,7 +105,7 @@ fn print_table() {
     }
 }
 
-/// Measures one format on every message.
+/// The measurements of a format, for all messages.
 struct Contender {
     name: &'static str,
     tracks: Vec<Track>,
@@ -127,7 +132,7 @@ impl Contender {
     }
 }
 
-/// Measures one format on one message.
+/// The measurements of a format for a single message.
 struct Track {
     size: usize,
     encode: Task<'static>,
@@ -152,8 +157,8 @@ impl Track {
     }
 }
 
-/// A format, with functions that decode a flat message through its codec and with its library
-/// alone.
+/// A format, with functions to decode a flat message through the codec (`guarded`) and through the
+/// underlying library alone (`bare`).
 #[derive(Clone, Copy)]
 struct Format {
     name: &'static str,
@@ -182,8 +187,8 @@ impl Format {
     }
 }
 
-/// Holds the formats that decode through the guard; a bare side checks for trailing bytes where its
-/// library can.
+/// The formats that decode through the guard. Each bare decoder checks for trailing bytes if its
+/// library supports the check.
 const FORMATS: [Format; 5] = [
     Format::new::<Bincode>("bincode", |bytes| {
         let config = bincode::config::standard();
@@ -203,7 +208,7 @@ const FORMATS: [Format; 5] = [
     Format::new::<Json>("json", |bytes| serde_json::from_slice(bytes).ok()),
 ];
 
-/// Compares a codec with its library called without a guard, turn by turn.
+/// An interleaved comparison of a codec with its unguarded library.
 struct Duel {
     format: Format,
     guarded: Task<'static>,
@@ -229,8 +234,8 @@ impl Duel {
     }
 }
 
-/// Decodes a flat message that many times and does nothing else, for the instructions to be
-/// counted.
+/// Decodes a flat message `times` times and does nothing else, so that callgrind can count the
+/// instructions.
 fn decode_only(format: &str, side: &str, times: u32) {
     let format = FORMATS.into_iter().find(|known| known.name == format).expect("a guarded format");
     let mut decode = format.decoding(if side == "bare" { format.bare } else { format.guarded });
@@ -264,8 +269,8 @@ fn flat() -> Flat {
     }
 }
 
-/// Counts the turns of each contender.
+/// The number of rounds for each format.
 const ROUNDS: u32 = 201;
 
-/// Counts the turns of guarded and bare decoding, whose ratio is to be exact.
+/// The number of rounds of guarded and bare decoding, higher because the ratio must be precise.
 const DUEL_ROUNDS: u32 = 1001;

@@ -1,12 +1,16 @@
-//! What entities cost: resting, asked, and leaving a node.
+//! Entity benchmark: memory of idle entities, ask latency, and handoff time.
 //!
 //! `cargo bench --features entities --bench entities [-- idle | many | ask | leave]`
 //!
-//! `idle` counts the bytes that resting entities take, beside their keys and states, and fails
-//! above 256 for each; `many` does so with ten million on ten nodes. `ask` compares an ask to an
-//! active entity with one to a plain actor on the same nodes, in turns. `leave` has 100 000
-//! entities of 1 KiB leave a node, and asks some of them meanwhile. All nodes are in this process,
-//! over TCP.
+//! - `idle` measures the memory of idle entities, excluding keys and states, and fails above 256
+//!   bytes per entity.
+//! - `many` does the same with ten million entities on ten nodes.
+//! - `ask` alternates between asks to an active entity and asks to a plain actor on the same nodes,
+//!   and compares the times.
+//! - `leave` hands off 100,000 entities of 1 KiB each to another node, while asking some of the
+//!   entities.
+//!
+//! All nodes run in this process and communicate over TCP.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -61,7 +65,7 @@ async fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Counts what resting entities take on so many nodes.
+/// Measures the memory per idle entity in a cluster of `nodes` nodes.
 async fn idle(nodes: usize, entities: u64) -> Result<(), Failure> {
     let mut all = vec![node(None).await?];
     for _ in 1..nodes {
@@ -78,14 +82,14 @@ async fn idle(nodes: usize, entities: u64) -> Result<(), Failure> {
         all[0].entity("sum", &key.to_string()).send(&1_u64).await?;
     }
     let counts = || hosts.iter().map(|host| host.here() as u64);
-    // One more has said that there is a host.
+    // The count includes the extra entity that `host` asked to confirm that a host is ready.
     until(|| counts().sum::<u64>() > entities).await;
     let took = begun.elapsed();
-    // Their tasks end.
+    // Wait for the entities' tasks to finish.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let change = region.change();
     let held = change.bytes_allocated - change.bytes_deallocated;
-    // Keys have as many bytes as digits, and each state is a number in its actor.
+    // Subtract the keys (a byte per digit) and the states (a `u64` in each actor).
     let keys: usize = (0..entities).map(|key| key.to_string().len()).sum();
     let each = (held - keys) as f64 / entities as f64 - 8.0;
     let (fewest, most) = (counts().min().unwrap_or(0), counts().max().unwrap_or(0));
@@ -96,11 +100,12 @@ async fn idle(nodes: usize, entities: u64) -> Result<(), Failure> {
     for node in all {
         node.shutdown(Duration::ZERO).await;
     }
-    // Few have the tables of the shards to share among them.
+    // Apply the limit only to large runs. With few entities, the fixed cost of the shard tables
+    // dominates.
     if each > 256.0 && entities >= 100_000 { Err("that is more than 256".into()) } else { Ok(()) }
 }
 
-/// Compares an ask to an entity with one to an actor.
+/// Compares the latency of an ask to an entity with an ask to a plain actor.
 async fn ask(asks: u64) -> Result<(), Failure> {
     let there = node(None).await?;
     let here = node(Some(&there)).await?;
@@ -138,7 +143,8 @@ async fn ask(asks: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Has entities leave a node, and returns how long that takes and the longest that a key waits.
+/// Hands off all entities to another node. Returns the duration of the handoff and the longest
+/// latency of an ask in the meantime.
 async fn leave(entities: u64) -> Result<(Duration, Duration), Failure> {
     let first = node(None).await?;
     let second = node(Some(&first)).await?;
@@ -164,7 +170,7 @@ async fn leave(entities: u64) -> Result<(Duration, Duration), Failure> {
     let staying = host(&second)?;
     let has_all = async || {
         let mut askers = JoinSet::new();
-        // Several, so that one waits for each batch of shards from its beginning.
+        // Use several askers, so that some ask is waiting from the start of each batch of shards.
         for _ in 0..32 {
             askers.spawn(longest_wait(second.clone(), staying.clone(), entities));
         }
@@ -182,7 +188,7 @@ async fn leave(entities: u64) -> Result<(Duration, Duration), Failure> {
     Ok((took, longest))
 }
 
-/// Asks any keys until a host has all entities; returns the longest time that one has taken.
+/// Asks random keys until `host` has all entities, and returns the longest latency.
 async fn longest_wait(node: Node, host: Entities, entities: u64) -> Duration {
     let mut longest = Duration::ZERO;
     while (host.here() as u64) < entities {

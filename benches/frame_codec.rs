@@ -1,12 +1,17 @@
-//! The cost of writing a frame, and of reading it out of the bytes of a link.
+//! Frame codec benchmark: the cost of encoding a frame and of decoding it from a link's bytes.
 //!
 //! `cargo bench --bench frame_codec`
 //!
-//! A warm tell names path and manifest by ids of the link's dictionary, a cold one spells them.
-//! Writing copies the payload once; reading leaves it where it is, which is the bar: a tell of 64
-//! KiB takes at most twice the time of one of 100 bytes. Then a batch as a link brings it, 64 KiB
-//! of small tells in one read, beside the copy alone that puts it into the decoder's buffer and is
-//! the kernel's in a node. Control frames are not public and so not here.
+//! A warm tell refers to its path and manifest by IDs from the link's dictionary, and a cold tell
+//! contains the literal strings. Encoding copies the payload once, and decoding does not copy the
+//! payload. The benchmark fails if decoding a 64 KiB tell takes more than twice as long as decoding
+//! a 100-byte tell.
+//!
+//! The last measurement decodes a batch as a link delivers it: 64 KiB of small tells in a single
+//! read. The baseline is the copy into the decoder's buffer alone, which the kernel performs in a
+//! real node.
+//!
+//! Control frames are not public and are therefore not measured.
 
 #![expect(clippy::print_stdout, reason = "a bench prints its figures")]
 #![expect(clippy::unwrap_used, reason = "a bench fails by panicking")]
@@ -39,7 +44,7 @@ fn main() {
     assert!(large <= small * MOST, "reading a tell takes longer the longer its payload is");
 }
 
-/// Measures a tell with a payload of so many bytes, and returns the nanoseconds that reading takes.
+/// Measures a tell with `payload` bytes, and returns the decoding time in nanoseconds.
 fn tell(name: &str, header: TellHeader<'_>, payload: usize) -> f64 {
     let payload = vec![7; payload];
     let write = |out: &mut Vec<u8>| write_tell(black_box(header), black_box(&payload), out);
@@ -48,7 +53,7 @@ fn tell(name: &str, header: TellHeader<'_>, payload: usize) -> f64 {
     })
 }
 
-/// Measures a frame of membership, whose PDU is read whole.
+/// Measures a membership frame, including full decoding of its PDU.
 fn gossip(name: &str, pdu: &MembershipPdu) {
     let write = |out: &mut Vec<u8>| {
         let mark = wire::begin(out, FrameKind::GOSSIP);
@@ -60,7 +65,8 @@ fn gossip(name: &str, pdu: &MembershipPdu) {
     });
 }
 
-/// Prints what it costs to write a frame into a warm buffer and to read it, and returns the latter.
+/// Prints the times to write a frame into a reused buffer and to read the frame. Returns the read
+/// time in nanoseconds.
 fn frame(name: &str, write: impl Fn(&mut Vec<u8>), read: impl Fn(RawFrame<'_>)) -> f64 {
     let (mut bytes, mut out) = (Vec::new(), Vec::new());
     write(&mut bytes);
@@ -75,7 +81,7 @@ fn frame(name: &str, write: impl Fn(&mut Vec<u8>), read: impl Fn(RawFrame<'_>)) 
     read
 }
 
-/// Prints what it costs to cut a batch of warm tells into frames and to read their headers.
+/// Prints the cost of splitting a batch of warm tells into frames and parsing their headers.
 fn batch() {
     let mut bytes = Vec::new();
     let mut frames = 0_u32;
@@ -99,7 +105,7 @@ fn batch() {
     );
 }
 
-/// Brings bytes into a decoder as a link does, and takes the tells out; returns their number.
+/// Feeds `bytes` to the decoder as a link does, parses the tells, and returns their number.
 fn read_all(decoder: &mut FrameDecoder, mut bytes: &[u8]) -> u32 {
     let mut frames = 0;
     while !bytes.is_empty() {
@@ -116,7 +122,7 @@ fn read_all(decoder: &mut FrameDecoder, mut bytes: &[u8]) -> u32 {
     frames
 }
 
-/// Writes a tell in one piece if its names are both ids, as a node does.
+/// Encodes a tell. Like a node, uses `encode_plain` if both the path and the manifest are IDs.
 fn write_tell(header: TellHeader<'_>, payload: &[u8], out: &mut Vec<u8>) {
     if let (TextRef::Id(target), TextRef::Id(manifest)) = (header.target, header.manifest) {
         return TellHeader::encode_plain(target, manifest, payload, out).unwrap();
@@ -127,7 +133,7 @@ fn write_tell(header: TellHeader<'_>, payload: &[u8], out: &mut Vec<u8>) {
     wire::finish(out, mark, wire::DEFAULT_LIMIT).unwrap();
 }
 
-/// Lets operations take turns, and returns the least nanoseconds of each.
+/// Runs the tasks interleaved, and returns the minimum time of each in nanoseconds.
 fn least<const N: usize>(mut tasks: [Task<'_>; N]) -> [f64; N] {
     for _ in 0..ROUNDS {
         tasks.iter_mut().for_each(Task::take_a_turn);
@@ -154,7 +160,7 @@ fn beat() -> Beat {
     Beat { from: node(1), cluster: ClusterId::new(1), sequence: 1_000 }
 }
 
-/// Carries a state of so many joining members.
+/// Builds a gossip envelope whose state has `members` joining members.
 fn envelope(members: u16) -> Envelope {
     let mut state = Gossip::default();
     for n in 1..=members {
@@ -170,10 +176,10 @@ fn node(n: u16) -> UniqueAddress {
     UniqueAddress::new(address, Uid::new(u64::from(n) << 32))
 }
 
-/// Bounds how much longer the large payload may take to read than the small one.
+/// The maximum ratio between the read times of the large and the small payload.
 const MOST: f64 = 2.0;
 
-/// Counts the bytes that a read brings, at least.
+/// The minimum size of the batch, in bytes.
 const BATCH: usize = 64 << 10;
 
 const ROUNDS: u32 = 1_000;

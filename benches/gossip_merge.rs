@@ -1,4 +1,5 @@
-//! The cost of merging, receiving and encoding the state of a large cluster.
+//! Gossip benchmark: the cost of merging, receiving, encoding and decoding the state of a large
+//! cluster.
 //!
 //! `cargo bench --bench gossip_merge`
 
@@ -37,7 +38,7 @@ fn main() {
     }
 }
 
-/// Prints the least of many times, which is the one with the least disturbance.
+/// Repeats `run` and prints the minimum time, which is the sample least affected by noise.
 fn time<T>(members: u16, what: &str, run: impl Fn() -> T) {
     let mut least = Duration::MAX;
     let end = Instant::now() + Duration::from_millis(500);
@@ -49,7 +50,7 @@ fn time<T>(members: u16, what: &str, run: impl Fn() -> T) {
     println!("{members:>7} {what:<28} {:>12.1}", least.as_secs_f64() * 1e6);
 }
 
-/// Builds a state of so many members that one of them has changed last.
+/// Builds a state with `members` members, last modified by the member `changed_by`.
 fn state(members: u16, changed_by: u16) -> Gossip {
     let mut state = Gossip::default();
     let mut number = UpNumber::FIRST;

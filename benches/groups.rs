@@ -1,10 +1,11 @@
-//! What groups and shared state cost, and how fast they spread.
+//! Group and shared state benchmark: routing overhead, traffic and propagation time.
 //!
 //! `cargo bench --features testkit --bench groups [-- any | state | members]`
 //!
-//! `any` compares a tell to any member of a group of 100 with a plain one, by turns in one run.
-//! `state` is a cluster of five nodes in this process, over TCP. `members` are simulated, so that
-//! their figures depend on no machine.
+//! - `any` alternates between tells to any member of a group of 100 and direct tells, and compares
+//!   the times.
+//! - `state` measures shared state in a cluster of five nodes, in this process and over TCP.
+//! - `members` uses simulated members, so the results are independent of the machine.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -20,7 +21,7 @@ use tellwire::{Node, Settings};
 
 use common::{Arguments, Failure};
 
-/// Takes everything and keeps nothing.
+/// A mailbox that accepts and discards every message.
 struct Nowhere;
 
 impl Mailbox<u64> for Nowhere {
@@ -47,7 +48,7 @@ async fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Compares tells to any of a hundred with those to one.
+/// Compares `send_any` to a group of 100 actors with `send` to a single actor.
 async fn any(tells: u64) -> Result<(), Failure> {
     let (here, there) = (node(&[]).await?, node(&[]).await?);
     here.cluster().join([here.address()]).await?;
@@ -83,8 +84,8 @@ async fn any(tells: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Measures how fast a write is everywhere, what an idle state costs, and how long a new member
-/// needs.
+/// Measures the replication latency of a write, the traffic while idle, and the time for a new
+/// member to catch up.
 async fn state(entries: u64, many: u64) -> Result<(), Failure> {
     let first = node(&[]).await?;
     first.cluster().join([first.address()]).await?;
@@ -142,7 +143,7 @@ async fn settle(states: &[State<u64>], entries: u64) {
     }
 }
 
-/// Has each of many members join a group, and measures how long they take to agree.
+/// Measures the convergence time and traffic when `count` simulated members join a group at once.
 fn members(count: usize) -> Result<(), Failure> {
     let mut members = Spread::new(count, 7);
     for member in 0..count {

@@ -1,10 +1,12 @@
-//! What journals cost on a disk, beside the bare database and a bare file.
+//! Journal benchmark: on-disk performance, compared with plain redb and a plain file.
 //!
-//! `cargo bench --features store,lz4 --bench journal [-- append | follow | sync | memory]`, and
-//! with `postgres,testkit` among the features also `database`.
+//! `cargo bench --features store,lz4 --bench journal [-- append | follow | sync | memory]`
 //!
-//! The files are in the folder for temporary ones: set `TMPDIR` to the disk that is to be measured.
-//! `append` compares by turns in one run, with as many records a commit as there are tasks.
+//! With the additional features `postgres,testkit`, the part `database` measures PostgreSQL.
+//!
+//! The files are created in the temporary directory, so set `TMPDIR` to the disk to be measured.
+//! `append` alternates between the journal and the baselines. The baselines write as many records
+//! per commit as there are appending tasks.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -58,7 +60,7 @@ async fn node() -> Result<Node, Failure> {
     Ok(builder.start().await?)
 }
 
-/// Appends records of 100 bytes by many tasks at a time, each of which waits until its own is
+/// Appends 100-byte records from many concurrent tasks. Each task waits until its record is
 /// durable.
 async fn append(records: u64) -> Result<(), Failure> {
     let (node, folder) = (node().await?, tempfile::tempdir()?);
@@ -123,7 +125,7 @@ fn bare_file(path: &Path, records: u64) -> Result<Duration, Failure> {
     Ok(began.elapsed())
 }
 
-/// Has an actor of another node get all that is on the disk.
+/// Measures the delivery of all stored records to a follower on another node.
 async fn follow(records: u64) -> Result<(), Failure> {
     let (here, there, folder) = (node().await?, node().await?, tempfile::tempdir()?);
     let journal = here.journal::<String>("records", &Store::open(folder.path().join("store"))?)?;
@@ -147,7 +149,7 @@ async fn follow(records: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Has a node get a journal that it lacks wholly.
+/// Measures the synchronization of a whole journal into an empty store on another node.
 async fn sync(records: u64) -> Result<(), Failure> {
     let (here, there, folder) = (node().await?, node().await?, tempfile::tempdir()?);
     let texts =
@@ -176,7 +178,7 @@ async fn sync(records: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes a long journal and reads it, and looks what that takes of the memory.
+/// Writes and reads a long journal, and prints the resident memory.
 async fn memory(records: u64) -> Result<(), Failure> {
     let (node, folder) = (node().await?, tempfile::tempdir()?);
     let journal = node.journal::<String>("records", &Store::open(folder.path().join("store"))?)?;
@@ -192,7 +194,7 @@ async fn memory(records: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Appends until there are so many records.
+/// Appends until the journal contains `records` records.
 async fn fill(journal: &Journal<String>, records: u64) -> Result<(), Failure> {
     let batch = vec![RECORD.clone(); 10_000];
     while journal.last()? < records {

@@ -1,11 +1,14 @@
-//! How much of an encrypted network a node uses, and what the encryption costs.
+//! Transport benchmark: a node's throughput over TCP, TLS and QUIC, and the cost of encryption.
 //!
 //! `cargo bench --features tls,quic --bench networks [-- tls|quic]`
 //!
-//! Two processes on the loopback. For each network a bare program writes as many bytes on a link of
-//! the same transport, 64 KiB at a time, and the other side only counts them; the node sends
-//! messages to an actor. All take turns, and medians are compared. At the end nodes that ask once
-//! and fall silent show what a link takes of the other node's memory.
+//! Two processes communicate over loopback. For each transport, a node sends messages to an actor.
+//! The baseline writes the same number of bytes to a raw link of the same transport, 64 KiB at a
+//! time, and its receiver only counts the bytes. The runs are interleaved, and their medians are
+//! compared.
+//!
+//! Finally, many nodes each send a single ask and then stay idle, to measure the receiver's memory
+//! per link.
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
 mod common;
@@ -26,7 +29,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 #[derive(Serialize, Deserialize)]
 struct Note(String);
 
-/// Asks how many notes have arrived.
+/// The query for the number of notes received, and also its reply.
 #[derive(Serialize, Deserialize)]
 struct Count(u64);
 
@@ -80,7 +83,7 @@ async fn compare(ways: &mut [Way], size: usize, messages: u64) -> Result<(), Fai
     for round in 0..=ROUNDS {
         for way in &mut *ways {
             let (bare, node) = (way.fill(size, messages).await?, way.tell(size, messages).await?);
-            // The first round warms up.
+            // The first round is a warm-up.
             if round == 0 {
                 (way.bare, way.node) = (Vec::new(), Vec::new());
             } else {
@@ -102,16 +105,16 @@ async fn compare(ways: &mut [Way], size: usize, messages: u64) -> Result<(), Fai
     Ok(())
 }
 
-/// A network, and both ways over it.
+/// A transport under test, with the state of both the baseline and the node measurement.
 struct Way {
     scheme: &'static str,
     transport: Arc<dyn Transport>,
-    /// Where the bare program listens.
+    /// The address of the baseline's listener.
     to: Address,
     _node: Node,
     notes: RemoteRef,
     count: RemoteRef,
-    /// Bytes a second, by turn.
+    /// The throughput of each round in bytes per second, for the baseline (`bare`) and the node.
     bare: Vec<f64>,
     node: Vec<f64>,
 }
@@ -131,7 +134,8 @@ impl Way {
         Ok(Self { scheme, transport, to, _node: own, notes, count, bare, node })
     }
 
-    /// Writes the bytes of all messages on a bare link, and returns how many arrive in a second.
+    /// Writes the total size of the messages to a raw link, and returns the throughput in bytes per
+    /// second.
     async fn fill(&self, size: usize, messages: u64) -> Result<f64, Failure> {
         let begun = Instant::now();
         let (mut reader, mut writer) = self.transport.dial(&self.to).await?.split();
@@ -144,7 +148,7 @@ impl Way {
         Ok(per_second(arrived, begun.elapsed()))
     }
 
-    /// Sends the messages to the actor, and returns how many of their bytes arrive in a second.
+    /// Sends the messages to the actor, and returns the payload throughput in bytes per second.
     async fn tell(&self, size: usize, messages: u64) -> Result<f64, Failure> {
         let Count(before) = self.count.ask(&Count(0), WAIT).await?;
         let (begun, note) = (Instant::now(), Note("x".repeat(size)));
@@ -163,8 +167,8 @@ impl Way {
     }
 }
 
-/// Listens on each network with a node and a bare program, and prints where. Then it answers each
-/// line with the memory that it has.
+/// Starts a node and a baseline listener on each transport, and prints their addresses. Then
+/// answers each input line with the resident memory in bytes.
 async fn receive(folder: &Path) -> Result<(), Failure> {
     let mut nodes = Vec::new();
     for scheme in NETWORKS {
@@ -208,7 +212,7 @@ async fn count_bytes(link: Link) -> Result<(), Failure> {
     Ok(writer.shutdown().await?)
 }
 
-/// Returns a builder for a node on a network, and the transport that it uses.
+/// Returns a node builder for `scheme`, together with the corresponding transport.
 fn on(scheme: &str, identity: Identity) -> (NodeBuilder, Arc<dyn Transport>) {
     let builder = Node::builder(SYSTEM).listen(format!("{scheme}://127.0.0.1:0"));
     match scheme {

@@ -1,13 +1,16 @@
-//! The cost of a registry with few manifests and with very many.
+//! Codec registry benchmark: how the cost of each operation depends on the number of manifests.
 //!
 //! `cargo bench --bench registry`
 //!
-//! Registries of 10 and of 10 000 manifests take turns. The cost for every message, encoding and
-//! decoding with a known entry, may not depend on the number: the bench fails if the ratio is above
-//! 1.2. Finding an entry by its name is paid once by a link for each pair of path and manifest and
-//! by each reply to an ask, building by a node that starts. Ten names are asked for, from all over
-//! the table, so that both tables are equally warm; they are 27 bytes long and differ in the last
-//! five.
+//! The benchmark alternates between registries of 10 and 10,000 manifests. The per-message
+//! operations, encoding and decoding with a known entry, must not depend on the size: the benchmark
+//! fails if the ratio exceeds 1.2.
+//!
+//! The other operations have no limit. A lookup by name happens once per link for each pair of path
+//! and manifest, and once for each reply to an ask. A registry is built when a node starts.
+//!
+//! Lookups use ten names spread across the table, so that both tables are equally warm in the CPU
+//! cache. The names are 27 bytes long and differ in the last five bytes.
 
 #![expect(clippy::print_stdout, reason = "a bench prints its figures")]
 #![expect(clippy::unwrap_used, reason = "a bench fails by panicking")]
@@ -24,7 +27,7 @@ use common::Task;
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 struct Note {
-    /// 99 bytes, which take 100 on the wire.
+    /// A string of 99 bytes, or 100 bytes when encoded.
     text: String,
 }
 
@@ -49,7 +52,7 @@ fn main() {
     }
 }
 
-/// Measures one size of registry.
+/// The measurements for a registry of a given size.
 struct Side {
     jobs: Vec<Job>,
 }
@@ -121,17 +124,17 @@ fn build(table: &'static [CodecEntry]) -> Job {
     })
 }
 
-/// Returns ten wire names from all over a registry.
+/// Returns ten wire names spread evenly across the registry.
 fn names(registry: &CodecRegistry) -> [String; 10] {
     let entries: Vec<_> = registry.iter().collect();
-    // In an order in which neighbours in time are none in the table.
+    // Permute the names, so that consecutive lookups do not hit neighboring entries.
     std::array::from_fn(|n| entries[n * 7 % 10 * entries.len() / 10].wire_name())
 }
 
-/// One operation on a registry.
+/// A timed operation on a registry.
 struct Job {
     name: &'static str,
-    /// Bounds how much more it may cost with many manifests.
+    /// The maximum cost ratio between the large and the small registry, if limited.
     bar: Option<f64>,
     task: Task<'static>,
 }
@@ -145,7 +148,7 @@ impl Job {
 const FEW: u64 = 10;
 const MANY: u64 = 10_000;
 
-/// Bounds how much more a message may cost with many manifests.
+/// The maximum ratio of the per-message cost between the large and the small registry.
 const MOST: f64 = 1.2;
 
 const ROUNDS: u32 = 200;

@@ -1,12 +1,15 @@
-//! A fast sender of ten million tells against a slow actor: resident memory, loss, order.
+//! Backpressure benchmark: a fast sender sends ten million tells to a slow actor, while the
+//! benchmark checks memory, loss and order.
 //!
 //! `cargo bench --bench slow_actor [-- MESSAGES]`
 //!
-//! Two processes with default settings over loopback. The actor works on each message for about two
-//! microseconds, several times what a tell costs; the sender does nothing but `send().await`. Both
-//! processes say how much memory they take after each twentieth of the messages; the least and the
-//! most of the second half of the run show whether it grows. Fails if a message is lost or out of
-//! place.
+//! Two processes with default settings communicate over loopback. The actor spends about two
+//! microseconds on each message, several times the cost of a tell. The sender only calls
+//! `send().await`.
+//!
+//! Both processes report their resident memory after every 5% of the messages. The minimum and
+//! maximum in the second half of the run show whether memory grows. The benchmark fails if a
+//! message is lost or out of order.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -22,14 +25,14 @@ use tellwire::node::{Actor, Context};
 
 use common::{Arguments, Failure, Second, resident};
 
-/// A message with its number and 92 bytes.
+/// A message with a sequence number and 92 bytes of text.
 #[derive(Serialize, Deserialize)]
 struct Note {
     seq: u64,
     text: String,
 }
 
-/// The question how far the actor is, and the answer.
+/// The query for the actor's progress, and also its reply.
 #[derive(Serialize, Deserialize)]
 struct Progress {
     handled: u64,
@@ -87,7 +90,7 @@ async fn send(messages: u64) -> Result<(), Failure> {
     if is_whole { Ok(()) } else { Err("messages are lost or out of place".into()) }
 }
 
-/// Prints the least and the most of the second half.
+/// Prints the minimum and maximum of the second half of the samples.
 fn print_range(who: &str, figures: impl ExactSizeIterator<Item = u64>) {
     let half = figures.len() / 2;
     let second: Vec<u64> = figures.skip(half).collect();
@@ -95,7 +98,7 @@ fn print_range(who: &str, figures: impl ExactSizeIterator<Item = u64>) {
     println!("{who} {:?} to {:?} KiB", least.unwrap_or(&0), most.unwrap_or(&0));
 }
 
-/// Works a little on each message, and checks its place.
+/// An actor that spins for `WORK` on each message, and checks the message order.
 struct Slow {
     handled: u64,
     misplaced: u64,
@@ -134,7 +137,6 @@ impl Progress {
     }
 }
 
-/// Returns the resident memory of this process in KiB; 0 where the system does not tell.
 const RECEIVE: &str = "receive";
 const MESSAGES: u64 = 10_000_000;
 const STEPS: u64 = 20;

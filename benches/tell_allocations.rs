@@ -1,10 +1,11 @@
-//! The number of heap allocations of a warm tell.
+//! Allocation benchmark: the number of heap allocations per tell on a warmed-up link.
 //!
 //! `cargo bench --bench tell_allocations`
 //!
-//! Both nodes live on the one thread of this process, so what is counted while that thread only
-//! tells is the sender's; what is counted until the messages have arrived is everybody's: writer,
-//! reader, dispatcher, and the 100-byte text that each message owns. Fails if telling allocates.
+//! Both nodes run on a single thread, so allocations during the tell loop belong to the sender
+//! alone. A second count continues until the messages have arrived. The second count includes the
+//! writer, the reader, the dispatcher and the 100-byte string of each decoded message. The
+//! benchmark fails if `tell` allocates.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -32,7 +33,7 @@ tellwire::remote_messages! {
     "bench.v1.Note" => Note,
 }
 
-/// A message that only some peers know, so that the registries differ.
+/// A message type registered only on the receiver, to make the two registries differ.
 #[derive(Serialize, Deserialize)]
 struct Other;
 
@@ -81,13 +82,13 @@ async fn measure(tables: &[&'static [CodecEntry]]) -> Result<(), Box<dyn Error>>
     if telling == 0 { Ok(()) } else { Err("a warm tell allocates".into()) }
 }
 
-/// What one round of tells cost the thread that tells.
+/// The number of tells in a round, and the allocations made by the `tell` calls.
 struct Round {
     told: u64,
     allocations: usize,
 }
 
-/// Tells no more than has credit, then lets it arrive.
+/// Sends a round of tells that fits within the available credit, then waits for their arrival.
 async fn round(
     notes: &RemoteRef,
     arrived: &AtomicU64,
@@ -102,8 +103,8 @@ async fn round(
     while arrived.load(Ordering::Relaxed) < before + PER_ROUND {
         tokio::task::yield_now().await;
     }
-    // The next round is to find the credit for this one granted: tells without any are held, in a
-    // buffer that grows.
+    // Let the receiver grant new credit before the next round. Tells without credit are held in a
+    // growing buffer, which allocates.
     tokio::time::sleep(Duration::from_millis(1)).await;
     Ok(Round { told: PER_ROUND, allocations })
 }

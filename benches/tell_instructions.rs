@@ -1,17 +1,24 @@
-//! A steady stream of warm tells, and then of asks, whose instructions callgrind counts.
+//! Instruction count benchmark: a steady stream of warm tells, followed by asks, for measurement
+//! with callgrind.
 //!
-//! `benches/instructions` runs it and compares the counts with those in `benches/instructions.txt`;
-//! `benches/instructions --scale` runs it with ever more paths and manifests registered and peers
-//! connected.
+//! `benches/instructions` runs this program and compares the counts with
+//! `benches/instructions.txt`. `benches/instructions --scale` repeats the run with increasing
+//! numbers of registered paths, manifests and connected peers.
 //!
-//! Two nodes on the one thread of this process, joined by an in-process link: [`tell_round`] fills
-//! the outbox, [`arrive_round`] runs writer, reader, dispatch and actor until all is consumed,
-//! [`ask_round`] runs both ways of 64 tasks that ask at a time, and [`ask_alone_round`] those of a
-//! single one. Each does nothing else, and callgrind is told to count inside one of them only;
-//! `--round NAME` leaves out the asks that it does not count.
+//! Two nodes run on a single thread, connected by an in-process link. Callgrind counts inside only
+//! one of the following functions per run:
 //!
-//! The clock stands still. Actors yield and writers flush by it, so with one that runs, a slower
-//! machine counts more: under callgrind, by a tenth and more.
+//! - [`tell_round`] fills the outbox.
+//! - [`arrive_round`] runs the writer, reader, dispatcher and actor until all messages are
+//!   consumed.
+//! - [`ask_round`] runs the requests and replies of 64 concurrent askers.
+//! - [`ask_alone_round`] runs the requests and replies of a single asker.
+//!
+//! `--round NAME` skips the ask rounds that are not being counted.
+//!
+//! The tokio clock is paused, because actors yield and writers flush based on elapsed time. With a
+//! running clock, a slower machine would execute more instructions: at least 10% more under
+//! callgrind.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -33,7 +40,7 @@ mod common;
 
 #[derive(Serialize, Deserialize)]
 struct Note {
-    /// 99 bytes, which take 100 on the wire.
+    /// A string of 99 bytes, or 100 bytes when encoded.
     text: String,
 }
 
@@ -86,12 +93,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Returns what is behind an option.
+/// Returns the value of the command-line option `name`.
 fn option(name: &str) -> Option<String> {
     std::env::args().skip_while(|argument| argument != name).nth(1)
 }
 
-/// Returns the number behind an option, or else 0.
+/// Returns the numeric value of the command-line option `name`, or 0 if the option is absent.
 fn argument(name: &str) -> Result<u64, Box<dyn Error>> {
     Ok(option(name).map_or(Ok(0), |number| number.parse())?)
 }
@@ -101,7 +108,7 @@ async fn start(hub: &InProcessNetwork, registry: &CodecRegistry) -> Result<Node,
     Ok(builder.registry(registry.clone()).start().await?)
 }
 
-/// Starts nodes that the sender has told something once.
+/// Starts `peers` additional nodes, and connects `sender` to each with a single tell.
 async fn connect(
     hub: &InProcessNetwork,
     registry: &CodecRegistry,
@@ -205,8 +212,8 @@ fn ask(
     })
 }
 
-/// Within what the receiver grants and its mailbox takes: the warm way, not the one of a slow
-/// actor.
+/// The number of messages per round. A round fits within the receiver's credit and mailbox
+/// capacity, so the fast path is measured instead of the backpressure path.
 const PER_ROUND: u64 = 2_000;
 const ROUNDS: u64 = 10;
 const ASKERS: u64 = 64;

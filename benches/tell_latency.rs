@@ -1,15 +1,22 @@
-//! The time that an ask takes, beside a bare echo over the same kind of socket.
+//! Ask latency benchmark, compared with a plain TCP echo.
 //!
-//! `cargo bench --bench tell_latency [-- ASKS] [-- WHAT]`, where `bare`, `tasks` or `node` alone is
-//! what a profiler wants to see, and `calls` counts the system calls of an ask with `perf`.
+//! `cargo bench --bench tell_latency [-- ASKS] [-- WHAT]`
 //!
-//! Two processes, loopback TCP, 100 bytes each way, default settings. First one ask after the other
-//! with both processes on one core, where no wake-up of an idle core hides the difference; then 64
-//! at a time on all cores, once with tokio's threads as they are by default and once with one
-//! thread for each process. The bare echo is one task on each side, which writes as many frames as
-//! one read has brought echoes. `tasks` is that echo for tasks which share the socket, as users do:
-//! each appends its frame to a buffer that a writer swaps out, and is woken by a reader. All take
-//! turns, and medians are compared.
+//! For profiling, set `WHAT` to `bare`, `tasks` or `node` to run only the named implementation.
+//! `calls` uses `perf` to count the system calls per ask.
+//!
+//! Two processes with default settings exchange 100 bytes in each direction over loopback TCP, in
+//! three configurations:
+//!
+//! 1. Sequential asks with both processes on the same core, so that the wakeup time of an idle core
+//!    does not hide the difference.
+//! 2. 64 concurrent asks on all cores, with tokio's default multi-threaded runtime.
+//! 3. 64 concurrent asks on all cores, with a single thread per process.
+//!
+//! There are two baselines. `bare` uses a single task on each side, and writes a new frame for each
+//! echo returned by a read. `tasks` shares the socket among many tasks, as an application would:
+//! each task appends its frame to a buffer, a writer swaps the buffer out, and a reader wakes the
+//! task. The implementations are interleaved, and their medians are compared.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -35,7 +42,7 @@ use common::{Arguments, Failure, Second, median, per_second, percentile};
 
 #[derive(Serialize, Deserialize)]
 struct Note {
-    /// 99 bytes, which take 100 on the wire.
+    /// A string of 99 bytes, or 100 bytes when encoded.
     text: String,
 }
 
@@ -55,7 +62,7 @@ fn main() -> Result<(), Failure> {
     if arguments.is("calls") {
         return PARTS.into_iter().try_for_each(print_calls);
     }
-    // Each part is a process of its own, since a core is chosen at a process's start.
+    // Run each part in a separate process, because CPU affinity is set at process start.
     let mut rest: Vec<String> = std::env::args().skip(1).collect();
     for part in PARTS {
         rest.insert(0, part.to_owned());
@@ -68,8 +75,8 @@ fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints how many system calls both processes make for an ask: what a long run makes more than a
-/// short one.
+/// Prints the system calls per ask for both processes combined, computed from the difference
+/// between a long and a short run.
 fn print_calls(part: &str) -> Result<(), Failure> {
     let calls = |asks: u32| {
         let mut perf = Command::new("perf");
@@ -86,7 +93,7 @@ fn print_calls(part: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the one core on which a part runs, if it is one.
+/// Returns the core to which `part` is pinned, if any.
 fn core(part: &str) -> Option<u8> {
     (part == ONE_CORE).then_some(0)
 }
@@ -139,7 +146,7 @@ async fn compare(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What one run brought: how many asks a second, and the sorted round trips.
+/// The results of a run: asks per second, and the sorted round-trip times.
 struct Run {
     rate: f64,
     trips: Vec<Duration>,
@@ -152,7 +159,7 @@ impl Run {
     }
 }
 
-/// Runs `window` tasks, each of which asks one after the other.
+/// Runs `window` tasks that each ask sequentially.
 async fn by_tasks<F>(
     asks: u64,
     window: u64,
@@ -206,11 +213,12 @@ fn print(part: &str, window: u64, asks: u64, figures: &[(&str, Vec<Run>)]) {
     }
 }
 
-/// Asks over a bare socket, from one task.
+/// The baseline in which a single task uses a plain socket.
 struct Bare(TcpStream);
 
 impl Bare {
-    /// Keeps `window` frames under way: for what one read brings, one write follows.
+    /// Keeps `window` frames in flight. After each read, a single write replaces the completed
+    /// frames.
     async fn ask(&mut self, asks: u64, window: u64) -> Result<Run, Failure> {
         let (begun, mut trips, mut under_way) = (Instant::now(), Vec::new(), VecDeque::new());
         let (mut buffer, mut filled, mut left) = (vec![0; 64 * 1024], 0, asks);
@@ -229,7 +237,7 @@ impl Bare {
     }
 }
 
-/// Asks over a bare socket, from many tasks.
+/// The baseline in which many tasks share a plain socket.
 struct Tasks {
     state: Mutex<Gathered>,
     waits: Notify,
@@ -238,7 +246,7 @@ struct Tasks {
 #[derive(Default)]
 struct Gathered {
     bytes: Vec<u8>,
-    /// In the order of the frames.
+    /// The waiting askers, in the order of their frames.
     askers: VecDeque<oneshot::Sender<()>>,
 }
 
@@ -315,7 +323,7 @@ async fn receive() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Sends back whatever comes.
+/// Echoes all received bytes.
 async fn echo(mut stream: TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let mut buffer = vec![0; 64 * 1024];

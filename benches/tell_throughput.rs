@@ -1,11 +1,14 @@
-//! The number of tells of 100 bytes that a node takes in from another process, beside bare TCP.
+//! Tell throughput benchmark: the rate of 100-byte tells between two processes, compared with plain
+//! TCP.
 //!
 //! `cargo bench --bench tell_throughput [-- MESSAGES]`
 //!
-//! One sender, one actor, loopback, default settings; a run ends when the receiver says that it has
-//! everything. The baseline writes frames of the same 100 bytes behind a length, 64 KiB of
-//! ready-made ones at a time; its reader finds the lengths in place. Both take turns, so that a
-//! busy machine slows both, and the medians are compared.
+//! A single sender sends to a single actor over loopback, with default settings. A run ends when
+//! the receiver reports that all messages have arrived.
+//!
+//! The baseline writes prebuilt, length-prefixed frames of 100 bytes, 64 KiB at a time, and its
+//! reader parses the frames without copying. Runs of the node and the baseline alternate, so that
+//! background load affects both, and their medians are compared.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -26,11 +29,11 @@ use common::{Arguments, Failure, Second, per_second};
 
 #[derive(Serialize, Deserialize)]
 struct Note {
-    /// 99 bytes, which take 100 on the wire.
+    /// A string of 99 bytes, or 100 bytes when encoded.
     text: String,
 }
 
-/// Asks how many notes have arrived.
+/// The query for the number of notes received, and also its reply.
 #[derive(Serialize, Deserialize)]
 struct Count(u64);
 
@@ -69,7 +72,7 @@ async fn compare(messages: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Tells, and asks until everything has arrived.
+/// Sends the tells, polls until all have arrived, and returns the elapsed time.
 async fn tell(notes: &RemoteRef, count: &RemoteRef, messages: u64) -> Result<Duration, Failure> {
     let Count(before) = count.ask(&Count(0), WAIT).await?;
     let note = Note { text: "x".repeat(PAYLOAD - 1) };
@@ -77,7 +80,8 @@ async fn tell(notes: &RemoteRef, count: &RemoteRef, messages: u64) -> Result<Dur
     for _ in 0..messages {
         notes.send(&note).await?;
     }
-    // Another actor's answer may pass notes that wait for credit.
+    // The count query goes to a different actor, and can overtake notes that are waiting for
+    // credit.
     loop {
         let Count(after) = count.ask(&Count(0), WAIT).await?;
         match after - before {
@@ -89,7 +93,8 @@ async fn tell(notes: &RemoteRef, count: &RemoteRef, messages: u64) -> Result<Dur
     }
 }
 
-/// Writes ready-made frames to a bare socket until the reader has counted them.
+/// Writes prebuilt frames to a plain socket, and returns the time until the reader confirms their
+/// count.
 fn write(to: &str, messages: u64) -> Result<Duration, Failure> {
     let mut stream = TcpStream::connect(to)?;
     let frame = [&u32::try_from(PAYLOAD)?.to_be_bytes()[..], &[b'x'; PAYLOAD]].concat();
@@ -127,7 +132,7 @@ async fn receive() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Counts frames in place and answers with their number.
+/// Counts frames without copying, and replies with the total at the end of the stream.
 fn read(mut stream: TcpStream) -> std::io::Result<()> {
     let (mut buffer, mut filled, mut frames) = (vec![0; 256 * 1024], 0, 0_u64);
     loop {

@@ -1,5 +1,5 @@
-//! What benches share: a second process, registries of any size, processor time, timed operations
-//! and figures.
+//! Shared benchmark utilities: a child process, codec tables of any size, resource usage, timing
+//! and statistics.
 
 #![allow(dead_code, reason = "not every bench uses all of it")]
 
@@ -14,8 +14,8 @@ use tellwire::codec::{Bincode, CodecEntry, Origin};
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
-/// A second process of the same bench, which is given lines and answers with lines. It ends with
-/// its standard input.
+/// A child process that runs the same benchmark executable, controlled by a line-based protocol.
+/// The child exits when its standard input closes.
 pub(crate) struct Second {
     child: Child,
     input: Option<ChildStdin>,
@@ -23,7 +23,8 @@ pub(crate) struct Second {
 }
 
 impl Second {
-    /// Starts it with arguments that say that it is the second, on one core if one is given.
+    /// Starts the child with `arguments`, which select its role. Pins the child to `core`, if
+    /// given.
     pub(crate) fn start(arguments: &[&str], core: Option<u8>) -> Result<Self, Failure> {
         let mut command = command(core)?;
         let command = command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -32,12 +33,12 @@ impl Second {
         Ok(Self { input: child.stdin.take(), child, output })
     }
 
-    /// Reads its next line.
+    /// Reads the next line of the child's output.
     pub(crate) fn line(&mut self) -> Result<String, Failure> {
         Ok(self.output.next().ok_or("the second process has ended")??)
     }
 
-    /// Writes a line to it and reads the answer.
+    /// Writes a line to the child and reads the response.
     pub(crate) fn ask(&mut self, line: &str) -> Result<String, Failure> {
         writeln!(self.input.as_mut().ok_or("no input")?, "{line}")?;
         self.line()
@@ -53,7 +54,7 @@ impl Drop for Second {
     }
 }
 
-/// Returns the command for this bench itself, on one core if one is given.
+/// Returns a command that runs the current executable, pinned to `core` if given.
 pub(crate) fn command(core: Option<u8>) -> std::io::Result<Command> {
     let own = std::env::current_exe()?;
     let Some(core) = core else { return Ok(Command::new(own)) };
@@ -62,7 +63,7 @@ pub(crate) fn command(core: Option<u8>) -> std::io::Result<Command> {
     Ok(command)
 }
 
-/// What the command line of a bench says.
+/// The command-line arguments of a benchmark.
 pub(crate) struct Arguments(Vec<String>);
 
 impl Arguments {
@@ -70,35 +71,35 @@ impl Arguments {
         Self(std::env::args().skip(1).collect())
     }
 
-    /// Tells whether this process plays `role`.
+    /// Returns whether `role` is among the arguments.
     pub(crate) fn is(&self, role: &str) -> bool {
         self.0.iter().any(|argument| argument == role)
     }
 
-    /// Returns the factor by which work is divided: without `--bench` this is a test of the bench
-    /// itself.
+    /// Returns the factor by which to reduce the workload. Without `--bench`, the run is only a
+    /// smoke test.
     pub(crate) fn divisor(&self) -> u64 {
         if self.is("--bench") { 1 } else { 1_000 }
     }
 
-    /// Returns the amount of work: the first argument that is a number, or else `usual`, or `brief`
-    /// if this is a test of the bench itself.
+    /// Returns the workload size: the first numeric argument if present, otherwise `usual`, or
+    /// `brief` in a smoke test.
     pub(crate) fn amount(&self, usual: u64, brief: u64) -> u64 {
         self.number().unwrap_or(if self.is("--bench") { usual } else { brief })
     }
 
-    /// Returns the first argument that is a number.
+    /// Returns the first numeric argument.
     pub(crate) fn number(&self) -> Option<u64> {
         self.0.iter().find_map(|argument| argument.parse().ok())
     }
 }
 
-/// Makes a table of so many manifests, all of one type, for a process to keep as long as it runs.
+/// Builds a codec table with `count` manifests, all for the type `M`. The table is leaked.
 pub(crate) fn manifests<M: Serialize + DeserializeOwned + 'static>(
     count: u64,
 ) -> &'static [CodecEntry] {
     let origin = Origin::new(file!(), line!(), module_path!());
-    // What a line of `remote_messages!` becomes, for there the names have to be literals.
+    // Build the entries as `remote_messages!` would. The macro accepts only literal names.
     let entry = |number| {
         let manifest = format!("bench.v1.Known{number:05}").leak();
         CodecEntry::reading::<M, Bincode, ()>(manifest, origin)
@@ -106,29 +107,30 @@ pub(crate) fn manifests<M: Serialize + DeserializeOwned + 'static>(
     (0..count).map(entry).collect::<Vec<_>>().leak()
 }
 
-/// Returns the processor time that this process has used, zero where the system does not tell.
+/// Returns the CPU time used by this process, or zero if unavailable.
 pub(crate) fn cpu() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let behind_name = stat.rsplit(')').next().unwrap_or_default();
     let times = behind_name.split_whitespace().skip(11).take(2);
-    // Linux tells in hundredths of a second, whatever the kernel's own clock.
+    // Linux reports hundredths of a second, regardless of the kernel's tick rate.
     Duration::from_millis(times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * 10)
 }
 
-/// Returns the resident memory of this process in bytes, zero where the system does not tell.
+/// Returns the resident memory of this process in bytes, or zero if unavailable.
 pub(crate) fn resident() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     statm.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0) * 4096
 }
 
-/// Runs one operation often enough to be timed, and keeps the time of each turn.
+/// Times an operation in batches (turns), and records the result of each batch.
 ///
-/// A turn lasts long enough for the clock, and so short that other work on the machine seldom cuts
-/// into it: turns as long as a scheduler's would let that work fall on one contender.
+/// A batch is long enough for the clock's resolution, but short enough to be rarely preempted. With
+/// batches as long as a scheduler time slice, background load could consistently affect the same
+/// competitor.
 pub(crate) struct Task<'a> {
     operation: Box<dyn FnMut() + 'a>,
     repeat: u32,
-    /// Of one operation, by turn.
+    /// The nanoseconds per operation, for each batch.
     pub(crate) nanos: Vec<f64>,
 }
 
@@ -146,7 +148,7 @@ impl<'a> Task<'a> {
         self.nanos.push(nanos);
     }
 
-    /// Returns the least time, which is the one with the least disturbance.
+    /// Returns the minimum time, which is the sample least affected by noise.
     pub(crate) fn least(&self) -> f64 {
         self.nanos.iter().copied().fold(f64::MAX, f64::min)
     }
@@ -179,7 +181,7 @@ pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
     figures.get(figures.len() / 2).copied().unwrap_or_default()
 }
 
-/// Returns the duration below which `percent` of the sorted ones lie.
+/// Returns the given percentile of the `sorted` durations.
 pub(crate) fn percentile(sorted: &[Duration], percent: usize) -> Duration {
     let at = (sorted.len() * percent / 100).min(sorted.len().saturating_sub(1));
     sorted.get(at).copied().unwrap_or_default()

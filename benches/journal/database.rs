@@ -1,5 +1,5 @@
-//! The same in a database, on a server of its own in the folder for temporary files, which writes
-//! to the disk as one in use does.
+//! Journal benchmarks on PostgreSQL. A dedicated server runs in the temporary directory, with fsync
+//! enabled as in production.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use tokio_postgres::{Client, NoTls};
 use super::common::{Failure, median, per_second};
 use super::{RECORD, TASKS, fill, node};
 
-/// Measures all of it; `divisor` makes it a test of the bench.
+/// Runs all PostgreSQL benchmarks. `divisor` reduces the workload for a smoke test.
 pub(crate) async fn run(divisor: u64) -> Result<(), Failure> {
     let Some(server) = Postgres::start_with(&["fsync=on"])? else {
         println!("database: there is no PostgreSQL on this machine");
@@ -25,8 +25,8 @@ pub(crate) async fn run(divisor: u64) -> Result<(), Failure> {
     side_by_side(&server, 100_000 / divisor).await
 }
 
-/// Appends records of 100 bytes by many tasks at a time, by turns with a bare program that inserts
-/// the same rows, as many in each transaction as there are tasks.
+/// Appends 100-byte records from many concurrent tasks. Rounds alternate with a baseline that
+/// inserts equivalent rows directly, `TASKS` rows per transaction.
 async fn append(server: &Postgres, records: u64) -> Result<(), Failure> {
     let (node, url) = (node().await?, server.database()?);
     let journal = node.journal::<String>("records", &Store::connect(&url).await?)?;
@@ -89,7 +89,7 @@ async fn insert(client: &Client, commits: u64) -> Result<Duration, Failure> {
     Ok(began.elapsed())
 }
 
-/// Has an actor of another node get all that is in the database.
+/// Measures the delivery of all stored records to a follower on another node.
 async fn follow(server: &Postgres, records: u64) -> Result<(), Failure> {
     let (here, there, url) = (node().await?, node().await?, server.database()?);
     let journal = here.journal::<String>("records", &Store::connect(&url).await?)?;
@@ -113,7 +113,8 @@ async fn follow(server: &Postgres, records: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Has two nodes write transactions over some of 100 journals.
+/// Measures concurrent transactions from two nodes. Each transaction appends to two journals chosen
+/// at random from 100.
 async fn side_by_side(server: &Postgres, transactions: u64) -> Result<(), Failure> {
     let url = server.database()?;
     let mut tasks = Vec::new();
@@ -146,7 +147,7 @@ async fn side_by_side(server: &Postgres, transactions: u64) -> Result<(), Failur
     Ok(())
 }
 
-/// A table as that of the records.
+/// The baseline's table, modeled on the store's table of records.
 const BARE: &str = "CREATE TABLE bare (journal integer, number bigint, time bigint NOT NULL, \
     upto bigint NOT NULL, written bigint NOT NULL, format smallint NOT NULL, \
     message bytea NOT NULL, PRIMARY KEY (journal, number)); \

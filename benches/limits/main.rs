@@ -1,21 +1,24 @@
-//! The message rate that this machine can reach, step by step, and how near a node comes to it.
+//! Throughput limits benchmark: the message rates of increasingly realistic baselines on this
+//! machine, compared with the rate of a node.
 //!
-//! `cargo bench --bench limits [-- SHAPE] [-- MESSAGES] [-- RUNG]`, where a shape is `one`, `fan`,
-//! `kib` or `chunk`. A rung is `Ready`, `Shared`, `Decoded` or `Node`; one alone is what a profiler
-//! wants to see.
+//! `cargo bench --bench limits [-- SHAPE] [-- MESSAGES] [-- RUNG]`
 //!
-//! Two processes, loopback TCP, default settings, an actor with a mailbox at the end. The rungs are
-//! bare programs that do ever more of what a node does:
+//! `SHAPE` selects the workload: `one`, `fan`, `kib` or `chunk`. `RUNG` selects the implementation:
+//! `Ready`, `Shared`, `Decoded` or `Node`. Select a single rung for profiling.
 //!
-//! | rung | sender | receiver |
+//! Two processes communicate over loopback TCP. The nodes use default settings and deliver to an
+//! actor with a mailbox. The first three rungs are baselines without tellwire, each doing more of a
+//! node's work:
+//!
+//! | Rung | Sender | Receiver |
 //! |---|---|---|
-//! | 1 | writes ready-made frames, 64 KiB at a time | finds the frames in place and counts them |
-//! | 2 | appends each frame to a shared buffer, which a writer task swaps out | as 1 |
-//! | 3 | encodes each message with bincode behind ids of path and manifest into that buffer | decodes, hands over one batch per read to bounded mailboxes, whose tasks count |
-//! | node | `RemoteRef::send` | an actor started with `spawn` |
+//! | 1 (`Ready`) | Writes prebuilt frames, 64 KiB at a time | Counts the frames without copying |
+//! | 2 (`Shared`) | Appends each frame to a shared buffer, which a writer task swaps out | Same as 1 |
+//! | 3 (`Decoded`) | Encodes path ID, manifest ID and bincode payload into the shared buffer | Decodes, and passes a batch per read to bounded mailboxes, whose tasks count |
+//! | `Node` | `RemoteRef::send` | An actor started with `spawn` |
 //!
-//! All take turns, so that a busy machine slows all of them, and medians are compared. Processor
-//! time covers both processes whole.
+//! The rungs are interleaved, so that background load affects all of them, and their medians are
+//! compared. CPU time includes all threads of both processes.
 
 #![expect(clippy::print_stdout, reason = "its output is its use")]
 
@@ -29,28 +32,29 @@ use std::time::{Duration, Instant};
 
 use common::{Arguments, Failure, Second, cpu, median, nanos_each, per_second};
 
-/// What is sent, and by how many to how many.
+/// A workload: the size and number of messages, and the number of sender-receiver pairs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Shape {
     name: &'static str,
-    /// Tasks that send, each to a receiver of its own.
+    /// The number of sending tasks. Each task has its own receiver.
     pairs: u16,
-    /// Bytes of a message.
+    /// The message size in bytes.
     size: usize,
-    /// Messages in all.
+    /// The total number of messages.
     messages: u64,
 }
 
-/// What one run of one rung took.
+/// The measurements of a single run of a rung.
 struct Run {
     took: Duration,
     sender: Duration,
     receiver: Duration,
-    /// The slowest sender's messages, at the time when the fastest was done, as a part of the mean.
+    /// The message count of the slowest sender divided by the mean, sampled when the fastest sender
+    /// finishes.
     fairness: f64,
 }
 
-/// What moves the messages.
+/// The implementation under test: a baseline or a real node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rung {
     Ready,
@@ -98,7 +102,7 @@ async fn compare(shape: Shape, rungs: &[Rung]) -> Result<(), Failure> {
             let took = begun.elapsed();
             let (sender, receiver) =
                 (cpu() - cpu_before, receiver_cpu(&mut second)? - receiver_before);
-            // The first round warms up.
+            // The first round is a warm-up.
             if round > 0 {
                 runs.push(Run { took, sender, receiver, fairness });
             }

@@ -1,4 +1,4 @@
-//! The rung with nodes, through the public interface and with default settings.
+//! The `Node` rung: real nodes with default settings, used through the public API.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +18,7 @@ struct Note {
     text: String,
 }
 
-/// Asks how many notes have arrived.
+/// The query for the number of notes received, and also its reply.
 #[derive(Serialize, Deserialize)]
 struct Count(u64);
 
@@ -28,7 +28,7 @@ tellwire::remote_messages! {
     "bench.v1.Count" => Count,
 }
 
-/// Starts the node that receives.
+/// Starts the receiving node.
 pub(crate) async fn receive() -> Result<Node, Failure> {
     let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
     let arrived = Arc::new(AtomicU64::new(0));
@@ -46,7 +46,7 @@ pub(crate) async fn receive() -> Result<Node, Failure> {
     Ok(node)
 }
 
-/// The node that sends.
+/// The sending node.
 pub(crate) struct Sender {
     node: Node,
     notes: Vec<RemoteRef>,
@@ -62,7 +62,8 @@ impl Sender {
         Ok(Self { node, notes, count })
     }
 
-    /// Sends each pair's share, and asks until everything has arrived; returns the fairness.
+    /// Sends each pair's share of the messages, and polls until all have arrived. Returns the
+    /// fairness ratio.
     pub(crate) async fn send(&self, shape: Shape) -> Result<f64, Failure> {
         let Count(before) = self.count.ask(&Count(0), WAIT).await?;
         let race = Arc::new(Race::new(shape));
@@ -103,6 +104,6 @@ impl Sender {
 }
 
 const PAIRS: u16 = 100;
-/// Without progress for so long, what has not arrived is lost.
+/// The time without progress after which the missing messages count as lost.
 const STALLED: Duration = Duration::from_secs(5);
 const WAIT: Duration = Duration::from_secs(60);

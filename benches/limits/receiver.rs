@@ -1,4 +1,4 @@
-//! The receiving side: bare rungs on a socket, and a node with actors.
+//! The receiving process: a plain socket for the baselines, and a node with actors.
 
 use std::collections::VecDeque;
 use std::io::BufRead;
@@ -13,7 +13,8 @@ use tokio::task::JoinSet;
 use crate::common::{Failure, cpu};
 use crate::rungs::{COUNT, DECODE, HEADER, Note, PREFIX};
 
-/// Prints where it listens, then answers each line with the processor time used.
+/// Prints the listen addresses, then answers each input line with the CPU time used, in
+/// nanoseconds.
 pub(crate) async fn run() -> Result<(), Failure> {
     let node = crate::node::receive().await?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -48,7 +49,7 @@ async fn serve(mut stream: TcpStream) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Counts frames in place.
+/// Counts frames without copying them.
 async fn count(stream: &mut TcpStream) -> Result<u64, Failure> {
     let (mut frames, mut reading) = (0, Reading::default());
     while reading.fill(stream).await? {
@@ -60,7 +61,7 @@ async fn count(stream: &mut TcpStream) -> Result<u64, Failure> {
     Ok(frames)
 }
 
-/// Decodes messages and hands each mailbox those that one read brought for it.
+/// Decodes messages and delivers them to the mailboxes, in a batch per read and mailbox.
 async fn decode(stream: &mut TcpStream, pairs: u16) -> Result<u64, Failure> {
     let (arrived, mut actors) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
     let mailboxes: Vec<Arc<Mailbox>> = (0..pairs).map(|_| Arc::default()).collect();
@@ -113,7 +114,7 @@ async fn consume(mailbox: Arc<Mailbox>, arrived: Arc<AtomicU64>) {
     }
 }
 
-/// A queue of messages, which its consumer swaps out as a whole.
+/// A message queue that its consumer drains by swapping buffers.
 #[derive(Default)]
 struct Mailbox {
     state: Mutex<Waiting>,
@@ -128,7 +129,7 @@ struct Waiting {
 }
 
 impl Mailbox {
-    /// Takes the batch whole, and waits beforehand while it is full.
+    /// Waits for capacity, then enqueues the whole batch.
     async fn put(&self, batch: &mut VecDeque<Note>) {
         loop {
             {
@@ -161,7 +162,7 @@ impl Mailbox {
     }
 }
 
-/// Reads much at once and finds the frames in place.
+/// A buffered frame reader that makes large reads and returns frames without copying.
 struct Reading {
     buffer: Vec<u8>,
     taken: usize,
@@ -175,7 +176,7 @@ impl Default for Reading {
 }
 
 impl Reading {
-    /// Reads once; false at the end.
+    /// Performs a single read. Returns `false` at the end of the stream.
     async fn fill(&mut self, stream: &mut TcpStream) -> Result<bool, Failure> {
         self.buffer.copy_within(self.taken..self.filled, 0);
         self.filled -= self.taken;

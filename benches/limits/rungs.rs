@@ -1,4 +1,4 @@
-//! The sending side of the bare rungs, each of which does more of what a node does.
+//! The senders of the baseline rungs. Each rung does more of a node's work than the previous rung.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +17,7 @@ pub(crate) struct Note {
     pub(crate) text: String,
 }
 
-/// Rung 1: writes ready-made frames.
+/// Rung 1: writes prebuilt frames.
 pub(crate) async fn ready(to: &str, shape: Shape) -> Result<f64, Failure> {
     let mut stream = connect(to, COUNT, shape).await?;
     let frame = frame(shape)?;
@@ -44,7 +44,7 @@ pub(crate) async fn shared(to: &str, shape: Shape) -> Result<f64, Failure> {
 
 /// Rung 3: encodes messages into the shared buffer.
 pub(crate) async fn decoded(to: &str, shape: Shape) -> Result<f64, Failure> {
-    // A text is told with its length; the message has the size that is asked for.
+    // Subtract bincode's length prefix, so that the encoded message has the requested size.
     let prefix = if shape.size > 250 { 3 } else { 1 };
     let note = Note { text: "x".repeat(shape.size - prefix) };
     through_buffer(to, DECODE, shape, move |pair, out| {
@@ -62,7 +62,7 @@ pub(crate) async fn decoded(to: &str, shape: Shape) -> Result<f64, Failure> {
     .await
 }
 
-/// Lets each pair's task append to one buffer, which a writer swaps out.
+/// Runs a task per pair. All tasks append to a shared buffer, which a writer task swaps out.
 async fn through_buffer(
     to: &str,
     kind: u8,
@@ -117,7 +117,7 @@ async fn write(buffer: Arc<Buffer>, mut stream: TcpStream) -> Result<TcpStream, 
     }
 }
 
-/// Gathers frames for one writer.
+/// The shared buffer that collects frames for the writer task.
 #[derive(Default)]
 struct Buffer {
     state: Mutex<Gathered>,
@@ -164,7 +164,7 @@ impl Buffer {
     }
 }
 
-/// Watches how far each sender is when the first one is done.
+/// Tracks the progress of each sender, to compute fairness when the first sender finishes.
 pub(crate) struct Race {
     pub(crate) share: u64,
     sent: Vec<AtomicU64>,
@@ -178,7 +178,8 @@ impl Race {
         Self { share, sent, standing: Mutex::new(None) }
     }
 
-    /// Notes how much a sender has sent; only now and then, for it must cost nothing.
+    /// Records a sender's progress. Only every `TURN`th count and the final count are stored, to
+    /// keep the overhead negligible.
     pub(crate) fn note(&self, pair: u16, sent: u64) {
         if sent % TURN == 0 || sent == self.share {
             if let Some(count) = self.sent.get(usize::from(pair)) {
@@ -191,7 +192,8 @@ impl Race {
         }
     }
 
-    /// Returns the slowest sender's part of the mean, as it was when the first was done.
+    /// Returns the slowest sender's count divided by the mean, sampled when the first sender
+    /// finished.
     pub(crate) fn fairness(&self) -> f64 {
         self.standing.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(0.0)
     }
@@ -204,7 +206,7 @@ impl Race {
     }
 }
 
-/// Opens a run: what the receiver is to do, and for how many pairs.
+/// Connects to the receiver, and sends the receiver's mode (`kind`) and the number of pairs.
 async fn connect(to: &str, kind: u8, shape: Shape) -> Result<TcpStream, Failure> {
     let mut stream = TcpStream::connect(to).await?;
     stream.set_nodelay(true)?;
@@ -213,7 +215,7 @@ async fn connect(to: &str, kind: u8, shape: Shape) -> Result<TcpStream, Failure>
     Ok(stream)
 }
 
-/// Ends a run when the receiver has everything.
+/// Shuts down the write half, and checks that the receiver has received every message.
 async fn finish(mut stream: TcpStream, shape: Shape) -> Result<(), Failure> {
     stream.shutdown().await?;
     let arrived = stream.read_u64().await?;
@@ -225,13 +227,13 @@ fn frame(shape: Shape) -> Result<Vec<u8>, Failure> {
     Ok([&length.to_be_bytes()[..], &vec![b'x'; shape.size]].concat())
 }
 
-/// The receiver counts frames.
+/// The receiver mode for counting frames.
 pub(crate) const COUNT: u8 = 1;
-/// The receiver decodes messages and hands them over.
+/// The receiver mode for decoding messages and delivering them to mailboxes.
 pub(crate) const DECODE: u8 = 3;
-/// Bytes before a frame: its length.
+/// The size of a frame's length prefix, in bytes.
 pub(crate) const PREFIX: usize = 4;
-/// Bytes before a message in its frame: kind, path and manifest.
+/// The size of a frame's header (kind, path ID and manifest ID), in bytes.
 pub(crate) const HEADER: usize = 5;
 pub(crate) const TURN: u64 = 128;
 const TELL: u8 = 4;

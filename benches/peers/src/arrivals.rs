@@ -1,35 +1,39 @@
-//! The count of what arrives: how much, how often, in which order, and in which time.
+//! Delivery statistics on the receiver: message count, losses, duplicates, reordering and timing.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use crate::figures;
 
-/// Counts the notes of one run. One actor counts, so loads and stores do; another thread reads.
+/// The delivery counters of a run.
+///
+/// A single actor writes the counters, so plain atomic loads and stores suffice. Another thread
+/// reads the counters.
 pub struct Arrivals {
     epoch: Instant,
-    /// One bit for each number.
+    /// A bit for each sequence number, set on arrival.
     seen: Box<[AtomicU64]>,
     expected: AtomicU64,
     arrived: AtomicU64,
     doubled: AtomicU64,
     disorder: AtomicU64,
     steps_back: AtomicU64,
-    /// The number that would follow the highest so far.
+    /// The highest sequence number received, plus 1.
     next: AtomicU64,
-    /// The number that arrived last.
+    /// The most recently received sequence number.
     before: AtomicU64,
-    /// When the first note arrived, in nanoseconds since `epoch`.
+    /// The arrival time of the first note, in nanoseconds since `epoch`.
     first: AtomicU64,
-    /// When the clock was last looked at, and how many had arrived by then.
+    /// The most recent clock sample (`last`), and the arrival count at the time
+    /// (`arrived_by_last`).
     last: AtomicU64,
     arrived_by_last: AtomicU64,
-    /// The processor time of this process when the run began, in nanoseconds.
+    /// The CPU time of this process at the start of the run, in nanoseconds.
     cpu: AtomicU64,
 }
 
 impl Arrivals {
-    /// Makes a count with room for numbers below `most`.
+    /// Creates counters for sequence numbers below `most`.
     pub(crate) fn new(most: u64) -> Self {
         let words = usize::try_from(most / 64 + 1).unwrap_or(usize::MAX);
         let zero = AtomicU64::default;
@@ -50,13 +54,13 @@ impl Arrivals {
         }
     }
 
-    /// Counts the note with this number.
+    /// Records the arrival of the note with the given sequence number.
     pub fn count(&self, sequence: u64) {
         let arrived = add_one(&self.arrived);
         if arrived == 1 {
             self.first.store(self.now(), Relaxed);
         }
-        // A look at the clock at every note would cost more than the counting.
+        // Reading the clock for every note would cost more than the counting.
         if arrived % CLOCK == 1 || arrived == self.expected.load(Relaxed) {
             self.last.store(self.now(), Relaxed);
             self.arrived_by_last.store(arrived, Relaxed);
@@ -74,7 +78,7 @@ impl Arrivals {
         self.before.store(sequence, Relaxed);
     }
 
-    /// Begins a run of so many notes.
+    /// Resets the counters for a run of `expected` notes.
     pub(crate) fn begin(&self, expected: u64) {
         self.seen.iter().for_each(|word| word.store(0, Relaxed));
         let counts = [&self.arrived, &self.doubled, &self.disorder, &self.steps_back];
@@ -84,7 +88,7 @@ impl Arrivals {
         self.cpu.store(figures::cpu(), Relaxed);
     }
 
-    /// Waits until everything has arrived, or nothing any more, and says what has.
+    /// Waits until all notes have arrived or a timeout expires, and returns the results.
     pub(crate) fn report(&self) -> Report {
         let expected = self.expected.load(Relaxed);
         let (begun, mut changed, mut before) = (Instant::now(), Instant::now(), 0);
@@ -117,7 +121,7 @@ impl Arrivals {
 
     fn is_second(&self, sequence: u64) -> bool {
         let at = usize::try_from(sequence / 64).unwrap_or(usize::MAX);
-        // A number that was never sent is counted with the doubled ones.
+        // A number outside the bitmap was never sent, and counts as a duplicate.
         let Some(word) = self.seen.get(at) else { return true };
         let (bits, bit) = (word.load(Relaxed), 1 << (sequence % 64));
         word.store(bits | bit, Relaxed);
@@ -129,40 +133,43 @@ impl Arrivals {
     }
 }
 
-/// What a receiver has counted.
+/// The receiver's results for a run.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Report {
-    /// Notes that arrived, doubled ones too.
+    /// The number of notes received, including duplicates.
     pub(crate) arrived: u64,
-    /// Numbers that never arrived.
+    /// The number of notes that never arrived.
     pub(crate) lost: u64,
-    /// Notes that arrived behind one that was sent later, as RFC 4737 counts reordered packets.
+    /// The number of notes received after a note with a higher sequence number, as RFC 4737 counts
+    /// reordered packets.
     pub(crate) disorder: u64,
-    /// Those of them whose number is lower than that of the note just before.
+    /// The number of reordered notes with a lower sequence number than the immediately preceding
+    /// note.
     pub(crate) steps_back: u64,
-    /// Notes whose number had arrived before.
+    /// The number of duplicates.
     pub(crate) doubled: u64,
-    /// Notes that arrived within `nanos`, behind the first.
+    /// The number of notes received within `nanos`, excluding the first note.
     pub(crate) timed: u64,
     /// The time from the first note to the last, in nanoseconds.
     pub(crate) nanos: u64,
-    /// The processor time of the receiving process, in nanoseconds.
+    /// The CPU time of the receiving process, in nanoseconds.
     pub(crate) cpu: u64,
 }
 
-/// Adds without the bus lock that more than one writer would need.
+/// Increments a counter that has a single writer, avoiding the cost of an atomic read-modify-write.
 fn add_one(count: &AtomicU64) -> u64 {
     let more = count.load(Relaxed) + 1;
     count.store(more, Relaxed);
     more
 }
 
-/// The clock is looked at once for so many notes.
+/// The number of notes per clock sample.
 const CLOCK: u64 = 64;
 const POLL: Duration = Duration::from_millis(10);
-/// What has not arrived after so long a silence is lost.
+/// The time without any arrival after which the missing notes count as lost.
 const QUIET: Duration = Duration::from_secs(5);
-/// What has not arrived so long after the last tell is lost too.
+/// The time after the last tell at which the missing notes count as lost, even if notes are still
+/// arriving.
 const AT_MOST: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The control connection between the two processes, which is not measured: it begins a run, and
-//! asks what has arrived.
+//! The control connection between the two processes, used to start a run and to fetch the
+//! receiver's results. Control traffic is not measured.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -7,7 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use crate::Failure;
 use crate::arrivals::{Arrivals, Report};
 
-/// The sender's side.
+/// The sender's end of the control connection.
 pub(crate) struct Control(BufReader<TcpStream>);
 
 impl Control {
@@ -15,13 +15,13 @@ impl Control {
         Ok(Self(BufReader::new(TcpStream::connect(to)?)))
     }
 
-    /// Has the receiver begin a run of so many tells.
+    /// Prepares the receiver for a run of `tells` messages.
     pub(crate) fn begin(&mut self, tells: u64) -> Result<(), Failure> {
         self.say(&format!("begin {tells}"))?;
         Ok(())
     }
 
-    /// Waits for what arrives, and learns what did.
+    /// Waits for the run to finish on the receiver, and returns the receiver's results.
     pub(crate) fn report(&mut self) -> Result<Report, Failure> {
         let line = self.say("report")?;
         let figures: Result<Vec<u64>, _> = line.split_whitespace().map(str::parse).collect();
@@ -39,8 +39,8 @@ impl Control {
     }
 }
 
-/// Says where the receiving side is, and serves one sender after the other until standard input
-/// ends.
+/// Prints the receiver's address and the control address, then serves senders sequentially until
+/// standard input closes.
 pub(crate) fn serve(address: &str, arrivals: &Arrivals) -> Result<(), Failure> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     println!("{address} {}", listener.local_addr()?);
@@ -68,7 +68,7 @@ fn answer(stream: TcpStream, arrivals: &Arrivals) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns them in the order in which `Control::report` reads them.
+/// Formats the report's fields in the order expected by `Control::report`.
 fn figures(report: &Report) -> String {
     let Report { arrived, lost, disorder, steps_back, doubled, timed, nanos, cpu } = report;
     format!("{arrived} {lost} {disorder} {steps_back} {doubled} {timed} {nanos} {cpu}")

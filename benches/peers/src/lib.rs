@@ -1,14 +1,14 @@
-//! What the programs share that measure one library each: the workloads, the counting, and the line
-//! of figures.
+//! Shared harness for the library comparison benchmarks: workloads, delivery counters and result
+//! output. Each library has its own program, with these commands:
 //!
 //! ```text
 //! PEER receive                           prints "ADDRESS CONTROL", and ends with its standard input
 //! PEER send ADDRESS CONTROL WORKLOAD     prints one line of figures
 //! ```
 //!
-//! Messages travel by the library alone. Over the socket at CONTROL the sender says when a run
-//! begins, and learns at its end what the receiver has counted. `README.md` says what is measured
-//! and how.
+//! Measured messages travel only through the library under test. The sender uses the socket at
+//! `CONTROL` to announce the start of a run, and to fetch the receiver's counts at the end.
+//! `README.md` describes the methodology.
 
 #![forbid(unsafe_code)]
 
@@ -26,47 +26,51 @@ pub use arrivals::Arrivals;
 
 use control::Control;
 
-/// Whatever went wrong; it ends the run.
+/// Any error. Every error aborts the run.
 pub type Failure = Box<dyn Error + Send + Sync>;
 
-/// The sending side of a library, which can also start the receiving one.
+/// A library under test. A value is the sending side, and `receive` starts the receiving side.
 pub trait Peer: Clone + Send + Sync + 'static {
-    /// How many tells one run makes: about what the library carries in some seconds.
+    /// The number of tells per run, chosen so that a run takes a few seconds.
     const TELLS: u64;
-    /// How many asks one run makes, first one after the other and then many at a time.
+    /// The number of asks in each phase of a run: first sequential, then concurrent.
     const ASKS: u64;
-    /// What has to live as long as the receiving side does.
+    /// The resources that must stay alive while the receiving side runs.
     type Receiver;
 
-    /// Starts an actor that counts notes and one that sends them back, and tells where they are.
+    /// Starts the receiving side, which counts told notes and echoes asked notes. Returns its
+    /// address.
     fn receive(
         arrivals: Arc<Arrivals>,
     ) -> impl Future<Output = Result<(String, Self::Receiver), Failure>> + Send;
 
-    /// Starts the sending side and finds the actors.
+    /// Starts the sending side and resolves the actors at `address`.
     fn connect(address: String) -> impl Future<Output = Result<Self, Failure>> + Send;
 
-    /// Tells the note with this number, as the library's users do, waiting if the library does.
+    /// Sends the note `sequence` with the library's usual tell, waiting if the library applies
+    /// backpressure.
     fn tell(&self, sequence: u64) -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// Tells it and waits until the receiving side has confirmed it.
+    /// Sends the note `sequence`, and waits for the receiver's acknowledgement. The default
+    /// implementation returns an error.
     fn tell_confirmed(&self, _sequence: u64) -> impl Future<Output = Result<(), Failure>> + Send {
         std::future::ready(Err("this library confirms no tells".into()))
     }
 
-    /// Asks with the note of this number and takes the same note as the answer.
+    /// Sends the note `sequence` as an ask, and expects the same note as the reply.
     fn ask(&self, sequence: u64) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
-/// Returns the text of a note, which with its number makes 100 bytes.
+/// Returns the text of a note. The text and the sequence number total 100 bytes.
 pub fn text() -> String {
     "x".repeat(TEXT)
 }
 
-/// Plays the part that the command line names.
+/// Runs the sender or the receiver, as selected on the command line.
 ///
 /// # Errors
-/// [`Failure`] if the command line is wrong, the library fails, or the other process is gone.
+/// Returns [`Failure`] if the command line is invalid, the library fails, or the other process has
+/// exited.
 pub fn run<P: Peer>() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -83,7 +87,7 @@ pub fn run<P: Peer>() -> Result<(), Failure> {
             let mut control = Control::connect(control)?;
             let peer = runtime.block_on(P::connect(address.to_owned()))?;
             println!("{}", workload::run(&runtime, &peer, &mut control, workload)?);
-            // Not every library ends by itself.
+            // Exit explicitly, because some libraries do not shut down on their own.
             std::process::exit(0)
         }
         _ => Err("receive | send ADDRESS CONTROL tells|yields|window|asks".into()),

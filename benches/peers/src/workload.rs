@@ -1,4 +1,4 @@
-//! The workloads, the same for every library.
+//! Benchmark workloads, identical for every library.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::control::Control;
 use crate::figures::{cpu, per_second, percentile};
 use crate::{Failure, Peer};
 
-/// Runs the workload of this name and returns its line of figures.
+/// Runs the named workload and returns its results as a line of text.
 pub(crate) fn run<P: Peer>(
     runtime: &Runtime,
     peer: &P,
@@ -28,7 +28,8 @@ pub(crate) fn run<P: Peer>(
     }
 }
 
-/// Has a task make the tells, once to warm up and once to measure.
+/// Runs `tell` on a task twice: with a single message to warm up, then with `count` messages to
+/// measure.
 fn tells<F>(
     runtime: &Runtime,
     control: &mut Control,
@@ -38,7 +39,7 @@ fn tells<F>(
 where
     F: Future<Output = Result<(), Failure>> + Send + 'static,
 {
-    // The first is on its way alone, so that no library is measured while it connects.
+    // Send a single tell first, so that connection setup is not measured.
     control.begin(1)?;
     runtime.block_on(runtime.spawn(tell(1)))??;
     if control.report()?.arrived != 1 {
@@ -64,8 +65,8 @@ where
     ))
 }
 
-/// Tells, and lets other tasks run after every burst: where a tell never waits, a sender that never
-/// does either would keep a thread from everybody else.
+/// Sends `count` tells, and yields after every `burst`. If a library's tell never waits, a sender
+/// without yields would starve the other tasks on its thread.
 async fn tell_all<P: Peer>(peer: P, count: u64, burst: u64) -> Result<(), Failure> {
     for sequence in 0..count {
         peer.tell(sequence).await?;
@@ -76,7 +77,7 @@ async fn tell_all<P: Peer>(peer: P, count: u64, burst: u64) -> Result<(), Failur
     Ok(())
 }
 
-/// Tells in order and keeps at most so many unconfirmed.
+/// Sends `count` tells in order, with at most `WINDOW` unacknowledged at a time.
 async fn tell_confirmed<P: Peer>(peer: P, count: u64) -> Result<(), Failure> {
     let mut unconfirmed = FuturesUnordered::new();
     for sequence in 0..count {
@@ -113,8 +114,7 @@ async fn one_by_one<P: Peer>(peer: P, count: u64) -> Result<Vec<Duration>, Failu
     Ok(trips)
 }
 
-/// Runs so many tasks, each of which asks one after the other, and returns how many asks a second
-/// they made.
+/// Runs `WINDOW` tasks that each ask sequentially, and returns the total number of asks per second.
 async fn many<P: Peer>(peer: P, count: u64) -> Result<f64, Failure> {
     let peer = Arc::new(peer);
     let each = count / WINDOW as u64;
@@ -136,7 +136,7 @@ async fn many<P: Peer>(peer: P, count: u64) -> Result<f64, Failure> {
     Ok(per_second(each * WINDOW as u64, u64::try_from(begun.elapsed().as_nanos())?))
 }
 
-/// After so many tells a sender yields, unless it does after each.
+/// The number of tells between yields in the `tells` workload.
 const BURST: u64 = 256;
-/// Asks, or unconfirmed tells, that are under way at once.
+/// The maximum number of asks or unacknowledged tells in flight.
 const WINDOW: usize = 64;

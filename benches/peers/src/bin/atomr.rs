@@ -1,8 +1,9 @@
-//! The measurement of atomr with atomr-remote: default settings, TCP, its bincode codec.
+//! Comparison benchmark for atomr with atomr-remote, using default settings, TCP and the library's
+//! bincode codec.
 //!
-//! The library has no ask between systems in this version: messages carry no way back. What stands
-//! here for an ask is two tells, with the asker's path and a number in the message, as its users
-//! would have to write it.
+//! This version of the library has no remote ask, because messages carry no reply address. The
+//! benchmark emulates an ask as users would have to: with two tells, and with the asker's path and
+//! a correlation number in the message.
 
 #![forbid(unsafe_code)]
 
@@ -27,13 +28,13 @@ struct Atomr {
     notes: ActorRef<Note>,
     echo: ActorRef<Question>,
     waiting: Waiting,
-    /// The path at which answers are taken.
+    /// The path of the actor that receives the replies.
     back: String,
     asked: Arc<AtomicU64>,
     _system: Arc<RemoteSystem>,
 }
 
-/// Askers by the number of their question.
+/// The pending asks, by correlation number.
 type Waiting = Arc<Mutex<HashMap<u64, oneshot::Sender<Note>>>>;
 
 #[derive(Serialize, Deserialize)]
@@ -96,7 +97,7 @@ impl Actor for Answers {
 
     async fn handle(&mut self, _: &mut Context<Self>, answer: Answer) {
         if let Some(asker) = lock(&self.0).remove(&answer.number) {
-            // Whoever gave up needs no answer.
+            // An asker that has timed out no longer needs the reply.
             drop(asker.send(answer.note));
         }
     }

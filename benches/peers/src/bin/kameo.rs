@@ -1,5 +1,5 @@
-//! The measurement of kameo with its `remote` feature: default settings, but plain TCP instead of
-//! encryption, as the others.
+//! Comparison benchmark for kameo with its `remote` feature. The settings are the defaults, except
+//! for unencrypted TCP to match the other libraries.
 
 #![forbid(unsafe_code)]
 
@@ -102,7 +102,7 @@ impl Peer for Kameo {
     }
 }
 
-/// Starts a node, connects it to another one if an address is given, and tells its own address.
+/// Starts a node, dials `other` if given, and returns the node's listen address.
 async fn start(other: Option<Multiaddr>) -> Result<Multiaddr, Failure> {
     let plain = |key: &Keypair| Ok::<_, Infallible>(plaintext::Config::new(key));
     let mut swarm = SwarmBuilder::with_new_identity()
@@ -134,12 +134,12 @@ async fn drive(mut swarm: Swarm<remote::Behaviour>, told: oneshot::Sender<Multia
             && let Some(told) = told.take()
         {
             let address = address.with(Protocol::P2p(*swarm.local_peer_id()));
-            // Whoever no longer waits for the address needs none.
+            // Ignore the error if the caller has stopped waiting for the address.
             drop(told.send(address));
         }
     }
 }
 
 const NAME: &str = "notes";
-/// As long as two processes of this measurement may be silent.
+/// The idle connection timeout, longer than any silence between the two processes.
 const FOREVER: Duration = Duration::from_secs(3600);

@@ -1,5 +1,5 @@
-//! The measurement of ractor with ractor_cluster: default settings, plain TCP, notes as 100 bytes
-//! written by hand.
+//! Comparison benchmark for ractor with ractor_cluster, using default settings, plain TCP and
+//! manually serialized 100-byte notes.
 
 #![forbid(unsafe_code)]
 
@@ -40,7 +40,7 @@ impl BytesConvertable for Note {
 
     fn from_bytes(bytes: Vec<u8>) -> Self {
         let Some((sequence, text)) = bytes.split_first_chunk() else {
-            // The trait leaves no other way to refuse.
+            // The trait offers no way to return an error.
             panic!("a note is longer")
         };
         let text = String::from_utf8_lossy(text).into_owned();
@@ -106,7 +106,8 @@ impl Peer for Ractor {
     }
 }
 
-/// Starts a node and tells at which port, which the library chooses without saying.
+/// Starts a node and returns its port. The port is picked in advance, because the library does not
+/// report an automatically assigned port.
 async fn start(name: &str) -> Result<(u16, ActorRef<NodeServerMessage>), Failure> {
     let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
     let (cookie, host) = ("peers".to_owned(), "127.0.0.1".to_owned());
@@ -116,7 +117,7 @@ async fn start(name: &str) -> Result<(u16, ActorRef<NodeServerMessage>), Failure
     Ok((port, server))
 }
 
-/// Waits until the nodes have told each other of their groups.
+/// Waits until the nodes have exchanged their process groups, and returns the receiving actor.
 async fn found() -> Result<ActorCell, Failure> {
     for _ in 0..1_000 {
         if let Some(notes) = pg::get_members(&GROUP.to_owned()).pop() {

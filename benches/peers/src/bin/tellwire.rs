@@ -1,4 +1,4 @@
-//! The measurement of tellwire: default settings, a built-in actor, bincode.
+//! Comparison benchmark for tellwire, using default settings, built-in actors and bincode.
 
 #![forbid(unsafe_code)]
 
