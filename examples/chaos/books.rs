@@ -1,4 +1,4 @@
-//! The journals of all processes, read and ordered by node and process.
+//! Log parsing: reads the logs (`Journal` files) of all processes, grouped by node and process.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -7,32 +7,32 @@ use std::path::Path;
 use crate::failure::Failure;
 use crate::journal::{Entry, Way, What};
 
-/// The processes of each node, in the order in which they ran.
+/// The parsed logs by node. Each node's processes are in the order in which they ran.
 pub(crate) type Books = Vec<Vec<Life>>;
 
-/// The journal of one process.
+/// The parsed log of a single process.
 #[derive(Debug, Default)]
 pub(crate) struct Life {
     pub(crate) uid: u64,
-    /// The number of the last tell to each node that was not refused.
+    /// The sequence number of the last accepted tell to each node.
     pub(crate) told: HashMap<usize, u64>,
-    /// Tells that were refused, by reason.
+    /// The number of refused tells, by reason.
     pub(crate) refused: BTreeMap<String, u64>,
-    /// The numbers of the tells that came in, by the incarnation that told, in their order.
+    /// The sequence numbers of received tells in arrival order, by the sender's incarnation UID.
     pub(crate) got: HashMap<u64, Vec<u64>>,
     pub(crate) letters: BTreeMap<(usize, Way, What, String), u64>,
-    /// The asks by number: the node asked, and how the ask ended.
+    /// The asks sent, by ID: the target node, and the outcome if the ask has completed.
     pub(crate) asks: BTreeMap<u64, (usize, Option<String>)>,
-    /// The numbers of the asks that came in, by the incarnation that asked.
+    /// The IDs of received asks, by the asker's incarnation UID.
     pub(crate) questions: HashMap<u64, Vec<u64>>,
-    /// Nodes that the last tell did not get away to.
+    /// The nodes to which the final tell could not be sent.
     pub(crate) stuck: Vec<usize>,
-    /// Dead letters that came by the stream, and those that were counted; none if the process was
-    /// killed.
+    /// The number of dead letters observed on the stream, and the number in the node's statistics.
+    /// `None` if the process was killed.
     pub(crate) closed: Option<(u64, u64)>,
 }
 
-/// Reads the journals of so many nodes.
+/// Reads the logs of all `nodes` from `folder`.
 pub(crate) fn read(folder: &Path, nodes: usize) -> Result<Books, Failure> {
     let mut books: Books = (0..nodes).map(|_| Vec::new()).collect();
     for (node, lives) in books.iter_mut().enumerate() {
@@ -50,8 +50,8 @@ pub(crate) fn read(folder: &Path, nodes: usize) -> Result<Books, Failure> {
 }
 
 impl Life {
-    /// Reads a journal; a line that is none is given back, unless the process was killed while it
-    /// wrote it.
+    /// Parses a log, or returns the first invalid line. An invalid last line is ignored, because
+    /// the process may have been killed while writing the line.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let (mut life, mut lines) = (Self::default(), text.lines().peekable());
         while let Some(line) = lines.next() {
@@ -93,8 +93,7 @@ impl Life {
         }
     }
 
-    /// Counts the dead letters to or from a node that `is_meant` picks by what they were and their
-    /// reason.
+    /// Counts the dead letters to or from `node` whose message kind and reason match `is_meant`.
     pub(crate) fn letters_with(
         &self,
         node: usize,

@@ -1,5 +1,5 @@
-//! The conductor: it applies the faults, one episode after the other, and checks how the cluster
-//! reacts.
+//! Fault injection driver: applies the planned faults episode by episode, and checks the cluster's
+//! reaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -10,36 +10,37 @@ use crate::grid::Grid;
 use crate::plan::{Episode, Fault, Kind, Plan, Rest};
 use crate::view;
 
-/// The run of a plan against a fleet.
+/// Executes a fault plan against the node processes.
 pub(crate) struct Conductor {
     fleet: Fleet,
     grid: Grid,
     plan: Plan,
     began: Instant,
-    /// Number of the next fault.
+    /// The ID of the next fault.
     next: u64,
     measured: Instant,
     pub(crate) seen: Seen,
 }
 
-/// What was observed of the cluster while it ran.
+/// The observations made during a run.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) schedule: Vec<String>,
     pub(crate) broken: Vec<String>,
-    /// Faults, by kind.
+    /// The number of faults, by kind.
     pub(crate) faults: BTreeMap<&'static str, u64>,
     pub(crate) downed: u64,
-    /// How often nobody was left, so that the cluster was formed again.
+    /// The number of times that no member survived and the cluster was formed again.
     pub(crate) formed_again: u64,
-    /// How long the cluster took to become whole.
+    /// The duration of each recovery to a single healthy cluster.
     pub(crate) settled: Vec<Duration>,
-    /// Partitions that outlasted downing: with one side left, and with none.
+    /// The number of partitions long enough for downing that left a single side (`one_side`) or no
+    /// side (`no_side`).
     pub(crate) one_side: u64,
     pub(crate) no_side: u64,
 }
 
-/// A fault of the episode that runs.
+/// A scheduled fault of the current episode.
 struct Due {
     number: u64,
     fault: Fault,
@@ -54,11 +55,11 @@ impl Conductor {
         Self { fleet, grid, plan, began, next: 0, measured, seen: Seen::default() }
     }
 
-    /// Runs for a time, then lets the cluster become whole and come to rest; breaks off at the
-    /// first thing that is wrong.
+    /// Injects faults for `time`, then waits for the cluster to recover and drains the workload.
+    /// Stops early after a guarantee violation.
     pub(crate) async fn run(&mut self, time: Duration) -> Result<(), Failure> {
         for index in 0..self.fleet.nodes() {
-            // Only the first may form the cluster.
+            // Only node 0 is its own first seed, so only node 0 can form the cluster.
             let seeds = if index == 0 { (0..self.fleet.nodes()).collect() } else { vec![0] };
             self.fleet.start(index, seeds, &self.grid).await?;
         }
@@ -97,7 +98,7 @@ impl Conductor {
         self.seen.broken.push(text);
     }
 
-    /// Begins and ends the faults of an episode.
+    /// Starts and ends the faults of an episode on schedule.
     async fn play(&mut self, episode: &Episode) -> Result<(), Failure> {
         let start = Instant::now();
         let mut due = Vec::new();
@@ -148,7 +149,8 @@ impl Conductor {
         Ok(())
     }
 
-    /// Checks that a partition that outlasted downing has left only one side.
+    /// Checks that at most one side has survived a partition long enough for downing. If
+    /// `is_clean`, a side must survive, and not the smaller side.
     async fn judge_sides(&mut self, group: &BTreeSet<usize>, is_clean: bool) {
         let views = self.fleet.views().await;
         let sides = view::surviving(&views, group);
@@ -170,7 +172,7 @@ impl Conductor {
         }
     }
 
-    /// Waits, and restarts ended processes meanwhile.
+    /// Sleeps for `wait`, while restarting exited processes and sampling resource usage.
     async fn idle(&mut self, wait: Duration) -> Result<(), Failure> {
         let until = Instant::now() + wait;
         loop {
@@ -187,8 +189,8 @@ impl Conductor {
         }
     }
 
-    /// Waits until all nodes are members of one cluster, and notes a broken promise if that takes
-    /// too long.
+    /// Waits until all nodes are members of the same cluster. Records a violation if recovery
+    /// exceeds `SETTLE_LIMIT`.
     async fn settle(&mut self) -> Result<(), Failure> {
         let (mut since, mut lost_since) = (Instant::now(), None);
         loop {
@@ -211,7 +213,7 @@ impl Conductor {
         }
     }
 
-    /// Starts one node anew as the first of a cluster, which the others find.
+    /// Restarts node 0 as the first seed, to form a new cluster that the other nodes then join.
     async fn form_again(&mut self) -> Result<(), Failure> {
         self.note("nobody is left: formed again".to_owned());
         self.seen.formed_again += 1;
@@ -222,7 +224,7 @@ impl Conductor {
         Ok(())
     }
 
-    /// Ends the workload, waits until nothing is under way, and ends all processes.
+    /// Stops the workload, waits until no messages are in flight, and shuts down all processes.
     async fn drain(&mut self) -> Result<(), Failure> {
         self.fleet.controller().put("stage", "drain")?;
         let (since, mut quiet) = (Instant::now(), 0);
@@ -243,9 +245,10 @@ impl Conductor {
 const TICK: Duration = Duration::from_millis(100);
 const LOOK: Duration = Duration::from_millis(500);
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
-/// How long the cluster may take to become whole once all processes run and no fault is in force.
+/// The recovery timeout, which applies once all processes are running and no fault is active.
 pub(crate) const SETTLE_LIMIT: Duration = Duration::from_secs(60);
-/// How long nobody is a member before the cluster is formed again.
+/// How long all nodes must be outside any cluster before a new cluster is formed.
 const LOST_FOR: Duration = Duration::from_secs(6);
-/// Looks that have to find nothing under way before the books are closed.
+/// The number of consecutive polls that must find no messages in flight before the processes shut
+/// down.
 const QUIET: u32 = 4;

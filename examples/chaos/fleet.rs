@@ -1,5 +1,5 @@
-//! The processes of the nodes: started, paused, killed and restarted, with each one's view of the
-//! cluster.
+//! Process management: starts, pauses, kills and restarts the node processes, and collects their
+//! membership views.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -15,25 +15,25 @@ use crate::member::{DOWNED, Role};
 use crate::view::View;
 use crate::vitals::{Patient, Vitals};
 
-/// The nodes of the cluster, one slot for each.
+/// The node processes of the cluster, with a slot per node.
 pub(crate) struct Fleet {
     controller: Controller,
     slots: Vec<Slot>,
     vitals: Vitals,
     folder: PathBuf,
-    /// When the run began, since 1970.
+    /// The start time of the run, since the Unix epoch.
     began: Duration,
     seed: u64,
 }
 
-/// A node, which keeps its address from one process to the next.
+/// The state of a node across process restarts. The node's address stays the same.
 #[derive(Default)]
 struct Slot {
     process: Option<Running>,
     generation: usize,
-    /// Faults that keep it from being started.
+    /// The number of active kill faults. The node restarts only at zero.
     kills: usize,
-    /// Faults that keep it from running.
+    /// The number of active pause faults. The process resumes only at zero.
     pauses: usize,
     start_at: Option<Instant>,
 }
@@ -67,7 +67,7 @@ impl Fleet {
         &mut self.vitals
     }
 
-    /// Starts a node that joins through these, and waits until it says where it is.
+    /// Starts node `index` with the given seeds, and waits until the process reports its port.
     pub(crate) async fn start(
         &mut self,
         index: usize,
@@ -101,7 +101,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Kills a node; it stays away until the kill is lifted.
+    /// Kills a node's process. The node stays down until the kill fault ends.
     pub(crate) async fn kill(&mut self, index: usize) -> Result<(), Failure> {
         let slot = &mut self.slots[index];
         slot.kills += 1;
@@ -109,14 +109,14 @@ impl Fleet {
         Ok(running.process.kill().await?)
     }
 
-    /// Lifts a kill.
+    /// Ends a kill fault, and schedules the node's restart.
     pub(crate) fn let_start(&mut self, index: usize) {
         let slot = &mut self.slots[index];
         slot.kills -= 1;
         slot.start_at = Some(Instant::now());
     }
 
-    /// Lifts the kill of a node that was started meanwhile.
+    /// Ends a kill fault for a node that has already been restarted.
     pub(crate) fn let_run(&mut self, index: usize) {
         self.slots[index].kills -= 1;
     }
@@ -137,8 +137,8 @@ impl Fleet {
         }
     }
 
-    /// Notes who has ended, and starts again who may; returns how many were downed by their
-    /// cluster.
+    /// Detects exited processes and performs the restarts that are due. Returns the number of
+    /// processes that exited because they were downed.
     pub(crate) async fn tend(&mut self, grid: &Grid) -> Result<u64, Failure> {
         let mut downed = 0;
         for index in 0..self.slots.len() {
@@ -150,7 +150,7 @@ impl Fleet {
             let slot = &self.slots[index];
             let is_due = slot.start_at.is_some_and(|at| at <= Instant::now());
             if slot.process.is_none() && slot.kills == 0 && is_due {
-                // Not itself first, so that it never forms a cluster beside the others.
+                // A restarted node is not its own seed, so it never forms a second cluster.
                 let seeds = (1..self.nodes()).map(|next| (index + next) % self.nodes()).collect();
                 self.start(index, seeds, grid).await?;
             }
@@ -174,24 +174,25 @@ impl Fleet {
         }
     }
 
-    /// Looks at memory and descriptors of all processes.
+    /// Samples the memory and file descriptors of all processes.
     pub(crate) fn measure(&mut self) {
         for running in self.slots.iter().filter_map(|slot| slot.process.as_ref()) {
             self.vitals.measure(&running.patient, running.since.elapsed());
         }
     }
 
-    /// Tells whether every node has a process that runs.
+    /// Returns whether every node has a running, unpaused process.
     pub(crate) fn is_whole(&self) -> bool {
         self.slots.iter().all(|slot| slot.process.is_some() && slot.pauses == 0)
     }
 
-    /// Returns the incarnation of each node, as far as it has a process.
+    /// Returns each node's incarnation UID, or `None` for a node without a process.
     pub(crate) fn uids(&self) -> Vec<Option<u64>> {
         self.slots.iter().map(|slot| slot.process.as_ref().map(|running| running.uid)).collect()
     }
 
-    /// Returns how each node that runs sees the cluster, as far as it has said so.
+    /// Returns each node's membership view, or `None` if the node is paused or has no process with
+    /// a reported view.
     pub(crate) async fn views(&self) -> Vec<Option<View>> {
         let mut views = Vec::new();
         for (index, uid) in self.uids().into_iter().enumerate() {
@@ -203,8 +204,8 @@ impl Fleet {
         views
     }
 
-    /// Counts what all nodes have under way once the workload has ended; none while some have not
-    /// said so.
+    /// Returns the total work in flight on all nodes after the workload has stopped, or `None`
+    /// until every node has reported.
     pub(crate) async fn left(&self) -> Option<usize> {
         let mut sum = 0;
         for index in 0..self.nodes() {
@@ -214,7 +215,7 @@ impl Fleet {
         Some(sum)
     }
 
-    /// Waits for the end of every process, in order.
+    /// Waits for every process to exit, and fails unless each exits successfully.
     pub(crate) async fn ended(&mut self) -> Result<(), Failure> {
         for (index, slot) in self.slots.iter_mut().enumerate() {
             let Some(mut running) = slot.process.take() else { continue };
@@ -229,7 +230,8 @@ impl Fleet {
     }
 }
 
-/// A process that its cluster has downed may be gone when a fault wants to strike it.
+/// Ignores a failure to signal a process, because a downed process may exit before a fault is
+/// applied.
 fn pass_over_the_dead(done: Result<(), ProcessError>) -> Result<(), Failure> {
     match done {
         Ok(()) | Err(ProcessError::System { .. }) => Ok(()),
@@ -244,5 +246,5 @@ fn name(index: usize) -> String {
 const START_LIMIT: Duration = Duration::from_secs(30);
 const END_LIMIT: Duration = Duration::from_secs(30);
 const A_LOOK: Duration = Duration::from_millis(1);
-/// Time after which a downed node is started again.
+/// The delay before a downed node is restarted.
 const RESTART_AFTER: Duration = Duration::from_secs(1);

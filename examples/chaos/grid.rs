@@ -1,5 +1,5 @@
-//! The faults on the links between the nodes. The state of a link follows from all faults in force,
-//! so that ending one of two leaves the other as it is.
+//! Network fault injection. The state of each link is computed from all active faults, so ending a
+//! fault does not affect an overlapping fault.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,20 +9,20 @@ use tellwire::testkit::proxy::{Direction, Flow, Mesh, ProxyHandle};
 
 use crate::plan::Kind;
 
-/// The links between the nodes, and the faults in force.
+/// The proxies between the nodes, and the active network faults.
 ///
-/// It is changed on the one thread that also carries the bytes, so that nothing slips through in
-/// the middle of a change.
+/// The proxies run on the same thread as the code that changes the faults, so no bytes are
+/// forwarded in the middle of a change.
 #[derive(Debug)]
 pub(crate) struct Grid {
     mesh: Mesh,
     nodes: usize,
-    /// What is in force on each way, by where it comes from and where it leads.
+    /// The rules currently applied to each proxy, by dialing node and target node.
     applied: BTreeMap<(usize, usize), Rules>,
     in_force: BTreeMap<u64, Kind>,
 }
 
-/// What a proxy does.
+/// The fault settings of a proxy.
 #[derive(Debug, Default, PartialEq)]
 struct Rules {
     is_stalled: [bool; 2],
@@ -31,19 +31,20 @@ struct Rules {
 }
 
 impl Grid {
-    /// Starts the proxies for so many nodes, which talk by datagrams or by streams.
+    /// Starts the proxies for `nodes` nodes: UDP proxies if `are_datagrams`, and TCP proxies
+    /// otherwise.
     pub(crate) async fn new(nodes: usize, are_datagrams: bool) -> io::Result<Self> {
         let mesh =
             if are_datagrams { Mesh::start_udp(nodes).await? } else { Mesh::start(nodes).await? };
         Ok(Self { mesh, nodes, applied: BTreeMap::new(), in_force: BTreeMap::new() })
     }
 
-    /// Returns the proxies themselves.
+    /// Returns the mesh of proxies.
     pub(crate) fn mesh(&self) -> &Mesh {
         &self.mesh
     }
 
-    /// Puts a fault into force under a number.
+    /// Activates a fault under the ID `number`.
     pub(crate) fn begin(&mut self, number: u64, kind: &Kind) {
         if let Kind::Reset(node) | Kind::Refuse(node) = kind {
             self.of_node(*node).for_each(ProxyHandle::reset);
@@ -52,7 +53,7 @@ impl Grid {
         self.apply();
     }
 
-    /// Ends a fault.
+    /// Deactivates the fault with the ID `number`.
     pub(crate) fn end(&mut self, number: u64) {
         self.in_force.remove(&number);
         self.apply();
@@ -74,7 +75,7 @@ impl Grid {
         }
     }
 
-    /// Works out what is done to the links that one node dials to another.
+    /// Computes the rules for the links that node `from` dials to node `to`.
     fn rules(&self, (from, to): (usize, usize)) -> Rules {
         let mut rules = Rules::default();
         for kind in self.in_force.values() {
@@ -110,7 +111,7 @@ impl Rules {
     }
 }
 
-/// Tells whether a fault keeps what one node says from another.
+/// Returns whether the fault blocks traffic from `speaker` to `listener`.
 fn is_muted(kind: &Kind, speaker: usize, listener: usize) -> bool {
     match kind {
         Kind::Part(group) => group.contains(&speaker) != group.contains(&listener),

@@ -1,4 +1,4 @@
-//! The certificate that all nodes of a run share, if what they say is encrypted.
+//! The certificate shared by all nodes in a run over TLS or QUIC.
 
 use std::path::Path;
 
@@ -13,8 +13,8 @@ pub(crate) enum Encrypted {
     Quic,
 }
 
-/// Writes a certificate, which is its own authority, into the folder of the run, under the name of
-/// the transport.
+/// Writes a self-signed certificate and its key to the run's directory. The certificate's file name
+/// identifies the transport.
 #[cfg(feature = "tls")]
 pub(crate) fn make(folder: &Path, transport: Encrypted) -> Result<(), Failure> {
     let rcgen::CertifiedKey { cert, signing_key } =
@@ -29,7 +29,8 @@ pub(crate) fn make(_: &Path, _: Encrypted) -> Result<(), Failure> {
     Err(Failure::usage("`--transport` needs `--features tls,quic`"))
 }
 
-/// Returns the transport of a node: TCP, unless the folder of the run has a certificate.
+/// Returns a node's transport: TLS or QUIC if the run's directory contains the corresponding
+/// certificate, and TCP otherwise.
 #[cfg(feature = "tls")]
 pub(crate) fn network(detours: Detours, folder: &Path) -> Result<Detours, Failure> {
     for transport in [Encrypted::Tls, Encrypted::Quic] {

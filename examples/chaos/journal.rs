@@ -1,8 +1,8 @@
-//! The journal of a node: a file with a line for each thing it has done, which survives the end of
-//! its process.
+//! The event log of a node process: a file with a line per action, which outlives the process. The
+//! log is unrelated to tellwire's journal service.
 //!
-//! Each line goes to the system at once: what a process has noted is there although it is killed in
-//! the next moment.
+//! Writes are unbuffered, so a logged entry survives even if the process is killed immediately
+//! afterward.
 
 use std::fmt;
 use std::fs::File;
@@ -12,69 +12,70 @@ use std::str::FromStr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Writes the journal of one process.
+/// The log writer of a process.
 #[derive(Debug)]
 pub(crate) struct Journal {
     file: Mutex<File>,
-    /// When the run began, since 1970.
+    /// The start time of the run, since the Unix epoch.
     began: Duration,
 }
 
-/// One line, without the time in front.
+/// A log entry, without its timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Entry {
-    /// The node has started as this incarnation.
+    /// The node has started with this incarnation UID.
     Born { uid: u64 },
-    /// It is about to tell.
+    /// The node is about to send a tell.
     Told { to: usize, seq: u64 },
-    /// That tell was refused: nothing was sent, and its number comes again.
+    /// The preceding tell was refused. Nothing was sent, and the sequence number will be reused.
     Refused { to: usize, seq: u64, why: String },
-    /// Its actor has a tell of an incarnation of another node.
+    /// The node's actor has received a tell from incarnation `uid` of node `from`.
     Got { from: usize, uid: u64, seq: u64 },
-    /// It has dead letters of what was on its way to another node, or had come from there.
+    /// The node has observed dead letters for messages to or from `peer`.
     Letter { peer: usize, way: Way, what: What, reason: String, count: u64 },
-    /// It is about to ask.
+    /// The node is about to send an ask.
     Asked { to: usize, id: u64 },
-    /// An ask has ended.
+    /// An ask has completed with the outcome `how`.
     Ended { id: u64, how: String },
-    /// Its actor has a question of an incarnation of another node.
+    /// The node's actor has received an ask from incarnation `uid` of node `from`.
     Question { from: usize, uid: u64, id: u64 },
-    /// The last tell to a node has found no room, long after the last fault.
+    /// The final tell to a node could not be queued, long after the last fault ended.
     Stuck { to: usize },
-    /// Something that only people read.
+    /// Free text for human readers, ignored by the checks.
     Remark(String),
-    /// The node has ended in order: so many dead letters came by the stream, so many were counted.
+    /// The node has shut down gracefully. `streamed` is the number of dead letters observed on the
+    /// stream, and `counted` is the number in the node's statistics.
     Closed { streamed: u64, counted: u64 },
 }
 
-/// Where a dead letter was going.
+/// The direction of an undelivered message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Way {
     Out,
     In,
 }
 
-/// What a dead letter was.
+/// The kind of an undelivered message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum What {
     Tell,
     Ask,
-    /// A reply, or something that a broken link swallowed.
+    /// A reply, or a message lost with a broken link.
     Unknown,
 }
 
-/// The error of a line that is not an entry.
+/// The error for a line that cannot be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Illegible;
 
 impl Journal {
-    /// Begins the journal.
+    /// Creates the log file.
     pub(crate) fn create(path: &Path, began: Duration) -> io::Result<Self> {
         Ok(Self { file: Mutex::new(File::create(path)?), began })
     }
 
-    /// Notes an entry. A journal that cannot be written ends the process: nobody could check it any
-    /// more.
+    /// Appends an entry. Exits the process if the write fails, because an incomplete log cannot be
+    /// checked.
     pub(crate) fn note(&self, entry: &Entry) {
         let line = format!("{} {entry}\n", since(self.began).as_millis());
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
@@ -84,13 +85,13 @@ impl Journal {
         }
     }
 
-    /// Notes something that only people read.
+    /// Appends free text for human readers.
     pub(crate) fn remark(&self, text: impl fmt::Display) {
         self.note(&Entry::Remark(text.to_string().replace('\n', " ")));
     }
 }
 
-/// Returns the time since a moment that is counted from 1970.
+/// Returns the time elapsed since `began`, which is measured from the Unix epoch.
 pub(crate) fn since(began: Duration) -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(began)
 }
@@ -115,7 +116,7 @@ impl fmt::Display for Entry {
     }
 }
 
-/// Reads a line, its time left off.
+/// Parses a log line, skipping its timestamp.
 impl FromStr for Entry {
     type Err = Illegible;
 

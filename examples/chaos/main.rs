@@ -50,7 +50,7 @@ use crate::member::Role;
 use crate::plan::Plan;
 use crate::report::Run;
 
-// One thread: the proxies need no more, and a change of the faults is one step for them.
+// A single thread suffices for the proxies, and makes each fault change atomic for them.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let given: Vec<String> = std::env::args().skip(1).collect();
@@ -67,7 +67,7 @@ async fn main() -> ExitCode {
     outcome.unwrap_or_else(|failure| failure.report("chaos"))
 }
 
-/// The options of the program.
+/// The command-line options.
 struct Options {
     minutes: f64,
     seed: u64,
@@ -150,7 +150,7 @@ async fn run(options: &Options) -> Result<ExitCode, Failure> {
     Ok(ExitCode::FAILURE)
 }
 
-/// Creates the folder for the journals.
+/// Creates the directory for the process logs.
 fn folder(seed: u64) -> Result<PathBuf, Failure> {
     let name = format!("tellwire-chaos-{seed}-{}", std::process::id());
     let folder = std::env::temp_dir().join(name);
@@ -158,20 +158,19 @@ fn folder(seed: u64) -> Result<PathBuf, Failure> {
     Ok(folder)
 }
 
-/// Starts to measure the time that passes, and the processor time that is spent.
+/// Starts a stopwatch. The returned closure yields the elapsed wall-clock time and CPU time.
 fn stopwatch() -> impl Fn() -> (Duration, Duration) {
-    // `cargo run` becomes this process, which so begins with the time that compiling took.
+    // `cargo run` execs this program, so the process inherits the CPU time spent on compilation.
     let (began, spent) = (Instant::now(), cpu());
     move || (began.elapsed(), cpu().saturating_sub(spent))
 }
 
-/// Returns the processor time of this process and of its ended children, or zero where the system
-/// does not tell.
+/// Returns the CPU time of this process and its exited children, or zero if unavailable.
 fn cpu() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let behind_name = stat.rsplit(')').next().unwrap_or_default();
     let times = behind_name.split_whitespace().skip(11).take(4);
-    // Linux counts it in hundredths of a second, whatever the clock rate of the kernel.
+    // Linux reports hundredths of a second, regardless of the kernel's tick rate.
     Duration::from_millis(times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * 10)
 }
 

@@ -1,5 +1,5 @@
-//! One process of the cluster: a node with its workload, which reports to the controller how it
-//! sees the others.
+//! A node process of the chaos test: runs the workload, and reports its membership view to the
+//! controller.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -24,21 +24,21 @@ use crate::identity;
 use crate::journal::{Entry, Journal, Way, What};
 use crate::workload::{self, Load, Workload};
 
-/// The role of a process, passed in its arguments.
+/// The configuration of a node process, passed as command-line arguments.
 #[derive(Debug, Clone)]
 pub(crate) struct Role {
     pub(crate) index: usize,
-    /// The endpoint that each node advertises, whatever its scheme.
+    /// The advertised endpoint of each node. The scheme is ignored.
     pub(crate) addresses: Vec<String>,
     pub(crate) detours: Detours,
-    /// The nodes to join through, in their order.
+    /// The indices of the seed nodes, in order.
     pub(crate) seeds: Vec<usize>,
     pub(crate) journal: String,
     pub(crate) began: Duration,
     pub(crate) seed: u64,
 }
 
-/// Runs a node until the run is over, or its cluster has downed it.
+/// Runs a node until the run finishes or the node is downed.
 pub(crate) async fn run(role: Role) -> Result<ExitCode, Failure> {
     processes::end_with_parent();
     let journal = Arc::new(Journal::create(Path::new(&role.journal), role.began)?);
@@ -75,7 +75,8 @@ pub(crate) async fn run(role: Role) -> Result<ExitCode, Failure> {
     let ended = speaker.speak(&journal).await?;
     journal.remark(format_args!("ends: {ended:?}"));
     if ended == Ended::Finished {
-        // What comes now is no loss: everybody goes.
+        // Close the log first. All nodes are shutting down, so later dead letters do not count as
+        // losses.
         letters.close(&node, &journal).await;
         node.shutdown(PATIENCE).await;
         return Ok(ExitCode::SUCCESS);
@@ -88,7 +89,8 @@ pub(crate) async fn run(role: Role) -> Result<ExitCode, Failure> {
 
 fn settings() -> Settings {
     let mut settings = Settings::local();
-    // Few enough that a stall fills the one, and a nap of the actor the other.
+    // Keep the queues short, so that a stalled link fills the outbox and a sleeping actor fills its
+    // mailbox.
     settings.outbox.max_frames = 100;
     settings.outbox.max_held_frames = 100;
     settings.inbound.mailbox_capacity = 32;
@@ -113,7 +115,7 @@ impl Role {
         self.addresses.iter().map(address).collect()
     }
 
-    /// Returns the arguments that [`parse`](Self::parse) reads.
+    /// Returns the command-line arguments that [`parse`](Self::parse) accepts.
     pub(crate) fn arguments(&self) -> Vec<String> {
         let (began, seed) = (self.began.as_millis().to_string(), self.seed.to_string());
         let (addresses, seeds) = (join(&self.addresses), join(&self.seeds));
@@ -141,7 +143,7 @@ fn join<T: ToString>(list: &[T]) -> String {
     list.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Why a process ends.
+/// The reason why a node process exits.
 #[derive(Debug, PartialEq, Eq)]
 enum Ended {
     Finished,
@@ -164,7 +166,7 @@ impl Speaker {
         let mut ticks = tokio::time::interval(TICK);
         let mut shown = String::new();
         loop {
-            // Biased: the end goes before everything.
+            // Biased, so that a stopped cluster takes priority over the other branches.
             tokio::select! { biased;
                 cause = cluster.when_stopped() => return Ok(Ended::Out(cause.ok())),
                 update = updates.next() => if let Some(ClusterUpdate::Event(event)) = update {
@@ -191,8 +193,8 @@ impl Speaker {
         }
     }
 
-    /// Joins the controller, which may not have noticed yet that the process before this one is
-    /// gone.
+    /// Connects to the controller, with retries, because the controller may not yet have noticed
+    /// that this node's previous process has exited.
     async fn join(&self) -> Result<Participant, Failure> {
         loop {
             match processes::participant().await {
@@ -210,7 +212,7 @@ impl Speaker {
         format!("{what}.{}", self.index)
     }
 
-    /// Writes how this node sees the cluster; the conductor parses it as a `View`.
+    /// Formats this node's membership view, for the conductor to parse as a `View`.
     fn view(&self) -> String {
         let (cluster, state) = (self.node.cluster(), self.node.cluster().state());
         let phase = match cluster.phase() {
@@ -230,8 +232,8 @@ impl Speaker {
         view
     }
 
-    /// Returns the asks of a node that has stopped the time to say so; one that does not is found
-    /// by the checker.
+    /// Waits up to `PATIENCE` for the pending asks of a stopped node to complete and be logged. The
+    /// checker reports any ask that never completes.
     async fn await_asks(&self) {
         let ended = async {
             while self.load.open_asks() > 0 {
@@ -241,7 +243,8 @@ impl Speaker {
         drop(tokio::time::timeout(PATIENCE, ended).await);
     }
 
-    /// Counts what is still under way.
+    /// Counts the work in flight: pending asks, queued frames, and 1 if the final tells are not yet
+    /// sent.
     fn left(&self) -> usize {
         let waits =
             |peer: &tellwire::node::AssociationSnapshot| peer.queued_frames + peer.waiting_asks;
@@ -250,7 +253,7 @@ impl Speaker {
     }
 }
 
-/// Passes over a controller that was not heard, as it happens to a process that was paused.
+/// Maps a controller timeout to `None`. Such timeouts are expected after a process pause.
 fn take<T>(answer: Result<T, BarrierError>) -> Result<Option<T>, Failure> {
     match answer {
         Ok(answer) => Ok(Some(answer)),
@@ -259,12 +262,12 @@ fn take<T>(answer: Result<T, BarrierError>) -> Result<Option<T>, Failure> {
     }
 }
 
-/// Returns the place of a node among all; one behind the last if it is none of them.
+/// Returns the index of `node` in `all`, or `all.len()` for an unknown address.
 fn place(all: &[Address], node: &Address) -> usize {
     all.iter().position(|address| address == node).unwrap_or(all.len())
 }
 
-/// Counts the dead letters that come by the stream.
+/// The number of dead letters observed on the stream.
 #[derive(Debug, Clone, Default)]
 struct Letters(Arc<AtomicU64>);
 
@@ -278,7 +281,7 @@ impl Letters {
     ) {
         while let Some(observed) = stream.next().await {
             match observed {
-                // What a peer has refused is in the books of the peer.
+                // A message refused by a peer appears in the peer's log.
                 Observed::Item(DeadLetter { refused_by: Some(_), .. }) => {}
                 Observed::Item(letter) => {
                     let peer = letter.peer.as_ref().map_or(all.len(), |peer| place(&all, peer));
@@ -299,7 +302,8 @@ impl Letters {
         }
     }
 
-    /// Waits until the stream has told of as many as are counted, and closes the journal.
+    /// Waits briefly for the stream's dead letter count to match the node's statistics, then logs
+    /// both counts in the closing entry.
     async fn close(&self, node: &Node, journal: &Journal) {
         let streamed = || self.0.load(Ordering::Relaxed);
         let counted = || node.stats().dead_letters_total();
@@ -313,7 +317,7 @@ impl Letters {
     }
 }
 
-/// Writes the events of links to the journal, for people to read.
+/// Logs the node's events as free text for human readers.
 async fn remark_events(node: Node, journal: Arc<Journal>) {
     let mut events = node.events();
     drop(node);
@@ -322,7 +326,7 @@ async fn remark_events(node: Node, journal: Arc<Journal>) {
     }
 }
 
-/// The exit code of a process whose cluster has downed it.
+/// The exit code of a process whose node was downed.
 pub(crate) const DOWNED: u8 = 10;
 const SYSTEM: &str = "Chaos";
 const TICK: Duration = Duration::from_millis(300);

@@ -1,5 +1,5 @@
-//! The plan of faults: the same seed gives the same faults, in the same order and at the same
-//! times.
+//! Fault schedule generation. A given seed always produces the same faults, in the same order and
+//! with the same timing.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,15 +19,15 @@ pub(crate) struct Episode {
     pub(crate) number: u64,
     pub(crate) faults: Vec<Fault>,
     pub(crate) rest: Rest,
-    /// Whether it is one partition, of a cluster that was whole: one side has to stay, and only
-    /// one.
+    /// Whether the episode is a single partition of a healthy cluster. Exactly one side must
+    /// survive such a partition.
     pub(crate) is_clean: bool,
 }
 
-/// One fault of an episode.
+/// A single fault of an episode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fault {
-    /// From the beginning of the episode.
+    /// The start time, relative to the start of the episode.
     pub(crate) at: Duration,
     pub(crate) lasts: Duration,
     pub(crate) kind: Kind,
@@ -36,67 +36,68 @@ pub(crate) struct Fault {
 /// The kind of a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// The process is killed, and started again at its address when the fault is over.
+    /// The process is killed, and restarted at the same address when the fault ends.
     Kill(usize),
-    /// The process is stopped from running.
+    /// The process is suspended.
     Pause(usize),
-    /// These nodes and the others hear nothing of each other.
+    /// The given nodes are partitioned from the other nodes.
     Part(BTreeSet<usize>),
-    /// Nobody hears what the node says.
+    /// All outgoing traffic of the node is blocked.
     Mute(usize),
-    /// The second node does not hear the first.
+    /// Traffic from the first node to the second node is blocked.
     MuteTo(usize, usize),
-    /// What the node says and hears takes its time.
+    /// The node's traffic is delayed and throttled in both directions.
     Slow(usize, Pace),
     /// Every link of the node is reset.
     Reset(usize),
-    /// Every link of the node is reset, and new ones are refused.
+    /// Every link of the node is reset, and new connections are refused.
     Refuse(usize),
 }
 
-/// How slow links are.
+/// The latency, jitter and bandwidth limit of a slow link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Pace {
     pub(crate) latency: Duration,
     pub(crate) jitter: Duration,
-    /// Bytes a second of each direction of each link.
+    /// The limit in bytes per second, for each direction of each link.
     pub(crate) bandwidth: u64,
 }
 
-/// What follows the last fault of an episode.
+/// The step after the last fault of an episode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rest {
-    /// The next one comes whatever the cluster has made of this one.
+    /// The next episode starts after this delay, whether or not the cluster has recovered.
     Brief(Duration),
-    /// The cluster has to become whole.
+    /// The cluster must fully recover before the next episode.
     Settle,
 }
 
-/// How long a fault lasts, beside what the cluster does about it.
+/// The duration class of a fault, relative to the cluster's reaction times.
 #[derive(Clone, Copy)]
 enum Span {
-    /// Nobody is held to be unreachable for it.
+    /// Too short for the failure detector to mark a member unreachable.
     Blink,
-    /// Found out, and mostly over before downing.
+    /// Long enough to be detected, but usually too short for downing.
     While,
-    /// It outlasts downing.
+    /// Long enough for downing.
     Long,
 }
 
 impl Plan {
-    /// Draws from a seed, for so many nodes or for as many as it draws too.
+    /// Creates a plan from `seed`. If `nodes` is `None`, the seed also determines the number of
+    /// nodes.
     pub(crate) fn new(seed: u64, nodes: Option<usize>) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let drawn = rng.usize(FEWEST..=MOST);
         Self { rng, nodes: nodes.unwrap_or(drawn), next: 1 }
     }
 
-    /// Says how many nodes there are.
+    /// Returns the number of nodes.
     pub(crate) fn nodes(&self) -> usize {
         self.nodes
     }
 
-    /// Draws the next episode.
+    /// Generates the next episode.
     pub(crate) fn episode(&mut self) -> Episode {
         let number = self.next;
         self.next += 1;
@@ -126,7 +127,7 @@ impl Plan {
         self.fault(span)
     }
 
-    /// Draws a fault of a storm.
+    /// Generates a fault for an episode with many faults. A third of these faults are long.
     fn any_fault(&mut self) -> Fault {
         if self.rng.u8(..3) == 0 { self.fault(Span::Long) } else { self.short_fault() }
     }
@@ -182,7 +183,7 @@ impl Plan {
 }
 
 impl Kind {
-    /// Names the kind alone, for counting.
+    /// Returns the name of the kind without its parameters, for statistics.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Kill(_) => "kill",
@@ -197,7 +198,7 @@ impl Kind {
 }
 
 impl Fault {
-    /// Tells whether the cluster decides while it lasts.
+    /// Returns whether the fault lasts long enough for a downing decision.
     pub(crate) fn outlasts_downing(&self) -> bool {
         self.lasts >= LASTING
     }
@@ -235,8 +236,8 @@ impl fmt::Display for Kind {
 
 const FEWEST: usize = 5;
 const MOST: usize = 9;
-/// Longer than finding out, waiting for a stable view and downing all if there is none take
-/// together.
+/// The minimum duration of a long fault. The duration exceeds the sum of failure detection, the
+/// wait for a stable view, and the timeout for downing all members if the view never stabilizes.
 const LASTING: Duration = Duration::from_secs(16);
 
 #[cfg(test)]

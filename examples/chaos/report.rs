@@ -1,4 +1,5 @@
-//! The report of a run: a table for people, a row for a table of runs, or all broken promises.
+//! Output of the chaos test: a summary table, a Markdown row for comparing runs, and the list of
+//! guarantee violations.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -21,7 +22,7 @@ pub(crate) struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Prints what was counted.
+    /// Prints the run's totals.
     pub(crate) fn totals(&self) {
         let Self { seen, verdict, growth, .. } = self;
         let tells = &verdict.tells;
@@ -77,7 +78,7 @@ impl Run<'_> {
         );
     }
 
-    /// Prints what is wrong, and how to look further.
+    /// Prints the fault schedule, the violations and the location of the logs.
     pub(crate) fn complain(&self, broken: &[String], folder: &Path) {
         println!("\nthe faults of seed {}, {} nodes:", self.seed, self.nodes);
         self.seen.schedule.iter().for_each(|line| println!("{line}"));

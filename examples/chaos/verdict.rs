@@ -1,21 +1,20 @@
-//! The check of all journals against what tellwire promises.
+//! Guarantee checker: verifies the logs of all processes against tellwire's delivery guarantees.
 //!
-//! What a process notes before it is killed is known, for its journal outlives it. What is gone
-//! with it:
+//! A log survives when its process is killed, but some information is lost:
 //!
-//! * as a sender: how many of its tells became dead letters. That they came in order, once, and not
-//!   more of them than it has told is checked all the same; what is missing of them is only
-//!   counted;
-//! * as a receiver: what had come in and no actor had seen yet. Such tells lie between the last one
-//!   that the killed process has noted and the first one that the next process has; those are only
-//!   counted. A gap anywhere else has to be among the dead letters.
+//! * A killed sender's dead letters are unknown. The checker still verifies that the sender's tells
+//!   arrived in order, at most once, and not in greater number than sent. Missing tells are only
+//!   counted.
+//! * A killed receiver loses the tells that had arrived but not yet reached an actor. Such tells
+//!   fall between the last tell logged by the killed process and the first tell logged by its
+//!   successor, and are only counted. Dead letters must account for any other gap.
 
 use std::collections::{BTreeMap, HashSet};
 
 use crate::books::{Books, Life};
 use crate::journal::{Way, What};
 
-/// The totals of a run, with a text for each broken promise.
+/// The totals of a run, with a description of each guarantee violation.
 #[derive(Debug, Default)]
 pub(crate) struct Verdict {
     pub(crate) broken: Vec<String>,
@@ -26,33 +25,34 @@ pub(crate) struct Verdict {
     pub(crate) lives: usize,
 }
 
-/// The number of tells by how they ended.
+/// The number of tells, by outcome.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Tells {
     pub(crate) told: u64,
     pub(crate) arrived: u64,
-    /// Missing, and among the dead letters.
+    /// Missing tells that are accounted for by dead letters.
     pub(crate) accounted: u64,
-    /// Missing where a receiver was killed.
+    /// Missing tells that were lost with a killed receiver.
     pub(crate) with_receiver: u64,
-    /// Missing of a sender that was killed.
+    /// Missing tells from a killed sender.
     pub(crate) with_sender: u64,
-    /// Among the dead letters although they arrived: a broken link's last ones, whose end nobody
-    /// can know.
+    /// Tells that arrived but were also reported as dead letters. The sender cannot know whether
+    /// the last tells on a broken link arrived.
     pub(crate) arrived_in_doubt: u64,
 }
 
-/// How the tells of one process to one node ended.
+/// The outcomes of the tells from a single process to a single node.
 #[derive(Debug, Default)]
 struct Stream {
     arrived: u64,
-    /// Missing between two tells that one process has noted, or where no receiver was killed.
+    /// The number of missing tells that a killed receiver cannot explain: the gap is between two
+    /// tells logged by the same process, or no receiver was killed.
     in_sight: u64,
     out_of_sight: u64,
     last: u64,
 }
 
-/// Judges the books of all nodes.
+/// Checks the logs of all nodes.
 pub(crate) fn judge(books: &Books) -> Verdict {
     let mut verdict = Verdict::default();
     for (node, lives) in books.iter().enumerate() {
@@ -70,7 +70,7 @@ pub(crate) fn judge(books: &Books) -> Verdict {
     verdict
 }
 
-/// One process as a sender.
+/// A process in its role as a sender.
 struct Sender<'a> {
     node: usize,
     name: String,
@@ -189,8 +189,8 @@ impl Verdict {
 }
 
 impl Stream {
-    /// Follows the tells of an incarnation through the processes of a node: each later than the one
-    /// before.
+    /// Traces the tells of incarnation `uid` through the successive processes of a node, and counts
+    /// the gaps. Fails unless the sequence numbers strictly increase.
     fn follow(&mut self, uid: u64, receivers: &[Life]) -> Result<(), String> {
         let mut was_killed = false;
         for receiver in receivers {
@@ -209,7 +209,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Adds what is missing behind the last one that arrived.
+    /// Accounts for the `missing` tells sent after the last tell that arrived.
     fn end(&mut self, missing: u64, receivers: &[Life], uid: u64) {
         let last = receivers.iter().rposition(|receiver| receiver.got.contains_key(&uid));
         let mut since = receivers.iter().skip(last.unwrap_or(0));
@@ -222,12 +222,12 @@ fn is_for_tells(what: What, _: &str) -> bool {
     what != What::Ask
 }
 
-/// The reasons of dead letters that were certainly not sent.
+/// Returns whether a dead letter is for a tell that was certainly not sent.
 fn is_certain(what: What, reason: &str) -> bool {
     what == What::Tell && !["LinkLost", "NewIncarnation"].contains(&reason)
 }
 
-/// Ends of asks after which the ask may have come to its actor.
+/// The failure outcomes after which an ask may nevertheless have reached its actor.
 const MAY_BE_PROCESSED: [&str; 4] =
     ["failed:LinkLost", "failed:NewIncarnation", "failed:NoReply", "failed:Panicked"];
 
@@ -235,7 +235,7 @@ const MAY_BE_PROCESSED: [&str; 4] =
 mod tests {
     use super::*;
 
-    /// Judges what two nodes have noted: 0 tells 1.
+    /// Returns the violations in the logs of two nodes, where node 0 sends to node 1.
     fn broken(sender: &str, receivers: &[&str]) -> Vec<String> {
         let life = |text: &str| {
             let lines: String = text.split(", ").map(|line| format!("0 {line}\n")).collect();

@@ -1,11 +1,11 @@
-//! How nodes see their cluster, and comparisons between them.
+//! Membership views: parsing and comparing the cluster state reported by each node.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use crate::journal::Illegible;
 
-/// The cluster as one node sees it.
+/// The cluster state reported by a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct View {
     pub(crate) uid: u64,
@@ -14,7 +14,7 @@ pub(crate) struct View {
     pub(crate) rows: Vec<Row>,
 }
 
-/// One member, as a node sees it.
+/// A member's entry in a view.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Row {
     pub(crate) index: usize,
@@ -24,14 +24,15 @@ pub(crate) struct Row {
 }
 
 impl View {
-    /// Tells whether the node counts on somebody of `group`.
+    /// Returns whether the view contains a member of `group` that has not been downed.
     fn counts_on(&self, group: &BTreeSet<usize>) -> bool {
         let mut rows = self.rows.iter().filter(|row| row.status != "down");
         rows.any(|row| group.contains(&row.index))
     }
 }
 
-/// Tells whether all nodes are members of one cluster, Up and reachable, and agree on it.
+/// Returns whether all nodes are Up and reachable members of the same cluster, with identical
+/// views.
 pub(crate) fn is_one_cluster(views: &[Option<View>], uids: &[Option<u64>]) -> bool {
     let Some(Some(first)) = views.first() else { return false };
     let is_up = |row: &Row| row.status == "up" && row.is_reachable;
@@ -47,12 +48,13 @@ pub(crate) fn is_one_cluster(views: &[Option<View>], uids: &[Option<u64>]) -> bo
         })
 }
 
-/// Tells whether nobody is in a cluster, so that one has to be formed again.
+/// Returns whether no node is a member, in which case a new cluster must be formed.
 pub(crate) fn is_lost(views: &[Option<View>]) -> bool {
     views.iter().all(|view| view.as_ref().is_some_and(|view| !view.is_member))
 }
 
-/// Returns which of two sides go on: those with a member that goes on without the other side.
+/// Returns whether each side of a partition has survived, `group` first. A side survives if any of
+/// its members has downed or removed the whole other side.
 pub(crate) fn surviving(views: &[Option<View>], group: &BTreeSet<usize>) -> [bool; 2] {
     let all: BTreeSet<usize> = (0..views.len()).collect();
     let others: BTreeSet<usize> = all.difference(group).copied().collect();

@@ -1,4 +1,5 @@
-//! The memory and descriptors of the processes, measured while they run; neither may grow.
+//! Leak detection: samples the memory and file descriptors of the running processes, and checks
+//! that neither grows.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +11,7 @@ pub(crate) struct Vitals {
     lives: BTreeMap<String, Vec<Sample>>,
 }
 
-/// A process that is measured.
+/// A monitored process.
 #[derive(Debug)]
 pub(crate) struct Patient {
     name: String,
@@ -24,15 +25,16 @@ struct Sample {
     descriptors: u64,
 }
 
-/// The totals of the processes that ran long enough to be judged.
+/// Resource usage statistics. Growth covers only the processes that ran for at least `JUDGED_FROM`.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Growth {
     pub(crate) judged: usize,
     pub(crate) longest: Duration,
-    /// The most that one has grown by, of the median at its beginning and that at its end.
+    /// The largest growth of any process, from its median after warm-up to its median at the end,
+    /// in memory (`kib`) and in file descriptors.
     pub(crate) kib: i64,
     pub(crate) descriptors: i64,
-    /// The most that one ever had.
+    /// The peak values of any process.
     pub(crate) most_kib: u64,
     pub(crate) most_descriptors: u64,
 }
@@ -43,7 +45,7 @@ impl Vitals {
         Patient { name, pid }
     }
 
-    /// Adds a sample; where the system does not tell there is none.
+    /// Records a sample, unless `/proc` has no data for the process.
     pub(crate) fn measure(&mut self, patient: &Patient, age: Duration) {
         let Some(kib) = resident(patient.pid) else { return };
         let Ok(open) = fs::read_dir(format!("/proc/{}/fd", patient.pid)) else { return };
@@ -52,7 +54,8 @@ impl Vitals {
         }
     }
 
-    /// Judges every process that lived for some minutes; a text for each that grew.
+    /// Checks every process that ran for at least `JUDGED_FROM`. Returns the statistics, and a
+    /// message for each process that grew beyond the tolerance.
     pub(crate) fn judge(&self) -> (Growth, Vec<String>) {
         let (mut growth, mut grown) = (Growth::default(), Vec::new());
         for (name, samples) in &self.lives {
@@ -98,13 +101,13 @@ fn resident(pid: u64) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// A process that lived for less says nothing.
+/// The minimum process age for a meaningful leak check.
 const JUDGED_FROM: Duration = Duration::from_secs(150);
-/// By then buffers have the size that they need.
+/// The start of the baseline window. By this age, buffers have reached their working size.
 const WARM_FROM: Duration = Duration::from_secs(30);
 const WARM_TO: Duration = Duration::from_secs(90);
 const SLACK_KIB: i64 = 6 * 1024;
-/// Links that are being replaced.
+/// The tolerated growth in file descriptors, which allows for links being replaced.
 const SLACK_DESCRIPTORS: i64 = 16;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The workload: each node tells and asks all others at an even pace, and notes how it ends.
+//! The chaos workload: each node sends tells and asks to all other nodes at a steady rate, and logs
+//! the outcomes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,7 +13,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::failure::Failure;
 use crate::journal::{Entry, Journal};
 
-/// A tell, with its number among those of its sender to one node.
+/// A tell, with a sequence number per sender and target node.
 #[derive(Serialize, Deserialize)]
 struct Note {
     from: u8,
@@ -35,14 +36,14 @@ struct Answer {
 }
 
 tellwire::remote_messages! {
-    /// What the nodes say to each other.
+    /// The messages of the workload.
     pub(crate) table CHAOS, codec = tellwire::codec::Bincode;
     "chaos.v1.Note" => Note,
     "chaos.v1.Question" => Question,
     "chaos.v1.Answer" => Answer,
 }
 
-/// The tells and asks of one node.
+/// The generator of a node's tells and asks.
 pub(crate) struct Workload {
     own: usize,
     uid: u64,
@@ -51,20 +52,20 @@ pub(crate) struct Workload {
     questions: Vec<RemoteRef>,
     journal: Arc<Journal>,
     rng: fastrand::Rng,
-    /// The number of the last tell to each node that was not refused.
+    /// The sequence number of the last accepted tell to each node.
     seqs: Vec<u64>,
     last_id: u64,
     load: Load,
 }
 
-/// Whether an ask is the last one to its node, which has to get its reply.
+/// Whether an ask is the final ask to its node. The final ask must receive a reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Last {
     Yes,
     No,
 }
 
-/// A handle that shows the progress of the workload and stops it.
+/// A handle for observing and stopping the workload.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Load {
     is_over: Arc<AtomicBool>,
@@ -77,7 +78,7 @@ impl Load {
         self.is_over.store(true, Ordering::Relaxed);
     }
 
-    /// Tells whether the last tells are told.
+    /// Returns whether the final tells have been sent.
     pub(crate) fn has_parted(&self) -> bool {
         self.has_parted.load(Ordering::Relaxed)
     }
@@ -87,21 +88,21 @@ impl Load {
     }
 }
 
-/// Registers what the others tell and ask.
+/// Spawns the actors that receive the other nodes' tells and asks.
 pub(crate) fn serve(node: &Node, journal: &Arc<Journal>) -> Result<(), Failure> {
     node.spawn::<Note, _>(NOTES, Reader(Arc::clone(journal)))?;
     node.spawn::<Question, _>(QUESTIONS, Reader(Arc::clone(journal)))?;
     Ok(())
 }
 
-/// Notes what comes in.
+/// An actor that logs each received message.
 struct Reader(Arc<Journal>);
 
 impl Actor<Note> for Reader {
     async fn receive(&mut self, note: Note, _: &mut Context) {
         let Note { from, uid, seq, .. } = note;
         self.0.note(&Entry::Got { from: from.into(), uid, seq });
-        // Now and then it is slow, so that its senders are held back.
+        // Sleep occasionally, to put backpressure on the senders.
         if seq % NAP_EVERY == 0 {
             tokio::time::sleep(NAP).await;
         }
@@ -119,7 +120,7 @@ impl Actor<Question> for Reader {
 }
 
 impl Workload {
-    /// Makes the workload of a node towards all nodes, in their order.
+    /// Creates the workload of node `own`. `all` contains the addresses of all nodes, by index.
     pub(crate) fn new(
         node: &Node,
         own: usize,
@@ -141,7 +142,7 @@ impl Workload {
         self.load.clone()
     }
 
-    /// Runs until it is stopped, or the node is.
+    /// Generates traffic until `Load::stop` is called, then sends the final messages.
     pub(crate) async fn run(mut self) {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -165,8 +166,8 @@ impl Workload {
         }
     }
 
-    /// Tells and asks everybody a last time: no fault is in force any more, so all of it has to get
-    /// through.
+    /// Sends a final tell and ask to every other node. No fault is active anymore, so all of these
+    /// messages must be delivered.
     async fn part(mut self) {
         let own = self.own;
         for to in (0..self.notes.len()).filter(|to| *to != own) {
@@ -201,7 +202,8 @@ impl Workload {
         let note = self.note(to);
         let seq = note.seq;
         self.journal.note(&Entry::Told { to, seq });
-        // Said to be from this node, so that a dead letter over there names it whatever the reason.
+        // Set the sender explicitly, so that a dead letter on the receiver identifies this node
+        // regardless of the reason.
         match self.notes[to].tell_from(&self.sender, &note) {
             Ok(()) => self.seqs[to] = seq,
             Err(error) => {
@@ -256,17 +258,19 @@ fn spell(error: &TellError) -> &'static str {
 pub(crate) const NOTES: &str = "/user/notes";
 pub(crate) const QUESTIONS: &str = "/user/questions";
 const TICK: Duration = Duration::from_millis(200);
-/// With five to nine nodes, 100 to 180 tells a second; the bursts add as many again.
+/// With five to nine nodes, the cluster sends 100 to 180 tells per second. Bursts double the rate.
 const TELLS_IN_A_TICK: usize = 4;
 const BURST: usize = 40;
 const BURST_EVERY: u64 = 10;
 const ASK_EVERY: u64 = 2;
-/// More than one chunk, so that it goes through the bulk lane.
+/// A payload larger than a chunk, so that the message uses the bulk lane.
 const LARGE: usize = 100 * 1024;
-/// Of the numbers of each sender; a burst fills the mailbox meanwhile.
+/// The receiver sleeps once per this many sequence numbers of each sender. A burst fills the
+/// mailbox during the sleep.
 const NAP_EVERY: u64 = 100;
 const NAP: Duration = Duration::from_millis(500);
-/// Far more than anything takes when no fault is in force.
+/// The timeout for the final tells and asks, far longer than any operation takes without faults.
 const LAST_WAIT: Duration = Duration::from_secs(20);
-/// Own time of the process beyond the deadline after which an ask hangs.
+/// The additional time after an ask's timeout, as measured by the asking process, after which the
+/// ask counts as hung.
 const GRACE: Duration = Duration::from_secs(2);
