@@ -39,7 +39,7 @@ use tokio::time::timeout;
 
 use crate::failure::Failure;
 
-/// What somebody says.
+/// A chat message.
 #[derive(Serialize, Deserialize)]
 struct Line(String);
 
@@ -48,7 +48,7 @@ tellwire::remote_messages! {
     "chat.v2.Line" => Line,
 }
 
-/// The arguments of the program; without a seed it opens the room.
+/// The command-line arguments. Without a seed, the node forms a new cluster and opens the room.
 struct Arguments {
     listen: Endpoint,
     seed: Option<Address>,
@@ -82,7 +82,7 @@ async fn chat(Arguments { listen, seed, name }: Arguments) -> Result<(), Failure
     outcome
 }
 
-/// Waits until the node is a member of the cluster of its seed.
+/// Waits until the node has joined the seed's cluster.
 async fn enter(node: &Node, seed: &Address) -> Result<(), Failure> {
     if let Ok(up) = timeout(2 * PATIENCE, node.cluster().when_up()).await {
         up?;
@@ -94,7 +94,7 @@ async fn enter(node: &Node, seed: &Address) -> Result<(), Failure> {
     Err(Failure::run(format!("nobody lets this node in at {seed}: {why}")))
 }
 
-/// Says what is typed and prints what is heard, until the input ends.
+/// Broadcasts typed lines and prints received lines, until the input ends.
 async fn talk(node: &Node, name: &str) -> Result<(), Failure> {
     let (inbox, mut heard) = mpsc::channel::<Delivery<Line>>(LINES);
     let me = node.register::<Line, _>("/user".parse::<ActorPath>()?.child(name)?, inbox)?;
@@ -103,16 +103,17 @@ async fn talk(node: &Node, name: &str) -> Result<(), Failure> {
     println!("* you are in the room");
     let (mut typed, mut changes) = (terminal::typed_lines(), room.changes());
     loop {
-        // Biased: the last words of somebody are shown before the end.
+        // Biased, so that a participant's last lines are printed before the notice of departure.
         tokio::select! { biased;
             Some(Delivery { message: Line(text), envelope, .. }) = heard.recv() => {
-                // An ask is the last of somebody who leaves, and waits until all the rest was
-                // heard.
+                // A leaving participant sends a final ask. The reply confirms that all of the
+                // participant's earlier lines were received.
                 if let Some(asker) = envelope.reply {
                     asker.reply(&())?;
                     continue;
                 }
-                // The library has checked that the sender is on the node that sent the line.
+                // tellwire has verified that the sender's path belongs to the node that sent the
+                // line.
                 let Some(sender) = envelope.sender.filter(|sender| **sender != me) else { continue };
                 println!("{}: {}", sender.name(), terminal::printable(&text));
             }
@@ -129,14 +130,15 @@ async fn talk(node: &Node, name: &str) -> Result<(), Failure> {
         }
     }
     for member in room.members().into_iter().filter(|member| *member != me) {
-        // One that is gone by now hears nothing anyway.
+        // Wait until each member has received all lines. Ignore errors, because a member may
+        // already have left.
         drop(node.resolve(member)?.ask_if_up::<_, ()>(&Line(String::new()), PATIENCE).await);
     }
     room.leave(&me)?;
     Ok(())
 }
 
-/// Tells all a line, and waits for those that have no room for it at the moment.
+/// Broadcasts a line. If a member's queue is full, waits up to `PATIENCE` for capacity.
 async fn say(node: &Node, (room, me): (&Group, &ActorPath), line: &Line) {
     let Err(missed) = room.tell_all(line) else { return };
     for (path, _) in missed.refused {
@@ -171,7 +173,8 @@ fn arguments(mut given: impl Iterator<Item = String>) -> Result<Arguments, Failu
 
 const USAGE: &str =
     "usage: chat (--listen ENDPOINT | --seed ENDPOINT [--listen ENDPOINT]) --name NAME";
-/// The time limit for finding the room, and for saying goodbye.
+/// The timeout for sending and for leaving. Joining the room may take twice as long.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Lines that wait for the terminal; then those who say them wait.
+/// The number of received lines that can wait to be printed. Beyond this limit, backpressure slows
+/// the senders.
 const LINES: usize = 1_024;

@@ -40,7 +40,7 @@ tellwire::remote_messages! {
     "clinics.v1.Visit" => Visit,
 }
 
-/// A clinic in a process of its own.
+/// A clinic's child process.
 struct Clinic {
     process: Child,
     says: Lines<BufReader<ChildStdout>>,
@@ -50,7 +50,7 @@ struct Clinic {
 async fn main() -> ExitCode {
     let given: Vec<String> = std::env::args().skip(1).collect();
     let outcome = match given.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        // It would wait for ever for a clinic whose disk is full.
+        // Without a timeout, the hub would wait forever for a clinic whose disk is full.
         [] => {
             timeout(LIMIT, hub()).await.unwrap_or_else(|_| Err(Failure::run("a clinic is stuck")))
         }
@@ -91,7 +91,7 @@ async fn hub() -> Result<(), Failure> {
 }
 
 impl Clinic {
-    /// Starts it, or starts it again; it ends with this process.
+    /// Starts or restarts a clinic process. The process is killed when the `Clinic` is dropped.
     fn start(name: &str, hub: &Address, folder: &Path) -> Result<Self, Failure> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["--clinic", name, &hub.to_string()]).arg(folder);
@@ -106,7 +106,7 @@ async fn clinic(name: &str, hub: &str, folder: &Path) -> Result<(), Failure> {
     let (node, hub) = (start().await?, hub.parse()?);
     let visits = node.journal::<Visit>("visits", &Store::open(folder.join(name))?)?;
 
-    // Nobody is asked here whether there is a network.
+    // Appends are local, so they work without a network connection.
     for number in recorded(&visits, name).await?..VISITS {
         let notes = format!("{:032x} is as well as can be expected", fastrand::u128(..));
         visits.append(&Visit { clinic: name.to_owned(), number, notes }).await?;
@@ -123,7 +123,7 @@ async fn clinic(name: &str, hub: &str, folder: &Path) -> Result<(), Failure> {
     std::future::pending().await
 }
 
-/// Returns how many visits a clinic has recorded before it was killed.
+/// Returns the number of visits that `clinic` recorded before it was killed.
 async fn recorded(visits: &Journal<Visit>, clinic: &str) -> Result<u64, Failure> {
     let (mut records, mut count) = (visits.records(1), 0);
     while let Some(record) = records.next().await? {
@@ -132,7 +132,7 @@ async fn recorded(visits: &Journal<Visit>, clinic: &str) -> Result<u64, Failure>
     Ok(count)
 }
 
-/// Says which records there are, in whatever order.
+/// Returns an order-independent digest of the journal's records.
 async fn digest(visits: &Journal<Visit>) -> Result<String, Failure> {
     let (mut records, mut count, mut sum) = (visits.records(1), 0, 0_u64);
     while let Some(record) = records.next().await? {
@@ -149,7 +149,7 @@ async fn start() -> Result<Node, Failure> {
 }
 
 const NAMES: [&str; 4] = ["north", "east", "south", "west"];
-/// Visits of each clinic.
+/// The number of visits per clinic.
 const VISITS: u64 = 2_000;
-/// Time for all of it, on a slow machine.
+/// The timeout for the whole run, long enough for a slow machine.
 const LIMIT: Duration = Duration::from_secs(300);

@@ -53,7 +53,7 @@ async fn conduct() -> Result<(), Failure> {
     course.unwrap_or_else(|_| Err(stage.stuck()))
 }
 
-/// Starts, kills and stops members, and checks what the others see.
+/// Starts, kills and stops members, and checks the membership events after each step.
 async fn play(stage: &mut Stage) -> Result<(), Failure> {
     println!("five processes start, and join through ada and bob:");
     for name in NAMES {
@@ -89,5 +89,5 @@ async fn play(stage: &mut Stage) -> Result<(), Failure> {
 }
 
 const NAMES: [&str; 5] = ["ada", "bob", "cleo", "dan", "eve"];
-/// The time limit of the whole run.
+/// The timeout for the whole run.
 const LIMIT: Duration = Duration::from_secs(50);

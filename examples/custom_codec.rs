@@ -23,10 +23,10 @@ struct Reading {
     celsius: i32,
 }
 
-/// A reading as a faulty program sends it: with any text for the temperature.
+/// A malformed reading from a faulty sender, with arbitrary text as the temperature.
 struct Feeling(&'static str);
 
-/// The codec: it writes a message as lines of `name=value`.
+/// A codec that encodes a message as `name=value` lines.
 struct Lines;
 
 impl Codec<Reading> for Lines {
@@ -42,7 +42,7 @@ impl Codec<Reading> for Lines {
         Ok(())
     }
 
-    /// Checks everything, since the bytes come from a peer.
+    /// Decodes a reading. The bytes come from a peer, so all input is validated.
     fn decode(bytes: &[u8]) -> Result<Reading, CodecFault> {
         let text = std::str::from_utf8(bytes).map_err(CodecFault::decode)?;
         let (sensor, rest) = take_line(text, "sensor=")?;
@@ -87,8 +87,8 @@ tellwire::remote_messages! {
 async fn main() -> Result<(), Box<dyn Error>> {
     bad_bytes_are_told_by_type()?;
 
-    // Two types have the same wire name here, so each node names the table that it accepts. By
-    // default a node accepts all tables of the program.
+    // Two types share a wire name in this program, so each node selects its table explicitly. By
+    // default, a node accepts all tables in the program.
     let home = Node::builder("Home").listen("tcp://127.0.0.1:0").codecs(SENSORS).start().await?;
     home.spawn("/user/warmer", async |reading: Reading, cx: &mut Context| {
         cx.reply(&Reading { celsius: reading.celsius + 1, ..reading })
@@ -101,13 +101,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("the {} has {} degrees", warmed.sensor, warmed.celsius);
     assert_eq!(warmed, Reading { celsius: 21, ..reading });
 
-    // A message that cannot be encoded is refused by `tell`; nothing is sent.
+    // If a message cannot be encoded, `tell` returns an error and sends nothing.
     let refused =
         warmer.tell(&Reading { sensor: "two\nlines".into(), celsius: 0 }).expect_err("two lines");
     println!("{refused}");
     assert!(matches!(refused, TellError::Codec(e) if matches!(e.fault(), CodecFault::Encode(_))));
 
-    // A message that cannot be decoded is dropped, and the asker learns why. The link goes on.
+    // If a message cannot be decoded, the receiver drops the message and the ask fails with the
+    // reason. The link stays up.
     let failed = warmer.ask::<_, Reading>(&Feeling("warm"), WAIT).await.expect_err("no number");
     println!("{failed}");
     assert_eq!(failed, AskError::Failed(Reason::Undecodable));

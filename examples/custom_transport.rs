@@ -33,7 +33,7 @@ mod unix {
     use tellwire::{Address, Endpoint};
     use tokio::net::{UnixListener, UnixStream};
 
-    /// The transport, for processes that share a directory.
+    /// A transport for processes that share a socket directory.
     #[derive(Debug, Clone)]
     struct UnixSockets {
         directory: PathBuf,
@@ -62,8 +62,8 @@ mod unix {
             SCHEME
         }
 
-        /// Claims no more privacy than TCP: the permissions of the directory decide who can listen
-        /// in.
+        /// Reports the same privacy level as TCP, because protection depends on the directory's
+        /// permissions.
         fn privacy(&self) -> Privacy {
             Privacy::Plaintext
         }
@@ -89,7 +89,7 @@ mod unix {
         }
     }
 
-    /// A listener, which removes its socket when it is dropped.
+    /// A listener that removes its socket file when dropped.
     #[derive(Debug)]
     struct Socket {
         endpoint: Endpoint,

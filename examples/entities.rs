@@ -39,14 +39,14 @@ use tokio::time::sleep;
 
 use crate::failure::Failure;
 
-/// Some gold; each hero's finds are counted from 1 on.
+/// A message that adds gold to a hero's purse. Each hero's finds are numbered from 1.
 #[derive(Serialize, Deserialize)]
 struct Find {
     number: usize,
     gold: u64,
 }
 
-/// What a hero has: its state, which moves with it, and its reply.
+/// A hero's state, which moves with the entity during a handoff. Also the reply to `Find`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Purse {
     finds: usize,
@@ -74,7 +74,7 @@ async fn game() -> Result<(), Failure> {
     let node = start(None).await?;
     node.cluster().join([node.address()]).await?;
     let mut worlds = vec![open(&node)?, open(&node)?, open(&node)?, open(&node)?];
-    // A find that comes twice counts once, so it may be told again.
+    // A duplicate find counts only once, so lost asks are safe to retry.
     let hero = |number| node.entity("hero", &format!("hero {number}")).repeat_lost_asks();
     let heroes: Vec<EntityRef> = (0..COUNT).map(hero).collect();
     live_in(4, &heroes).await;
@@ -91,7 +91,7 @@ async fn game() -> Result<(), Failure> {
     worlds.push(open(&node)?);
     live_in(4, &heroes).await;
     println!("one was added");
-    // This closes its input, so it ends in order.
+    // `wait` closes the child's stdin, which makes the child shut down gracefully.
     worlds.remove(0).wait().await?;
     worlds.push(open(&node)?);
     live_in(4, &heroes).await;
@@ -109,15 +109,15 @@ async fn game() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits until the heroes live in so many processes.
+/// Waits until the heroes are spread across exactly `processes` processes.
 async fn live_in(processes: usize, heroes: &[EntityRef]) {
     while heroes.iter().filter_map(EntityRef::home).collect::<BTreeSet<_>>().len() != processes {
         sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Finds gold until the game is over, and writes it down. Returns how much that was, what the hero
-/// has, and how often it began anew.
+/// Sends finds to a hero until the game is over, and keeps a copy for resending. Returns the total
+/// gold found, the hero's final purse, and the number of times that the hero lost its state.
 async fn play(hero: EntityRef, is_over: Arc<AtomicBool>) -> Result<(u64, Purse, usize), Failure> {
     let (mut found, mut losses) = (Vec::new(), 0);
     loop {
@@ -140,14 +140,14 @@ async fn play(hero: EntityRef, is_over: Arc<AtomicBool>) -> Result<(u64, Purse, 
     }
 }
 
-/// Starts a process, which ends with this one.
+/// Starts a host process, which exits together with this process.
 fn open(node: &Node) -> Result<Child, Failure> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--world-of", &node.address().to_string()]).stdin(Stdio::piped());
     Ok(command.kill_on_drop(true).spawn()?)
 }
 
-/// Lets heroes live here until the input is closed.
+/// Hosts hero entities until stdin closes.
 async fn world(game: &str) -> Result<(), Failure> {
     let node = start(Some(game.parse()?)).await?;
     let find = async |purse: &mut Purse, find: Find, cx: &mut Context| {
@@ -163,12 +163,12 @@ async fn world(game: &str) -> Result<(), Failure> {
 }
 
 async fn start(seed: Option<Address>) -> Result<Node, StartError> {
-    // The game is the oldest member, and goes on alone if it must.
+    // The game's node is the oldest member, and survives even without any hosts.
     let node = Node::builder("Heroes").downing(KeepOldest::new(Alone::Keep));
     let node = node.listen("tcp://127.0.0.1:0").preset(Preset::Local);
     node.require(HEROES).seeds(seed).start().await
 }
 
 const COUNT: usize = 4_000;
-/// The time limit of everything that should take moments.
+/// A generous timeout for operations that normally complete quickly.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -38,13 +38,13 @@ use tokio::task::JoinSet;
 
 use crate::failure::Failure;
 
-/// A job: to count the prime numbers from here on.
+/// A job: count the primes among the `LENGTH` numbers starting at `begin`.
 #[derive(Serialize, Deserialize)]
 struct Range {
     begin: u64,
 }
 
-/// What came out, and which process did it.
+/// The result of a job, with the worker's process ID.
 #[derive(Serialize, Deserialize)]
 struct Counted {
     primes: u64,
@@ -72,7 +72,7 @@ async fn farm() -> Result<(), Failure> {
     let node = start(None).await?;
     node.cluster().join([node.address()]).await?;
     let mut workers = vec![hire(&node)?, hire(&node)?, hire(&node)?];
-    // A range may be counted twice, so what a dead worker had is given to another one.
+    // Jobs are idempotent, so a failed worker's jobs can be retried on another worker.
     let group = node.group("farm").repeat_lost_asks();
     group.when_members(workers.len()).await?;
 
@@ -104,7 +104,7 @@ async fn farm() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Has one job after the other done, as long as there are some.
+/// Submits jobs sequentially until none are left.
 async fn hand_out(group: Group, next: Arc<AtomicU64>) -> Result<Vec<Counted>, Failure> {
     let mut done = Vec::new();
     loop {
@@ -116,14 +116,14 @@ async fn hand_out(group: Group, next: Arc<AtomicU64>) -> Result<Vec<Counted>, Fa
     }
 }
 
-/// Starts a worker, which ends with this process.
+/// Starts a worker process, which exits together with this process.
 fn hire(node: &Node) -> Result<Child, Failure> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--work-for", &node.address().to_string()]).stdin(Stdio::piped());
     Ok(command.kill_on_drop(true).spawn()?)
 }
 
-/// Works until the farmer ends.
+/// Runs a worker until the farmer process exits.
 async fn work(farmer: &str) -> Result<(), Failure> {
     let node = start(Some(farmer.parse()?)).await?;
     node.spawn("/user/worker", async |Range { begin }: Range, cx: &mut Context| {
@@ -137,7 +137,7 @@ async fn work(farmer: &str) -> Result<(), Failure> {
 
 async fn start(seed: Option<Address>) -> Result<Node, StartError> {
     let node = Node::builder("Farm").listen("tcp://127.0.0.1:0").settings(Settings::local());
-    // The farmer is the oldest member, and goes on alone if it must.
+    // The farmer is the oldest member, and survives even without any workers.
     let node =
         node.cluster_settings(ClusterSettings::local()).downing(KeepOldest::new(Alone::Keep));
     node.require(FARM).seeds(seed).start().await
@@ -148,9 +148,9 @@ fn is_prime(number: u64) -> bool {
 }
 
 const JOBS: u64 = 10_000;
-/// Numbers in a job.
+/// The count of numbers per job.
 const LENGTH: u64 = 1_000;
-/// Jobs under way at a time.
+/// The number of concurrent jobs.
 const HANDS: usize = 16;
-/// The time limit of everything that should take moments.
+/// A generous timeout for operations that normally complete quickly.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -21,8 +21,8 @@ use tokio::{runtime::Builder, time::sleep};
 #[derive(Serialize, Deserialize)]
 enum Said {
     Add,
-    /// Tells a replica to share its counts again, as a timer would: an earlier share may be lost
-    /// with a link.
+    /// Makes a replica resend its counts, as a periodic timer would. An earlier `Share` may have
+    /// been lost with a link.
     Sync,
     Share(Vec<u64>),
     Read,
@@ -37,8 +37,8 @@ tellwire::remote_messages! {
     "counter.v1.Total" => Total,
 }
 
-/// A counter that shares its counts with its peers. Of two counts for a slot the larger one is
-/// later, so it wins.
+/// A replica of a counter, which sends its counts to its peers. Merging keeps the larger count for
+/// each slot, on the assumption that the larger count is newer.
 struct Replica {
     counts: Vec<u64>,
     /// The slot in which this replica counts its own additions.
@@ -71,9 +71,10 @@ impl Actor<Said> for Replica {
 }
 
 type Slots = fn(usize) -> usize;
-/// The bug: all replicas count in one slot, and the larger count replaces additions made elsewhere.
+/// The bug: all replicas count in the same slot, so the larger count overwrites additions made on
+/// other replicas.
 const ONE_FOR_ALL: Slots = |_| 0;
-/// The correction: each slot has one writer, so its larger count really is the later one.
+/// The fix: each slot has a single writer, so the larger count is always the newer count.
 const ONE_EACH: Slots = |replica| replica;
 
 #[derive(PartialEq)]

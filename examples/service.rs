@@ -16,33 +16,34 @@ use std::time::{Duration, SystemTime};
 use tellwire::service::state::{Members, State};
 use tellwire::{Node, Settings};
 
-/// Knows since when each member runs.
+/// A service that tracks the start time of each member.
 struct Uptimes {
-    /// The second since 1970 in which a node was started, by its address.
+    /// Each node's start time in seconds since the Unix epoch, by address.
     started: State<u64>,
 }
 
-/// Gives each node its `uptimes()`.
+/// An extension trait that adds `uptimes()` to `Node`.
 trait HasUptimes {
     fn uptimes(&self) -> Arc<Uptimes>;
 }
 
 impl HasUptimes for Node {
     fn uptimes(&self) -> Arc<Uptimes> {
-        // Begun at the first call; whoever calls later gets the same.
+        // The first call creates the service, and later calls return the same instance.
         self.service(|node| Uptimes { started: node.state("uptimes") })
     }
 }
 
 impl Uptimes {
-    /// Tells all members that this one runs from now on.
+    /// Publishes the current time as this node's start time, and waits until all members have the
+    /// value.
     async fn announce(&self, node: &Node) -> Result<(), Box<dyn Error>> {
         let told = self.started.set(&node.address().to_string(), &now())?;
         told.reached(Members::All, Duration::from_secs(5)).await?;
         Ok(())
     }
 
-    /// Returns how many seconds each member has run.
+    /// Returns the uptime of each member in seconds.
     fn all(&self) -> impl Iterator<Item = (String, u64)> {
         let known = self.started.entries().filter_map(|(node, since)| Some((node, since.ok()?)));
         known.map(|(node, since)| (node, now().saturating_sub(since)))

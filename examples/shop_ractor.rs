@@ -26,7 +26,7 @@ enum TillMsg {
 
 impl Actor for Till {
     type Msg = TillMsg;
-    /// The orders of the day.
+    /// The number of orders received.
     type State = u32;
     type Arguments = ();
 

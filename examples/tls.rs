@@ -45,7 +45,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Makes the certificates, and starts the processes one after the other.
+/// Creates the certificates, and starts the processes sequentially.
 async fn conduct() -> Result<(), Box<dyn Error>> {
     let folder = Folder(std::env::temp_dir().join(format!("tellwire-tls-{}", std::process::id())));
     fs::create_dir_all(&folder.0)?;
@@ -62,7 +62,7 @@ async fn conduct() -> Result<(), Box<dyn Error>> {
     start("cleo", &folder.0, Some(&seed), &mut running).await?;
     println!("ada gets another certificate, which those see who dial her from now on:");
     issue(&shop, "ada", &folder.0)?;
-    // Nodes look at their files once a second.
+    // Nodes check their certificate files for changes once per second.
     tokio::time::sleep(Duration::from_secs(1)).await;
     start("dan", &folder.0, Some(&seed), &mut running).await?;
     println!("mallory has a certificate of another authority:");
@@ -74,7 +74,7 @@ async fn conduct() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Starts a process, shows what it says, and returns its address.
+/// Starts a node process, prints its status line, and returns its address.
 async fn start(
     name: &str,
     folder: &Path,
@@ -91,7 +91,7 @@ async fn start(
     Ok(address)
 }
 
-/// Runs one node until its standard input ends.
+/// Runs a node until stdin closes.
 async fn member(name: &str, folder: &Path, seed: Option<Address>) -> Result<(), Box<dyn Error>> {
     let file = |ending: &str| folder.join(format!("{name}.{ending}"));
     let identity = Identity::from_pem_files(file("pem"), file("key"), folder.join("ca.pem"))?;
@@ -115,7 +115,8 @@ async fn member(name: &str, folder: &Path, seed: Option<Address>) -> Result<(), 
     Ok(())
 }
 
-/// Greets the node at an address, and returns how that went.
+/// Greets the node at `host`. Returns the reply with the peer's certificate names, or the reason
+/// for the link failure.
 async fn visit(node: &Node, name: &str, host: &Address) -> Result<String, Box<dyn Error>> {
     let greeter = node.resolve(format!("{host}/user/greeter"))?;
     let reply = greeter.ask_if_up(&Text(name.to_owned()), Duration::from_secs(5)).await;
@@ -136,7 +137,8 @@ fn authority(name: &str) -> Result<Authority, rcgen::Error> {
     CertifiedIssuer::self_signed(params, KeyPair::generate()?)
 }
 
-/// Writes a new certificate for a node, with its address and a name of its own, and the key.
+/// Writes a new certificate and key for a node. The certificate contains the node's IP address and
+/// a unique DNS name.
 fn issue(authority: &Authority, name: &str, folder: &Path) -> Result<(), Box<dyn Error>> {
     let serial = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_millis();
     let names = vec!["127.0.0.1".to_owned(), format!("{name}-{serial}.greetings")];
@@ -147,7 +149,7 @@ fn issue(authority: &Authority, name: &str, folder: &Path) -> Result<(), Box<dyn
     Ok(())
 }
 
-/// A folder that goes with the value.
+/// A directory that is removed on drop.
 struct Folder(PathBuf);
 
 impl Drop for Folder {

@@ -1,9 +1,9 @@
-//! The error of an example: one line for stderr, and the exit code.
+//! The error type of the examples: a line for stderr, and an exit code.
 
 use std::fmt;
 use std::process::ExitCode;
 
-/// The reason why an example ends.
+/// A fatal error of an example.
 #[derive(Debug)]
 pub(crate) struct Failure {
     code: u8,
@@ -11,24 +11,24 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// Returns a failure by wrong arguments, with exit code 2.
+    /// Creates an error for invalid arguments, with exit code 2.
     pub(crate) fn usage(text: impl fmt::Display) -> Self {
         Self { code: 2, text: text.to_string() }
     }
 
-    /// Returns a failure of the work itself, with exit code 1.
+    /// Creates a runtime error, with exit code 1.
     pub(crate) fn run(text: impl fmt::Display) -> Self {
         Self { code: 1, text: text.to_string() }
     }
 
-    /// Prints the line and returns the exit code.
+    /// Prints the error to stderr and returns the exit code.
     pub(crate) fn report(&self, program: &str) -> ExitCode {
         eprintln!("{program}: {}", self.text);
         ExitCode::from(self.code)
     }
 }
 
-/// Makes `?` work with every error of the libraries.
+/// Lets `?` convert any standard error.
 impl<E: std::error::Error> From<E> for Failure {
     fn from(error: E) -> Self {
         Self::run(error)

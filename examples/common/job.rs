@@ -1,7 +1,7 @@
-//! The coordinator of `wordcount`: it sends out batches, merges the replies, and gives up workers
-//! that die.
+//! The coordinator of `wordcount`: distributes batches, merges the replies, and reassigns the
+//! batches of failed workers.
 //!
-//! A batch is in exactly one place: pending, in flight to one worker, or merged.
+//! A batch is always in exactly one state: pending, in flight to a single worker, or merged.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
@@ -19,10 +19,10 @@ use crate::report::{Figures, Progress};
 use crate::words::{self, Counts};
 use crate::worker::{CountWords, Joined, PATIENCE, ReportFigures, WordCounts};
 
-/// The batches, the workers, and the counts so far.
+/// The coordinator's state: batches, workers and accumulated counts.
 pub(crate) struct Job<'a> {
     batches: &'a [&'a str],
-    /// The batches that no worker has, by index.
+    /// The indices of the unassigned batches.
     pending: VecDeque<usize>,
     workers: BTreeMap<usize, Worker>,
     asks: JoinSet<Answer>,
@@ -34,14 +34,14 @@ pub(crate) struct Job<'a> {
 
 struct Worker {
     child: Child,
-    /// The worker ends when this closes.
+    /// The worker's stdin. The worker exits when the pipe closes.
     lifeline: Option<ChildStdin>,
     counter: RemoteRef,
-    /// The batches it has not answered.
+    /// The worker's unanswered batches, each with the handle of its ask.
     in_flight: HashMap<usize, AbortHandle>,
 }
 
-/// How one ask ended.
+/// The outcome of an ask.
 struct Answer {
     worker: usize,
     batch: usize,
@@ -49,7 +49,7 @@ struct Answer {
 }
 
 impl<'a> Job<'a> {
-    /// Returns a job with every batch pending.
+    /// Creates a job with every batch pending.
     pub(crate) fn new(node: &Node, batches: &'a [&'a str]) -> Self {
         Self {
             batches,
@@ -63,7 +63,8 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Starts the workers one after the other, and waits for the address of each counter.
+    /// Starts the workers sequentially, and waits for each worker to report the path of its counter
+    /// actor.
     pub(crate) async fn start_workers(&mut self, node: &Node) -> Result<(), Failure> {
         let (inbox, mut joins) = mpsc::channel::<Joined>(WORKERS);
         node.register::<Joined, _>("/user/coordinator", inbox)?;
@@ -89,7 +90,7 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    /// Sends out batches until each of them is merged.
+    /// Distributes batches until all are merged.
     pub(crate) async fn run(&mut self, mut kill_one: bool) -> Result<(), Failure> {
         while self.merged < self.batches.len() {
             self.send_more();
@@ -100,7 +101,7 @@ impl<'a> Job<'a> {
             tokio::select! {
                 Some(answer) = self.asks.join_next() => match answer {
                     Ok(answer) => self.answered(answer).await?,
-                    // An ask to a worker that was given up.
+                    // The ask was aborted because its worker failed.
                     Err(error) if error.is_cancelled() => {}
                     Err(error) => return Err(error.into()),
                 },
@@ -112,7 +113,7 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    /// Keeps every worker busy.
+    /// Assigns pending batches until every worker has `IN_FLIGHT` asks or no batch is left.
     fn send_more(&mut self) {
         while let Some((number, worker)) = least_busy(&mut self.workers) {
             let Some(batch) = self.pending.pop_front() else { return };
@@ -139,7 +140,7 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Gives up a worker that the node cannot reach any more.
+    /// Removes a worker when the association to its node goes down.
     async fn observed(&mut self, event: &NodeEvent) -> Result<(), Failure> {
         let NodeEvent::AssociationDown { peer, why } = event else { return Ok(()) };
         let is_at_peer = |worker: &Worker| worker.counter.path().address() == Some(peer);
@@ -150,7 +151,7 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Takes a worker's batches back, and ignores its answers from here on.
+    /// Kills a failed worker and requeues its batches. Later replies from the worker are ignored.
     async fn give_up(&mut self, number: usize, why: &str) -> Result<(), Failure> {
         let Some(mut worker) = self.workers.remove(&number) else { return Ok(()) };
         let unanswered = worker.in_flight.len();
@@ -181,7 +182,7 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    /// Asks the workers for their figures and ends them.
+    /// Collects the statistics of the workers and stops the workers.
     pub(crate) async fn finish(mut self) -> (Counts, Vec<(String, Option<Figures>)>) {
         let mut figures = Vec::new();
         for number in 1..=WORKERS {
@@ -196,8 +197,8 @@ impl<'a> Job<'a> {
 }
 
 impl Worker {
-    /// Returns its figures, and ends it by closing its input. If it does not end in time, it is
-    /// killed when the child is dropped.
+    /// Fetches the worker's statistics, then stops the worker by closing its stdin. A worker that
+    /// does not exit in time is killed when `child` is dropped.
     async fn finish(mut self) -> Option<Figures> {
         let is_alive = matches!(self.child.try_wait(), Ok(None));
         let asked = self.counter.ask(&ReportFigures, PATIENCE);
@@ -208,13 +209,13 @@ impl Worker {
     }
 }
 
-/// Finds the worker to ask next, if one has room.
+/// Returns the worker with the fewest asks in flight, unless all workers are at the limit.
 fn least_busy(workers: &mut BTreeMap<usize, Worker>) -> Option<(&usize, &mut Worker)> {
     let found = workers.iter_mut().min_by_key(|(_, worker)| worker.in_flight.len());
     found.filter(|(_, worker)| worker.in_flight.len() < IN_FLIGHT)
 }
 
-/// Starts this program again as a worker, which is killed when its handle is dropped.
+/// Starts this executable as a worker process, which is killed when its handle is dropped.
 fn spawn_worker(seed: &Address) -> io::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("--worker").arg(seed.as_str());
@@ -222,5 +223,5 @@ fn spawn_worker(seed: &Address) -> io::Result<Child> {
 }
 
 const WORKERS: usize = 3;
-/// The most asks that one worker has at a time.
+/// The maximum number of concurrent asks per worker.
 const IN_FLIGHT: usize = 4;

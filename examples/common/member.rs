@@ -1,5 +1,5 @@
-//! One member of the `cluster` example: it takes orders on stdin, and prints on stdout what it
-//! sees.
+//! A member process of the `cluster` example: reads commands from stdin, and prints membership
+//! changes to stdout.
 
 use std::time::Duration;
 
@@ -11,17 +11,18 @@ use tellwire::settings::Preset;
 use crate::failure::Failure;
 use crate::terminal;
 
-/// Runs a node until stdin ends, or it has left.
+/// Runs a node until stdin closes or the node has left the cluster.
 pub(crate) async fn run(name: &str, endpoint: &str) -> Result<(), Failure> {
     let node = Node::builder("Stage").listen(endpoint).preset(Preset::Local).roles([name]);
-    // It waits for the order to join, and forms no cluster for a node that names it as a seed.
+    // A standalone node waits for the `join` command, and does not form a cluster when another node
+    // names it as a seed.
     let node = node.standalone().start().await?;
     println!("at {}", node.address());
 
     let (cluster, mut orders) = (node.cluster(), terminal::typed_lines());
     let (mut updates, mut shown) = (cluster.subscribe(), String::new());
     loop {
-        // Biased: events are printed before the next order is carried out.
+        // Biased, so that events are printed before the next command runs.
         tokio::select! { biased;
             update = updates.next() => match update {
                 Some(update) => show(&update, &cluster.state(), &mut shown),
@@ -44,7 +45,7 @@ pub(crate) async fn run(name: &str, endpoint: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints the event, and the table of members if it has changed.
+/// Prints the event, and also the member table if the table has changed.
 fn show(update: &ClusterUpdate, state: &ClusterState, shown: &mut String) {
     if let ClusterUpdate::Event(event) = update {
         if let Some((member, what)) = spell(event) {
@@ -77,10 +78,10 @@ fn spell(event: &ClusterEvent) -> Option<(&Member, &'static str)> {
     }
 }
 
-/// Returns the name of a member: its only role.
+/// Returns a member's name, which is stored as its only role.
 fn name(member: &Member) -> &str {
     member.profile().roles().next().map_or("nobody", |role| role.as_str())
 }
 
-/// The time that a member may take to leave.
+/// The shutdown timeout, which includes leaving the cluster.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal};
 use serde::{Deserialize, Serialize};
 use tellwire::node::Stats;
 
-/// The statistics of one node; an ask counts as a tell.
+/// The statistics of a node. Asks are counted as tells.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Figures {
     tells_sent: u64,
@@ -31,7 +31,7 @@ impl From<Stats> for Figures {
     }
 }
 
-/// Returns a table with the figures of each node; those of a dead worker are lost.
+/// Formats a table with the statistics of each node. A failed worker has no statistics.
 pub(crate) fn table(nodes: &[(String, Option<Figures>)]) -> String {
     let heads = ["tells out", "in", "replies out", "in", "bytes out", "in", "dead letters"];
     let mut lines = row("node", &heads.map(str::to_owned));
@@ -75,7 +75,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Returns a bar for `total` batches.
+    /// Creates a bar for `total` batches.
     pub(crate) fn new(total: usize) -> Self {
         Self { total, is_shown: io::stderr().is_terminal() }
     }

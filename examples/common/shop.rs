@@ -1,5 +1,5 @@
-//! The shop of the examples for actor frameworks: a customer in another process orders at the till,
-//! which an actor of the framework keeps.
+//! Shared code of the adapter examples: a client process sends orders to a till (cash register),
+//! which is an actor of another framework.
 
 use std::error::Error;
 use std::time::Duration;
@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use tellwire::Node;
 use tokio::process::Command;
 
-/// What a customer says.
+/// An order for an item, by name.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "actix", derive(actix::Message), rtype(result = "Answer"))]
 pub(crate) struct Order(pub(crate) String);
 
-/// The price, or why there is none.
+/// The price of the item, or an error message.
 pub(crate) type Answer = Result<u32, String>;
 
 tellwire::remote_messages! {
@@ -21,7 +21,7 @@ tellwire::remote_messages! {
     "shop.v1.Order" => Order,
 }
 
-/// What the till does with an order, the `number`th of the day.
+/// Handles an order. `number` is the order's sequence number, used in the error message.
 pub(crate) fn sell(number: u32, Order(item): Order) -> Answer {
     match item.as_str() {
         "tea" => Ok(250),
@@ -30,8 +30,8 @@ pub(crate) fn sell(number: u32, Order(item): Order) -> Answer {
     }
 }
 
-/// Opens the shop: `open` registers the till at `/user/till`. In the process of the customer, which
-/// this starts, it goes shopping instead.
+/// Runs the example. The parent process calls `open` to register the till at `/user/till`, then
+/// starts a child process. In the child process, this function runs the client instead.
 pub(crate) async fn run(
     open: impl AsyncFnOnce(&Node) -> Result<(), Box<dyn Error>>,
 ) -> Result<(), Box<dyn Error>> {

@@ -1,5 +1,5 @@
-//! The conductor of the `cluster` example: it starts the processes, and collects what they see of
-//! each other.
+//! The conductor of the `cluster` example: starts the member processes, and collects their
+//! membership views.
 
 use std::collections::BTreeMap;
 use std::process::Stdio;
@@ -12,13 +12,14 @@ use tokio::sync::mpsc;
 
 use crate::failure::Failure;
 
-/// The running members, and what each of them sees.
+/// The running member processes, and their membership views.
 pub(crate) struct Stage {
     began: Instant,
     actors: BTreeMap<String, Actor>,
-    /// The output of the members: a name and a line, or no line at its end.
+    /// The channel for the members' output. Each item is a member's name and a line, or `None` at
+    /// the end of the output.
     lines: (mpsc::Sender<Said>, mpsc::Receiver<Said>),
-    /// The events since the last order, as names of member and event.
+    /// The events since the last command, as pairs of member name and event name.
     events: Vec<(String, String)>,
 }
 
@@ -26,10 +27,10 @@ type Said = (String, Option<String>);
 
 struct Actor {
     child: Child,
-    /// Its standard input; the process ends when this closes.
+    /// The process's stdin. The process exits when the pipe closes.
     orders: Option<ChildStdin>,
     address: Option<Address>,
-    /// Its table of members, by their names.
+    /// The member table that the process last reported, sorted by name.
     table: String,
 }
 
@@ -64,13 +65,13 @@ impl Stage {
         address.ok_or_else(|| Failure::run(format!("{name} has no address yet")))
     }
 
-    /// Tells a member to join through these seeds.
+    /// Commands a member to join through `seeds`.
     pub(crate) async fn join(&mut self, name: &str, seeds: &[Address]) -> Result<(), Failure> {
         let seeds: String = seeds.iter().map(|seed| format!(" {seed}")).collect();
         self.order(name, &format!("join{seeds}\n")).await
     }
 
-    /// Tells a member to leave, and waits for the end of its process.
+    /// Commands a member to leave, and waits for its process to exit.
     pub(crate) async fn leave(&mut self, name: &str) -> Result<(), Failure> {
         self.order(name, "leave\n").await?;
         self.ended(name).await
@@ -86,7 +87,7 @@ impl Stage {
         Ok(address)
     }
 
-    /// Ends all members, and waits for their processes.
+    /// Stops all members, and waits for their processes to exit.
     pub(crate) async fn end(&mut self) -> Result<(), Failure> {
         let names: Vec<String> = self.actors.keys().cloned().collect();
         for actor in self.actors.values_mut() {
@@ -98,7 +99,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Waits until these members and nobody else are Up, as each of them sees it.
+    /// Waits until each of the named members sees exactly these members, all Up.
     pub(crate) async fn until_all_up(&mut self, names: &[&str]) -> Result<(), Failure> {
         let is_up = |actor: &Actor| {
             let rows = actor.table.split_whitespace();
@@ -110,7 +111,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Fails unless some member has seen all these events of `name` since the last order.
+    /// Fails unless each of the `events` was reported for `name` since the last command.
     pub(crate) fn expect(&self, name: &str, events: &[&str]) -> Result<(), Failure> {
         match events.iter().find(|event| !self.was_told(name, event)) {
             Some(event) => Err(Failure::run(format!("nobody has seen {name} {event}"))),
@@ -118,7 +119,7 @@ impl Stage {
         }
     }
 
-    /// Fails if some member has seen any of these events of `name`.
+    /// Fails if any of the `events` was reported for `name` since the last command.
     pub(crate) fn refuse(&self, name: &str, events: &[&str]) -> Result<(), Failure> {
         match events.iter().find(|event| self.was_told(name, event)) {
             Some(event) => Err(Failure::run(format!("somebody has seen {name} {event}"))),
@@ -126,7 +127,7 @@ impl Stage {
         }
     }
 
-    /// Returns the failure of a run that takes too long, with what the members see.
+    /// Returns the error for a run that has timed out, including each member's view.
     pub(crate) fn stuck(&self) -> Failure {
         let tables = self.actors.iter().map(|(name, actor)| format!("\n  {name}: {}", actor.table));
         Failure::run(format!("it takes too long; the members see{}", tables.collect::<String>()))
@@ -143,7 +144,7 @@ impl Stage {
         Ok(orders.write_all(line.as_bytes()).await?)
     }
 
-    /// Waits until a process has ended without an error, and reads the others' output meanwhile.
+    /// Waits for a process to exit successfully, while reading the output of the other processes.
     async fn ended(&mut self, name: &str) -> Result<(), Failure> {
         let Some(mut actor) = self.actors.remove(name) else { return Ok(()) };
         let status = loop {
@@ -159,7 +160,7 @@ impl Stage {
         }
     }
 
-    /// Reads the next line of any member. Cancel safe.
+    /// Reads and handles the next output line of any member. This method is cancel safe.
     async fn hear(&mut self) -> Result<(), Failure> {
         let Some((name, line)) = self.lines.1.recv().await else { return Ok(()) };
         let Some(actor) = self.actors.get_mut(&name) else { return Ok(()) };

@@ -1,14 +1,14 @@
-//! The terminal: typed lines, and text that is safe to print.
+//! Terminal helpers: reading input lines, and sanitizing text for output.
 
 use std::io::{self, BufRead};
 use std::thread;
 
 use tokio::sync::mpsc;
 
-/// Returns the lines of stdin.
+/// Returns a channel with the lines of stdin.
 ///
-/// A plain thread reads them: at the end of the program a tokio runtime would wait for a blocking
-/// read, and so for the next key press.
+/// A plain thread reads the lines. With a blocking task, the tokio runtime would wait at exit for
+/// the pending read, and therefore for more input.
 pub(crate) fn typed_lines() -> mpsc::Receiver<String> {
     let (lines, typed) = mpsc::channel(1);
     thread::spawn(move || {
@@ -22,7 +22,7 @@ pub(crate) fn typed_lines() -> mpsc::Receiver<String> {
     typed
 }
 
-/// Removes control characters, with which a text from elsewhere could control the terminal.
+/// Removes control characters, so that untrusted text cannot control the terminal.
 pub(crate) fn printable(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).collect()
 }

@@ -1,4 +1,4 @@
-//! Counting words in one process: a worker does it with its batch, and the coordinator to check the
+//! Local word counting, used by each worker for its batches and by the coordinator to verify the
 //! result.
 
 use std::collections::HashMap;
@@ -6,7 +6,8 @@ use std::collections::HashMap;
 /// The number of times that each word occurs.
 pub(crate) type Counts = HashMap<String, u64>;
 
-/// Counts words: maximal runs of letters and digits of any script, lower-cased.
+/// Counts words. A word is a maximal run of letters and digits of any script, converted to
+/// lowercase.
 pub(crate) fn count<'a>(texts: impl IntoIterator<Item = &'a str>) -> Counts {
     let mut counts = Counts::new();
     for text in texts {
@@ -17,14 +18,14 @@ pub(crate) fn count<'a>(texts: impl IntoIterator<Item = &'a str>) -> Counts {
     counts
 }
 
-/// Adds the counts of one batch to the sum.
+/// Adds the counts of a batch to `sum`.
 pub(crate) fn merge(sum: &mut Counts, batch: Counts) {
     for (word, count) in batch {
         *sum.entry(word).or_default() += count;
     }
 }
 
-/// Cuts a text into batches of whole lines; a line too long for one batch is cut between words.
+/// Splits a text into batches of whole lines. An overlong line is split between words.
 pub(crate) fn batches(mut text: &str) -> Vec<&str> {
     let mut batches = Vec::new();
     while !text.is_empty() {
@@ -35,7 +36,7 @@ pub(crate) fn batches(mut text: &str) -> Vec<&str> {
     batches
 }
 
-/// Returns a list of the most common words, and the totals.
+/// Formats the most frequent words and the totals.
 pub(crate) fn report(counts: &Counts) -> String {
     let mut ranked: Vec<(&String, &u64)> = counts.iter().collect();
     ranked.sort_by(|(a, m), (b, n)| n.cmp(m).then_with(|| a.cmp(b)));
@@ -61,9 +62,10 @@ fn is_no_word(c: char) -> bool {
     !c.is_alphanumeric()
 }
 
-/// The number of words in the list.
+/// The number of words shown in the report.
 const SHOWN: usize = 20;
-/// The bytes after which a batch ends at the end of the line.
+/// The target batch size in bytes. A batch ends at the next line break after this size.
 const BATCH: usize = 8 * 1024;
-/// The bytes after which a batch may end inside a line.
+/// The batch size in bytes up to which a line break is sought. Without a line break, the batch ends
+/// between two words.
 const LONGEST_LINE: usize = 64 * 1024;

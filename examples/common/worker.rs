@@ -1,4 +1,4 @@
-//! The worker of `wordcount`, and the messages between it and the coordinator.
+//! The worker of `wordcount`, and the messages exchanged with the coordinator.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use crate::failure::Failure;
 use crate::report::Figures;
 use crate::words::{self, Counts};
 
-/// The message that a worker has joined, with the path of its counter.
+/// The notification that a worker has joined, with the path of its counter actor.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Joined {
     pub(crate) counter: ActorPath,
 }
 
-/// The request to count the words of one batch.
+/// The request to count the words of a batch.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CountWords {
     pub(crate) lines: Vec<String>,
@@ -30,14 +30,14 @@ pub(crate) struct CountWords {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReportFigures;
 
-/// The answer to `CountWords`.
+/// The reply to `CountWords`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct WordCounts {
     pub(crate) counts: Counts,
 }
 
 tellwire::remote_messages! {
-    /// The messages to actors, in a compact format.
+    /// The requests, in a compact binary format.
     table REQUESTS, codec = Bincode;
     "wordcount.v1.Joined" => Joined,
     "wordcount.v1.CountWords" => CountWords,
@@ -51,13 +51,13 @@ tellwire::remote_messages! {
     "wordcount.v1.Figures" => Figures,
 }
 
-/// Starts the node of this process; a worker's joins through the coordinator's.
+/// Starts the node of this process. A worker passes the coordinator's address as `seed`.
 pub(crate) async fn start_node(seed: Option<&Address>) -> Result<Node, StartError> {
     let mut settings = Settings::local();
-    // So that the end of the run does not wait for a killed worker to be declared dead.
+    // Use a short timeout, so that shutdown does not wait for a killed worker to be downed.
     settings.cluster.leave_timeout = Duration::from_secs(2);
     let node = Node::builder("WordCount").listen("tcp://127.0.0.1:0").settings(settings);
-    // The coordinator is the oldest member, and goes on alone if it must.
+    // The coordinator is the oldest member, and survives even without any workers.
     let node =
         node.cluster_settings(ClusterSettings::local()).downing(KeepOldest::new(Alone::Keep));
     let node = node.require(REQUESTS).require(REPLIES);
@@ -67,7 +67,7 @@ pub(crate) async fn start_node(seed: Option<&Address>) -> Result<Node, StartErro
     }
 }
 
-/// Runs a worker until the coordinator ends it.
+/// Runs a worker until the coordinator stops it.
 pub(crate) async fn work(seed: &str) -> Result<(), Failure> {
     let seed: Address = seed.parse()?;
     let node = start_node(Some(&seed)).await?;
@@ -76,7 +76,8 @@ pub(crate) async fn work(seed: &str) -> Result<(), Failure> {
     let counter = counter.accept::<CountWords>().accept::<ReportFigures>().spawn()?;
     let coordinator = node.resolve("/user/coordinator".parse::<ActorPath>()?.at(&seed)?)?;
     coordinator.tell(&Joined { counter: counter.path().clone() })?;
-    // The coordinator holds the other end of this pipe, which closes when it has finished, or died.
+    // The coordinator holds the other end of this pipe, so the pipe closes when the coordinator
+    // finishes or crashes.
     tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await?;
     node.shutdown(PATIENCE).await;
     Ok(())
@@ -87,7 +88,7 @@ struct Counter {
     node: Node,
 }
 
-/// A message to the counter; each of its wire types converts into it.
+/// The counter actor's message type. Each accepted wire message converts into this enum.
 enum Order {
     Count(CountWords),
     Report,
@@ -120,5 +121,5 @@ impl Actor<Order> for Counter {
     }
 }
 
-/// The time limit of everything that should take moments.
+/// A generous timeout for operations that normally complete quickly.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);

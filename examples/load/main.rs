@@ -35,7 +35,7 @@ type Failure = Box<dyn Error + Send + Sync>;
 
 #[derive(Serialize, Deserialize)]
 struct Load {
-    /// The number of a sequence of messages, from one sender to one actor.
+    /// The ID of the message stream. Each pair of sending task and actor has its own stream.
     stream: u64,
     sequence: u64,
     body: String,
@@ -44,7 +44,7 @@ struct Load {
 #[derive(Serialize, Deserialize)]
 struct Done;
 
-/// The request for a report; `is_new` then starts the count anew.
+/// The request for a `Report`. If `is_new` is set, the receiver first resets its message counts.
 #[derive(Serialize, Deserialize)]
 struct Query {
     is_new: bool,
@@ -83,16 +83,16 @@ async fn both(mut options: Options) -> Result<ExitCode, Failure> {
     code
 }
 
-/// Returns the processor time that this process has used, or zero where the system does not tell.
+/// Returns the CPU time used by this process, or zero if unavailable.
 fn cpu() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let behind_name = stat.rsplit(')').next().unwrap_or_default();
     let times = behind_name.split_whitespace().skip(11).take(2);
-    // Linux counts it in hundredths of a second, whatever the clock rate of the kernel.
+    // Linux reports hundredths of a second, regardless of the kernel's tick rate.
     Duration::from_millis(times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * 10)
 }
 
-/// The options, given as `--name value`.
+/// The command-line options, given as `--name value`.
 struct Options(HashMap<String, String>);
 
 impl Options {

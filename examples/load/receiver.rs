@@ -1,4 +1,4 @@
-//! The receiving side: it counts what arrives, and reports it when asked.
+//! The receiver of the load test: counts incoming messages, and reports the counts on request.
 
 use std::collections::HashMap;
 use std::process::ExitCode;
@@ -39,7 +39,7 @@ struct Tally {
     out_of_order: u64,
 }
 
-/// The counter of messages, used as a mailbox or as an actor behind one.
+/// The message counter, used either directly as a mailbox or as an actor.
 #[derive(Clone)]
 struct Counter {
     node: Node,

@@ -1,4 +1,4 @@
-//! The sending side: it sends the planned messages, and prints the results.
+//! The sender of the load test: sends the configured messages, and prints the results.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -35,8 +35,8 @@ pub(crate) async fn run(options: &Options) -> Result<ExitCode, Failure> {
 #[derive(Clone)]
 struct Plan {
     actors: Vec<RemoteRef>,
-    /// The number of tasks that send one message after the other: the senders, times their asks
-    /// under way.
+    /// The number of sending tasks, each of which sends sequentially: `--senders`, multiplied by
+    /// `--window` in ask mode.
     lanes: u64,
     share: u64,
     body: String,
@@ -58,7 +58,8 @@ impl Plan {
         self.share * self.lanes
     }
 
-    /// Sends the messages of one task to the actors in turn, and returns the round trips.
+    /// Sends a task's messages to the actors in round-robin order. Returns the round-trip times in
+    /// ask mode.
     async fn run(self, lane: u64) -> Result<Vec<Duration>, Failure> {
         let (mut round_trips, actors) = (Vec::new(), self.actors.len() as u64);
         let mut load = Load { stream: 0, sequence: 0, body: self.body };
@@ -76,7 +77,7 @@ impl Plan {
     }
 }
 
-/// Asks for reports until everything has arrived or nothing more arrives, and returns the counts
+/// Polls the receiver until all messages are accounted for or progress stalls. Returns the counts
 /// since `before`.
 async fn settle(desk: &RemoteRef, before: &Report, total: u64) -> Result<Report, Failure> {
     let (mut best, mut progress) = (0, Instant::now());

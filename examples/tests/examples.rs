@@ -1,8 +1,10 @@
-//! Tests of the examples, run as a reader would: as processes, with arguments, input and output.
+//! End-to-end tests of the examples, which run as processes with arguments, input and output.
 //!
-//! `cargo test` builds them first; `cargo test --test examples` alone needs `cargo build
-//! --examples` before it. The workers of `wordcount` share the stderr of their coordinator. So a
-//! test that reads it to its end has seen that none of them is left.
+//! `cargo test` builds the examples first. To run only `cargo test --test examples`, first run
+//! `cargo build --examples`.
+//!
+//! The workers of `wordcount` inherit the coordinator's stderr. Reading stderr to the end therefore
+//! proves that all workers have exited.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 // The test reserves ports in a way that relies on Linux's rules for `SO_REUSEADDR`.
@@ -132,7 +134,7 @@ fn workers_end_when_their_coordinator_is_killed() {
         wordcount.worker(number);
     }
     wordcount.child.kill().unwrap();
-    // The end of stderr is the end of the workers.
+    // Stderr closes only when all workers have exited.
     let ended = wordcount.end();
     assert_eq!(ended.code, None, "{ended:?}");
 }
@@ -305,7 +307,7 @@ fn cluster_takes_its_expected_course() {
     }
 }
 
-/// A running example, killed when it is dropped.
+/// A running example process, killed on drop.
 struct Example {
     child: Child,
     stdin: Option<ChildStdin>,
@@ -313,7 +315,7 @@ struct Example {
     stderr: Lines,
 }
 
-/// How an example ended, with the lines that nobody took before.
+/// The exit code of an example, and the output lines not yet consumed.
 #[derive(Debug)]
 struct Ended {
     code: Option<i32>,
@@ -337,18 +339,18 @@ impl Example {
         writeln!(self.stdin.as_mut().unwrap(), "{line}").unwrap();
     }
 
-    /// Reads the process number of a worker of `wordcount`.
+    /// Reads the process ID of a `wordcount` worker from stderr.
     fn worker(&mut self, number: u32) -> String {
         let begin = format!("wordcount: worker {number} is process ");
         let line = self.stderr.find(|line| line.starts_with(&begin));
         line[begin.len()..].split(',').next().unwrap().to_owned()
     }
 
-    /// Closes the input and waits for the end.
+    /// Closes stdin and waits for the process to exit.
     fn end(mut self) -> Ended {
         drop(self.stdin.take());
         let (stdout, stderr) = (self.stdout.rest(), self.stderr.rest());
-        // With both outputs closed the process has ended, or is about to.
+        // Both outputs are closed, so the process has exited or is about to exit.
         let code = self.child.wait().unwrap().code();
         Ended { code, stdout, stderr }
     }
@@ -361,7 +363,7 @@ impl Drop for Example {
     }
 }
 
-/// The lines of an output, read by a thread of its own.
+/// The lines of an output stream, read by a dedicated thread.
 struct Lines {
     lines: Receiver<String>,
     deadline: Instant,
@@ -380,7 +382,7 @@ impl Lines {
         Self { lines, deadline: Instant::now() + PATIENCE }
     }
 
-    /// Reads on to this very line.
+    /// Skips lines until a line equals `wanted`.
     fn expect(&mut self, wanted: &str) {
         self.find(|line| line == wanted);
     }
@@ -410,7 +412,8 @@ impl Lines {
     }
 }
 
-/// Finds an example beside this test: `target/<profile>/examples` beside `target/<profile>/deps`.
+/// Returns the path of an example's executable. `target/<profile>/examples` is a sibling of this
+/// test's directory, `target/<profile>/deps`.
 fn program(name: &str) -> PathBuf {
     let this = std::env::current_exe().unwrap();
     let profile = this.parent().and_then(Path::parent).unwrap();
@@ -423,8 +426,8 @@ fn input(name: &str, bytes: &[u8]) -> String {
     path
 }
 
-/// Returns a text, and the lines that `wordcount` prints of it: `word29` is the commonest, `word0`
-/// the rarest.
+/// Returns a text and the expected output of `wordcount`. `word29` is the most frequent word, and
+/// `word0` the rarest.
 fn generated() -> (String, Vec<String>) {
     let paragraph: String =
         (0..30).map(|n| format!("Word{n}, ").repeat(n + 1) + "\n").collect::<String>();
@@ -434,7 +437,7 @@ fn generated() -> (String, Vec<String>) {
     (paragraph.repeat(500), expected)
 }
 
-/// Opens a room as ada, and returns its endpoint.
+/// Opens a chat room as ada, and returns the process and its endpoint.
 fn open_room() -> (Example, String) {
     let mut ada = Example::start("chat", &["--listen", "tcp://127.0.0.1:0", "--name", "ada"]);
     let begin = "* the room is open at ";
@@ -443,7 +446,7 @@ fn open_room() -> (Example, String) {
     (ada, line[begin.len()..].to_owned())
 }
 
-/// Enters a room, and waits until the others are seen there.
+/// Joins a chat room, and waits until the new participant has seen all `others`.
 fn enter(seed: &str, name: &str, others: &[&str]) -> Example {
     let mut chat = Example::start("chat", &["--seed", seed, "--name", name]);
     let mut missing: Vec<_> = others.iter().map(|other| format!("* {other} is here")).collect();
@@ -454,7 +457,8 @@ fn enter(seed: &str, name: &str, others: &[&str]) -> Example {
     chat
 }
 
-/// Returns an endpoint where nobody listens as long as the socket is kept: it only takes the port.
+/// Returns an endpoint that refuses connections while the socket is alive. The socket reserves the
+/// port without listening.
 fn closed_endpoint() -> (TcpSocket, String) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -468,5 +472,5 @@ fn kill(process: &str) {
 }
 
 const CHECKED: &str = "checked: the same as a count in one process";
-/// How long an example may take altogether.
+/// The timeout for an example's whole run.
 const PATIENCE: Duration = Duration::from_secs(60);

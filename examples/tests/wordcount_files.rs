@@ -1,7 +1,7 @@
-//! Tests of how the example `wordcount` reads files as editors and systems save them.
+//! Tests of how the `wordcount` example handles file encodings and Unicode normalization.
 //!
-//! `cargo test` builds the example first; `cargo test --test wordcount_files` alone needs `cargo
-//! build --example wordcount` before it.
+//! `cargo test` builds the example first. To run only `cargo test --test wordcount_files`, first
+//! run `cargo build --example wordcount`.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::path::Path;
@@ -42,11 +42,11 @@ fn files_in_unknown_encodings_are_refused_by_name() {
     }
 }
 
-/// Runs `wordcount` with a file of these bytes.
+/// Runs `wordcount` on a file containing `bytes`.
 fn count(name: &str, bytes: &[u8]) -> Output {
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     std::fs::write(&file, bytes).unwrap();
-    // This test is in `target/<profile>/deps`, the examples are in `target/<profile>/examples`.
+    // This test is in `target/<profile>/deps`, and the examples are in `target/<profile>/examples`.
     let this = std::env::current_exe().unwrap();
     let profile = this.parent().and_then(Path::parent).unwrap();
     let program = format!("wordcount{}", std::env::consts::EXE_SUFFIX);

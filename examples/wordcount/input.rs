@@ -1,4 +1,4 @@
-//! The input of `wordcount`: its arguments and its files.
+//! The input of `wordcount`: argument parsing and file reading.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -9,14 +9,14 @@ use unicode_normalization::UnicodeNormalization;
 
 use crate::failure::Failure;
 
-/// What the arguments say to do.
+/// The command selected by the arguments.
 #[derive(Debug)]
 pub(crate) enum Command {
     /// Print the usage.
     Help,
-    /// Count the words of these files, of the project's own if there are none.
+    /// Count the words in `files`, or in the project's own files if the list is empty.
     Count { files: Vec<PathBuf>, kill_one: bool },
-    /// Be a worker of the coordinator at this address.
+    /// Run as a worker for the coordinator at the address `seed`.
     Work { seed: String },
 }
 
@@ -45,7 +45,8 @@ impl Command {
     }
 }
 
-/// Reads the text of every file, with each accented letter in one spelling.
+/// Reads every file as text, normalized to Unicode NFC so that each accented letter has a single
+/// representation.
 pub(crate) fn read(files: &[PathBuf]) -> Result<Vec<String>, Failure> {
     let read = |path: &PathBuf| {
         let text = fs::read(path).map_err(|error| error.to_string()).and_then(|file| decode(&file));
@@ -54,10 +55,10 @@ pub(crate) fn read(files: &[PathBuf]) -> Result<Vec<String>, Failure> {
     files.iter().map(read).collect()
 }
 
-/// Decodes UTF-8, or what the byte-order mark names.
+/// Decodes a file as UTF-8, or in the encoding indicated by its byte-order mark.
 fn decode(file: &[u8]) -> Result<String, String> {
     let (text, encoding, is_damaged) = UTF_8.decode(file);
-    // UTF-16 without a mark can pass for UTF-8, but then it is full of NULs.
+    // UTF-16 without a byte-order mark can be valid UTF-8, but then contains NUL characters.
     if is_damaged || text.contains('\0') {
         return Err(format!("it is no text in {}; save it as UTF-8", encoding.name()));
     }
@@ -89,5 +90,5 @@ fn find(folder: &Path, found: &mut Vec<PathBuf>) -> io::Result<()> {
     Ok(())
 }
 
-/// The usage of `wordcount`.
+/// The usage message of `wordcount`.
 pub(crate) const USAGE: &str = "usage: wordcount [--kill-one] [FILE…]";

@@ -1,5 +1,5 @@
-//! Runs the program of `docs/tutorial.md` as the tutorial does: three processes, driven over HTTP,
-//! one of which is killed.
+//! End-to-end test of the program in `docs/tutorial.md`. As in the tutorial, three processes are
+//! driven over HTTP, and a process is killed.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -104,8 +104,8 @@ struct Node {
 
 struct Process(Child);
 
-/// A bound socket that never listens. It keeps the port from being assigned to another test while
-/// the node is down, and `SO_REUSEADDR` lets the node listen on the same port.
+/// A bound socket that never listens. The socket keeps the port from being assigned to another test
+/// while the node is down, and `SO_REUSEADDR` lets the node listen on the same port.
 struct ReservedPort(TcpSocket);
 
 #[derive(Debug)]
