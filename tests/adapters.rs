@@ -1,5 +1,7 @@
-//! Actors of other frameworks behind a node: told, asked, held back, watched and stopped from
-//! another node, over TCP.
+//! Adapter tests: tells, asks, backpressure, death watch and stopping for actors of other
+//! frameworks, from another node over TCP.
+//!
+//! The test actor is a till (cash register), implemented once for each framework.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[path = "adapters/actix_till.rs"]
@@ -34,19 +36,19 @@ use tellwire::service::journal::Store;
 use tellwire::service::watch::Cause;
 use tellwire::{ActorPath, Node, RemoteRef, Settings};
 
-/// Adds to what is in the till.
+/// Increments the till's sum. The value is a sequence number, used to check the order.
 #[derive(Debug, Serialize, Deserialize, actix::Message)]
 #[rtype(result = "()")]
 struct Add(u32);
 
-/// Asks what is in the till, if that is not more than expected.
+/// Queries the till's sum. The reply is an error if the sum exceeds `at_most`.
 #[derive(Debug, Serialize, Deserialize, actix::Message)]
 #[rtype(result = "Result<u32, String>")]
 struct Count {
     at_most: u32,
 }
 
-/// Takes so many milliseconds, and counts as one more.
+/// Makes the till sleep for the given milliseconds, and then increment its sum.
 #[derive(Debug, Serialize, Deserialize, actix::Message)]
 #[rtype(result = "()")]
 struct Rest(u64);
@@ -58,7 +60,7 @@ impl Rest {
     }
 }
 
-/// Stops the actor; by a panic if so.
+/// Stops the actor, with a panic if `in_panic` is set.
 #[derive(Debug, Serialize, Deserialize, actix::Message)]
 #[rtype(result = "()")]
 struct Close {
@@ -73,14 +75,15 @@ tellwire::remote_messages! {
     "till.v1.Close" => Close,
 }
 
-/// What all tills do.
+/// The state and logic shared by the tills of all frameworks.
 #[derive(Debug, Default, Clone)]
 struct Till {
     sum: u32,
     last: u32,
-    /// How often it has rested, also for those who do not ask.
+    /// The number of handled `Rest` messages, shared so that tests can read the count without an
+    /// ask.
     rests: Arc<AtomicU32>,
-    /// Counts it as running, if it is a singleton.
+    /// A guard that counts the till as running, in singleton and entity tests.
     _running: Option<Arc<singletons::Running>>,
 }
 
@@ -101,14 +104,15 @@ impl Till {
     }
 }
 
-/// Does with a till at `path` all that can be done with an actor.
+/// Exercises the till at `path` with tells, asks, handler errors, a journal record and a death
+/// watch.
 async fn use_till(ada: &Node, path: ActorPath) {
     let bob = start().await;
     let till = bob.resolve(&path).unwrap();
     let count =
         async |at_most| within(till.ask::<_, Result<u32, String>>(&Count { at_most }, LONG)).await;
     assert_eq!(count(1).await, Ok(Ok(0)));
-    // Many times what its mailbox holds.
+    // Send many times the mailbox capacity.
     for number in 1..=20_000 {
         within(till.send(&Add(number))).await.unwrap();
     }
@@ -120,7 +124,8 @@ async fn use_till(ada: &Node, path: ActorPath) {
     close(ada, &bob, &till, &path).await;
 }
 
-/// Tells it what it answers with an error, which nobody gets: so the log has it, once.
+/// Sends a tell whose handler returns an error. No asker receives the error, so the error must be
+/// logged exactly once.
 async fn fail_with_a_tell(till: &RemoteRef) {
     let log = log::Log::start();
     till.tell(&Count { at_most: 0 }).unwrap();
@@ -130,8 +135,8 @@ async fn fail_with_a_tell(till: &RemoteRef) {
     assert!(lines.len() == 1 && lines[0].contains(till.path().local()), "{text}");
 }
 
-/// Gives it a record of a journal that it answers with an error, and so has not handled. The
-/// operator is told why.
+/// Delivers a journal record whose handler returns an error. The record must stay unacknowledged,
+/// and the follower must report the error.
 async fn fail_with_a_record(ada: &Node, path: &ActorPath) {
     let jobs = ada.journal::<Count>("counts", &Store::in_memory()).unwrap();
     jobs.append(&Count { at_most: 0 }).await.unwrap();
@@ -142,10 +147,11 @@ async fn fail_with_a_record(ada: &Node, path: &ActorPath) {
     follower.stop();
 }
 
-/// Stops an actor, and sees that everybody learns of it.
+/// Stops the actor, and checks that the watcher is notified, the path is unregistered and later
+/// asks fail.
 async fn close(ada: &Node, bob: &Node, there: &RemoteRef, path: &ActorPath) {
     let end = tokio::spawn(there.watch().into_future());
-    // An ask behind the watch, so that it stands.
+    // Send an ask after the watch request, to ensure that the watch is registered.
     drop(there.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, LONG).await);
     tokio::time::sleep(Duration::from_millis(50)).await;
     there.tell(&Close { in_panic: false }).unwrap();
@@ -156,22 +162,24 @@ async fn close(ada: &Node, bob: &Node, there: &RemoteRef, path: &ActorPath) {
     assert!(dead_letters(ada, bob) > 0);
 }
 
-/// Waits until the node of an actor has heard of a watch that was begun a moment ago: with the
-/// reply to an ask behind it. The one before that makes the link.
+/// Waits until the actor's node has received a recently started watch. The first ask establishes
+/// the link, and the reply to the second ask confirms the arrival of the watch request.
 async fn when_watched(there: &RemoteRef) {
     for _ in 0..2 {
         drop(within(there.ask::<_, ()>(&Add(0), LONG)).await);
     }
 }
 
-/// Has a node shut down while the till at `path` still has work, which it does before.
+/// Shuts down the node while the till at `path` has queued messages, and checks that the till
+/// handles all of them first.
 async fn shut_down_at_work(ada: &Node, path: ActorPath, rests: &AtomicU32) {
     give_work(ada, path, 60, 5).await;
     let report = ada.shutdown(LONG).await;
     assert_eq!((rests.load(Ordering::SeqCst), report.unhandled), (60, 0));
 }
 
-/// The same with work that takes longer than there is time: the report counts it.
+/// Shuts down the node while the till has more work than the timeout allows, and checks that the
+/// report counts the unhandled messages.
 async fn leave_work_behind(ada: &Node, path: ActorPath) {
     give_work(ada, path, 10, 3_600_000).await;
     let report = ada.shutdown(Duration::from_millis(400)).await;

@@ -1,8 +1,9 @@
-//! Tests of clusters of processes over TCP: joining, crashes, partitions and leaving, as in the
-//! simulated clusters.
+//! Multi-process cluster tests over TCP: joining, crashes, partitions and leaving, mirroring the
+//! simulation tests.
 //!
-//! Time is real, so the intervals are short; the processes dial each other through a mesh of
-//! proxies that can cut any two of them apart. Tests that start many processes take turns.
+//! The tests run in real time, so they use short intervals. The processes dial each other through a
+//! mesh of proxies, which can partition any two processes. A semaphore limits the concurrency of
+//! tests that start many processes.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 #[path = "cluster_processes/crashes.rs"]
@@ -33,14 +34,14 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::stage::Stage;
 
-/// The process that all tests start.
+/// The entry point of the member processes that the tests start.
 #[tokio::test]
 #[ignore = "is no test but a process of one"]
 async fn member_main() {
     member::run().await;
 }
 
-/// The processes of the tests of journals.
+/// The entry point of the processes that the journal tests start.
 #[cfg(feature = "store")]
 #[tokio::test]
 #[ignore = "is no test but a process of one"]
@@ -48,16 +49,17 @@ async fn journal_main() {
     journals::run().await;
 }
 
-/// Sets up a stage for so many members.
+/// Creates a `Stage` for `members` member processes.
 async fn stage(members: usize) -> Stage {
     Stage::new(members, |name| Process::this_test("member_main", name)).await
 }
 
-/// Waits for the turn of a scenario: two at a time leave a busy machine enough for each.
+/// Acquires a permit to run a scenario. The limit of two concurrent scenarios leaves enough
+/// resources for each on a busy machine.
 async fn turn() -> SemaphorePermit<'static> {
     static TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2));
     TURNS.acquire().await.unwrap()
 }
 
-/// Milliseconds after which downing would decide, if anything took that long.
+/// A downing delay in milliseconds, long enough never to expire during a test.
 const NEVER: u64 = 600_000;

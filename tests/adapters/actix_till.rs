@@ -1,4 +1,4 @@
-//! An actix actor as a till.
+//! Tests of the actix adapter.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -65,7 +65,8 @@ impl Handler<Terminated> for ActixTill {
     }
 }
 
-/// Starts an actor in a system of its own, which ends with the test.
+/// Runs `begin` in a new actix system on its own thread. The system runs until the test process
+/// exits.
 pub(crate) async fn in_a_system<T: Send + 'static>(
     begin: impl FnOnce() -> T + Send + 'static,
 ) -> T {
@@ -132,7 +133,8 @@ async fn an_actix_actor_that_is_restarted_keeps_its_path() {
     }
 }
 
-/// Answers when it is let, if need be after its end.
+/// An actor that delays each reply until the test grants a permit, even if the actor has stopped by
+/// then.
 struct Slow {
     begun: Arc<AtomicU32>,
     may_answer: Arc<Semaphore>,

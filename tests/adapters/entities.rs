@@ -1,4 +1,5 @@
-//! Tills of other frameworks as entities: one for each key, which ends before the next one begins.
+//! Tests of actors of other frameworks as entities. Each key has a single actor, which stops before
+//! its successor starts.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,7 +25,7 @@ async fn start(seed: Option<&Node>) -> Node {
     node
 }
 
-/// Has a till be told, rest, stop and move.
+/// Exercises an entity with tells, passivation, stopping and a handoff.
 async fn use_entities(begin: impl Fn(&Node) -> EntitiesBuilder<Passed, Resident>, books: &Books) {
     let ada = start(None).await;
     let bob = start(Some(&ada)).await;
@@ -42,7 +43,7 @@ async fn use_entities(begin: impl Fn(&Node) -> EntitiesBuilder<Passed, Resident>
     assert_eq!(count().await, Ok(Ok(1_000)));
 
     until(|| first.here() == 0 && books.running.load(Ordering::SeqCst) == 0).await;
-    // One that is busy is not idle.
+    // A busy entity must not be passivated, even after `idle_after`.
     till.tell(&Rest(1_500)).unwrap();
     assert_eq!(count().await, Ok(Ok(1)), "another one");
     assert_eq!(books.rests.load(Ordering::SeqCst), 1);
@@ -59,7 +60,7 @@ async fn use_entities(begin: impl Fn(&Node) -> EntitiesBuilder<Passed, Resident>
     within(first.stop(LONG)).await;
     until(|| second.shards().len() == 16).await;
     let rested = books.rests.load(Ordering::SeqCst);
-    // What had not come to the old home before it gave the shard away is for the new one.
+    // Messages that had not reached the old host before the handoff go to the new host.
     let Ok(Ok(sum)) = count().await else { panic!("no reply") };
     assert_eq!(books.rests.load(Ordering::SeqCst), 21, "{rested} before the move, {sum} after");
 

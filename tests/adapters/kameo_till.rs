@@ -1,4 +1,4 @@
-//! A kameo actor as a till.
+//! Tests of the kameo adapter.
 
 use kameo::Actor;
 use kameo::actor::{ActorId, ActorRef, Spawn, WeakActorRef};
@@ -28,7 +28,8 @@ use crate::{
 
 pub(crate) struct KameoTill {
     pub(crate) till: Till,
-    /// Hears of links that die.
+    /// Reports each `on_link_died` call: the linked actor's ID, and whether the actor stopped
+    /// normally.
     pub(crate) links: mpsc::UnboundedSender<(ActorId, bool)>,
 }
 
@@ -113,7 +114,7 @@ async fn a_node_that_shuts_down_waits_for_its_kameo_actors() {
     }
 }
 
-/// Shuts its node down, and passes the report on.
+/// An actor that shuts down its own node, and forwards the shutdown report.
 struct Porter(Node, mpsc::UnboundedSender<ShutdownReport>);
 
 impl Actor for Porter {
@@ -189,7 +190,7 @@ async fn a_kameo_actor_that_is_restarted_keeps_its_path() {
     until(|| !ada.directory().contains("/user/till")).await;
 }
 
-/// kameo starts it again, but gives it no more messages.
+/// kameo restarts such an actor, but no longer delivers messages to it.
 #[tokio::test]
 async fn a_supervised_kameo_actor_that_was_stopped_gracefully_leaves_its_group() {
     let (ada, (supervisor, _died), till) = (start().await, spawn(), Till::default());
@@ -225,7 +226,7 @@ async fn a_kameo_actor_that_ends_with_its_supervisor_has_not_panicked_as_it_did_
     assert_eq!(within(end).await.unwrap().unwrap().cause, Cause::Stopped);
 }
 
-/// Also if that run has had one message alone.
+/// The cause must be correct even if the last run handled only a single message.
 #[tokio::test]
 async fn who_watches_a_kameo_actor_hears_how_its_last_run_has_ended() {
     let (ada, bob, (supervisor, _died)) = (start().await, start().await, spawn());
@@ -285,11 +286,11 @@ async fn an_error_for_nobody_does_not_stop_a_kameo_actor() {
     assert!(matches!(other, Err(AskError::Reply(_))), "{other:?}");
 }
 
-/// Asks for money.
+/// A withdrawal request, which always fails with `Overdrawn`.
 #[derive(Debug, Serialize, Deserialize)]
 struct Draw(u32);
 
-/// An error with words.
+/// An error that implements `Display`.
 #[derive(Debug, Serialize, Deserialize)]
 struct Overdrawn(u32);
 
@@ -299,7 +300,7 @@ impl fmt::Display for Overdrawn {
     }
 }
 
-/// Shows who it is.
+/// A secret PIN, which must never appear in the log.
 #[derive(Debug, Serialize, Deserialize)]
 struct Pin(u32);
 
@@ -319,7 +320,7 @@ impl Message<Draw> for KameoTill {
 }
 
 impl Message<Pin> for KameoTill {
-    /// An error without words.
+    /// The error type does not implement `Display`.
     type Reply = Result<(), Pin>;
 
     async fn handle(&mut self, pin: Pin, _: &mut Context<Self, Self::Reply>) -> Self::Reply {

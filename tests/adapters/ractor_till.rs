@@ -1,4 +1,4 @@
-//! A ractor actor as a till.
+//! Tests of the ractor adapter.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Actors of all kinds in a ring, each on a node of its own, which watch each other.
+//! Interoperability test: a ring of kameo, ractor, actix and built-in actors. Each actor runs on
+//! its own node and watches the next actor.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::{start, within};
 
-/// Goes round so many more times.
+/// The token passed around the ring, with the number of remaining hops.
 #[derive(Debug, Serialize, Deserialize, actix::Message)]
 #[rtype(result = "()")]
 struct Token(u32);
@@ -26,12 +27,12 @@ tellwire::remote_messages! {
     "ring.v1.Token" => Token,
 }
 
-/// A place in the ring.
+/// The state of a ring member, shared by all frameworks.
 #[derive(Clone)]
 struct Place {
     name: &'static str,
     next: RemoteRef,
-    /// Where the token has been, and whose neighbour has gone.
+    /// The event log: each visit of the token, and each loss of a neighbor.
     seen: mpsc::UnboundedSender<String>,
 }
 
@@ -141,7 +142,7 @@ impl Handler<Terminated> for Actix {
     }
 }
 
-/// What the actor of the node itself takes.
+/// The message type of the built-in actor.
 enum Own {
     Token(Token),
     End,
@@ -209,7 +210,8 @@ async fn actors_of_all_kinds_pass_a_token_round_and_learn_who_has_gone() {
         }
     }
 
-    // Each node goes without a word, the last one first: who is before it in the ring is told.
+    // Shut down the nodes in reverse order. The predecessor of each node in the ring must be
+    // notified.
     tokio::time::sleep(Duration::from_millis(200)).await;
     let [first, second, third, fourth] = nodes;
     let mut lost = async |node: Node, name: &str| {

@@ -1,5 +1,5 @@
-//! Tills of other frameworks as singletons: the next one starts when the last one has done its work
-//! and ended.
+//! Tests of actors of other frameworks as singletons. A new instance starts only after the previous
+//! instance has handled its messages and stopped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -17,7 +17,8 @@ use crate::kameo_till::KameoTill;
 use crate::ractor_till::{RactorTill, TillMsg};
 use crate::{Count, LONG, Rest, Till, start, until, within};
 
-/// What all runs of a singleton in a test have in common.
+/// The counters shared by all instances of a test's actor: handled `Rest` messages, running
+/// instances, and the peak of running instances.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Books {
     pub(crate) rests: Arc<AtomicU32>,
@@ -25,7 +26,7 @@ pub(crate) struct Books {
     pub(crate) most: Arc<AtomicU32>,
 }
 
-/// Counts as running while it lives.
+/// A guard that counts an instance as running until dropped.
 #[derive(Debug)]
 pub(crate) struct Running(Arc<AtomicU32>);
 
@@ -43,7 +44,8 @@ impl Drop for Running {
     }
 }
 
-/// Has one run give way to the next, with work that is left.
+/// Stops a singleton with queued messages, and checks that the next instance starts only after all
+/// are handled.
 async fn run_twice(begin: impl Fn(&Node) -> Result<Singleton, SingletonError>, books: &Books) {
     let node = start().await;
     node.cluster().join([node.address()]).await.unwrap();
@@ -74,8 +76,9 @@ async fn run_twice(begin: impl Fn(&Node) -> Result<Singleton, SingletonError>, b
     assert_eq!(node.stats().dead_letters_total(), 0);
 }
 
-/// Has the node of a run end before that has done its work, as its time is up or it is declared
-/// dead meanwhile: it does no more of it, and the rest is counted.
+/// Shuts down the singleton's node before the queued messages are handled, because the timeout
+/// expires or the node is downed. The actor must stop, and the report must count the remaining
+/// messages.
 async fn cut_short(begin: impl Fn(&Node) -> Result<Singleton, SingletonError>, books: &Books) {
     for is_downed in [false, true] {
         let node = start().await;
@@ -90,7 +93,7 @@ async fn cut_short(begin: impl Fn(&Node) -> Result<Singleton, SingletonError>, b
         let down = async {
             if is_downed {
                 until(|| rests() > 1).await;
-                // On a slow machine it has ended by then.
+                // On a slow machine, the node may already have shut down.
                 drop(node.cluster().down(&node.address()).await);
             }
         };
@@ -99,14 +102,14 @@ async fn cut_short(begin: impl Fn(&Node) -> Result<Singleton, SingletonError>, b
         let handled = rests();
         until(|| books.running.load(Ordering::SeqCst) == 0).await;
         assert!(rests() < 100, "it has gone on");
-        // Those at hand when they were counted may be both.
+        // A message in progress at the time of the report may count as both handled and unhandled.
         assert!(rests() + report.unhandled >= 100, "{handled}: {report}");
         assert!(handled + report.unhandled < 110, "{handled}: {report}");
     }
 }
 
-/// Has the node of a run leave its cluster, or be declared dead: each message is handled, or a dead
-/// letter.
+/// Makes the singleton's node leave the cluster or be downed. Each message must be handled or
+/// become a dead letter.
 async fn goes(begin: impl Fn(&Node) -> Result<Singleton, SingletonError>, books: &Books) {
     for is_downed in [false, true] {
         let node = start().await;

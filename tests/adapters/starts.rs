@@ -1,4 +1,5 @@
-//! Actors of other frameworks that do not start: the log says so, and `explain` of a singleton.
+//! Tests of startup failures in actors of other frameworks. A failure must be logged, and for a
+//! singleton must also be reported by `explain`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +19,8 @@ use crate::log::Log;
 use crate::singletons::Books;
 use crate::{Add, Rest, start, until, within};
 
-/// Finds no database, and panics then if so.
+/// An actor that fails to start with the error "no database". If the flag is set, the kameo actor
+/// panics instead of returning the error.
 #[derive(Clone)]
 struct Broken(bool);
 
@@ -54,7 +56,7 @@ impl ractor::Actor for Broken {
     }
 }
 
-/// How long it takes to find that out.
+/// The time that `Broken` takes to fail.
 const TO_FAIL: Duration = Duration::from_millis(100);
 
 fn has_line(log: &Log, words: &[&str]) -> bool {
@@ -158,7 +160,7 @@ async fn failing_singleton_buffers_tells_and_stays_reported_across_retries() {
     singleton.start().unwrap();
     wait_for_problem(&node, Code::SingletonStartFailed).await;
     (0..5).for_each(|_| node.group("till").tell_any(&Rest(1)).unwrap());
-    // For more than one start.
+    // Keep checking for long enough to span several start attempts.
     for _ in 0..75 {
         let problem = problem_of_till(&node, Code::SingletonStartFailed).await.unwrap();
         assert!(problem.message.contains("no database"), "{problem}");

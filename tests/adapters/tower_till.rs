@@ -1,4 +1,4 @@
-//! A service as an actor.
+//! Tests of the tower adapter, which exposes a service as an actor.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -12,7 +12,7 @@ use tower_service::Service;
 
 use crate::{Count, LONG, start, within};
 
-/// Is ready for one request at a time, and notes the most that ran together.
+/// A service that is ready for only a single request at a time, and records its peak concurrency.
 #[derive(Clone, Default)]
 struct Narrow {
     running: Arc<AtomicU32>,

@@ -1,4 +1,4 @@
-//! Nodes that die without a word, and nodes that only seem to.
+//! Tests of process crashes, and of process pauses that look like crashes.
 
 use crate::{NEVER, member, stage};
 
@@ -22,7 +22,7 @@ async fn the_last_of_six_goes_when_five_crash_at_once() {
     let mut stage = stage(6).await;
     stage.form(0..6).await;
     stage.kill_all(1..6).await;
-    // It cannot tell five crashes from a cut that leaves it alone.
+    // The survivor cannot distinguish five crashes from a partition that isolates it.
     assert_eq!(stage.ended(0).await, "Stopped(Downed)");
 }
 

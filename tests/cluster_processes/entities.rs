@@ -1,4 +1,4 @@
-//! Entities on members in processes, of which one stands still.
+//! Tests of shard placement when a member's process is paused.
 
 use crate::{member, stage, turn};
 
@@ -6,7 +6,7 @@ use crate::{member, stage, turn};
 async fn a_coordinator_that_has_stood_still_moves_nothing() {
     let _turn = turn().await;
     let mut stage = stage(4).await.with(member::ENTITIES, 1);
-    // The oldest one is the coordinator.
+    // Member 0 forms the cluster, so it is the oldest member and becomes the coordinator.
     stage.form([0]).await;
     stage.start(1..4).await;
     for member in 1..4 {

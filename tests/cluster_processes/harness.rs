@@ -1,5 +1,5 @@
-//! Tests of the child processes of a test: waited for without sleeping, shown in every failure, and
-//! always ended.
+//! Tests of the testkit's child process harness: waiting without sleeps, process output in every
+//! error, and reliable cleanup.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ async fn nodes_in_three_processes_talk_through_proxies_and_end_on_command() {
         panic!("{error}\n{outputs:#?}")
     });
     for node in &mut nodes {
-        // The harness's own words may stand in front of the first line.
+        // The test runner's own output may precede the child's first line.
         let line = node.line(|line| line.contains("heard "), LONG).await.unwrap();
         assert!(line.ends_with("heard ada bob eve"), "{line}");
         controller.command(node.name(), Command::Exit).unwrap();
@@ -56,7 +56,7 @@ async fn a_killed_process_is_missing_at_the_barrier() {
     assert!(nodes[1].pause().await.is_err(), "what has ended cannot be paused");
 }
 
-/// Is the process that the tests above start.
+/// The entry point of the child processes for the tests above.
 #[tokio::test]
 #[ignore = "is no test but a process of one"]
 #[expect(clippy::print_stdout, reason = "the test above waits for this line")]
@@ -128,7 +128,7 @@ async fn orders_are_heard_in_order_and_end_with_the_one_who_gives_them() {
     assert!(matches!(echo.say("third").await, Err(ProcessError::System { .. })));
 }
 
-/// Is the process that the test above starts.
+/// The entry point of the child process for the test above.
 #[tokio::test]
 #[ignore = "is no test but a process of one"]
 #[expect(clippy::print_stdout, reason = "the test above waits for this line")]
@@ -180,7 +180,7 @@ async fn a_dropped_process_is_killed() {
     assert!(matches!(read, Ok(0) | Err(_)), "the link ended with its process");
 }
 
-/// Is the process that the test above starts.
+/// The entry point of the child process for the test above.
 #[tokio::test]
 #[ignore = "is no test but a process of one"]
 async fn holds_a_link() {
@@ -192,7 +192,7 @@ async fn holds_a_link() {
 #[tokio::test]
 async fn a_process_ends_when_its_parent_is_gone() {
     let controller = Controller::start(["ada"]).await.unwrap();
-    // The parent in between is killed; the one below it reads the end of its input.
+    // The intermediate parent is killed, and its child then reads end-of-file on stdin.
     let test = std::env::current_exe().unwrap();
     let script = "cat | \"$0\" harness::waits_for_its_parent --exact --nocapture --include-ignored";
     let mut parent = Process::program("sh", "parent")
@@ -208,7 +208,7 @@ async fn a_process_ends_when_its_parent_is_gone() {
     eventually("its child is gone", LONG, || controller.present().is_empty()).await;
 }
 
-/// Is the process that the test above starts.
+/// The entry point of the child process for the test above.
 #[tokio::test]
 #[ignore = "is no test but a process of one"]
 async fn waits_for_its_parent() {
@@ -223,7 +223,7 @@ async fn a_paused_process_says_nothing_until_it_is_resumed() {
     let mut counting = sh("while :; do echo tick; done");
     counting.line(|_| true, LONG).await.unwrap();
     counting.pause().await.unwrap();
-    // What it had said before may still be coming in.
+    // Output written before the pause may still be arriving.
     let quiet = async { while counting.line(|_| true, SHORT).await.is_ok() {} };
     tokio::time::timeout(LONG, quiet).await.unwrap();
     counting.resume().await.unwrap();
@@ -247,7 +247,7 @@ fn sh(script: &str) -> Process {
 }
 
 const NAMES: [&str; 3] = ["ada", "bob", "eve"];
-/// A deadline that a test waits for.
+/// A timeout that tests expect to expire.
 const SHORT: Duration = Duration::from_millis(200);
-/// A deadline that no test may live to see.
+/// A timeout that never expires in a passing test.
 const LONG: Duration = Duration::from_secs(60);

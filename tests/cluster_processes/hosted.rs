@@ -1,4 +1,4 @@
-//! The entities of a member in a process of its own.
+//! Entity hosting in a member process.
 
 use std::env;
 
@@ -6,7 +6,7 @@ use tellwire::Node;
 use tellwire::node::Context;
 use tellwire::service::entity::Entities;
 
-/// The entities that a member runs, if it is told to, and what it has said of them last.
+/// The member's entity host, if enabled by the environment, and the last shard list printed.
 pub(super) struct Hosted(Option<Entities>, String);
 
 impl Hosted {
@@ -18,7 +18,7 @@ impl Hosted {
         Self(hosted, String::new())
     }
 
-    /// Says how many shards it has, and which these are, if that has changed.
+    /// Prints the number and IDs of the member's shards, if the shards have changed.
     #[expect(clippy::print_stdout, reason = "whoever has started it reads its output")]
     pub(super) fn show(&mut self) {
         let Some(shards) = self.0.as_ref().map(Entities::shards) else { return };

@@ -1,4 +1,4 @@
-//! Nodes that join, in every order.
+//! Tests of joining a cluster, with nodes starting in different orders.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ async fn nodes_join_all_at_once_and_in_any_order() {
         stage.join(member, &[0, 1]).await;
     }
     stage.all_up(&[0, 1, 2, 3, 4]).await;
-    // Through one that is not the first seed, and who forms nothing itself.
+    // Join through a member that is not the first seed and did not form the cluster.
     stage.start([5]).await;
     stage.join(5, &[3]).await;
     stage.all_up(&[0, 1, 2, 3, 4, 5]).await;
@@ -31,7 +31,7 @@ async fn a_first_seed_that_is_late_is_waited_for() {
     for member in 1..3 {
         stage.join(member, &[0, 1]).await;
     }
-    // Twice as long as a first seed waits before it forms a cluster.
+    // Wait twice as long as a first seed waits before forming a cluster.
     tokio::time::sleep(Duration::from_secs(2)).await;
     for member in [1, 2] {
         let alone = stage.sees(member).await;
