@@ -1,4 +1,4 @@
-//! A journal and the one who follows it, each in a process that is killed again and again.
+//! Crash tests for a journal and its follower, each in a process that is killed repeatedly.
 
 use std::env;
 use std::path::Path;
@@ -11,7 +11,8 @@ use tellwire::{Node, Settings};
 
 use crate::turn;
 
-/// Kills both sides at random moments, and compares the books at the end. `KILLS` sets how often.
+/// Kills the writer and the ledger at random moments, then compares their journals. The environment
+/// variable `KILLS` sets the number of rounds.
 #[tokio::test]
 async fn books_of_both_sides_agree_whoever_is_killed() {
     let _turn = turn().await;
@@ -37,7 +38,8 @@ async fn books_of_both_sides_agree_whoever_is_killed() {
             ledger = start("ledger");
         }
     }
-    // One that has just been started may not hear it before it has begun.
+    // A writer that has just started could receive the command before appending anything, so wait
+    // for its first acknowledgement.
     writer.line(|line| line.starts_with("acknowledged "), LONG).await.unwrap();
     writer.say("end").await.unwrap();
     let end = writer.line(|line| line.starts_with("handled "), LONG).await.unwrap();
@@ -74,7 +76,7 @@ async fn read(node: &Node, store: &Path, journal: &str) -> Vec<u64> {
     numbers
 }
 
-/// Opens a store, as soon as the process that had it is gone.
+/// Opens a store, retrying until the killed process has released its lock.
 async fn open(path: &Path) -> Store {
     loop {
         match Store::open(path) {
@@ -85,7 +87,7 @@ async fn open(path: &Path) -> Store {
     }
 }
 
-/// Is either process.
+/// Runs the writer or the ledger, as selected by the environment.
 pub(crate) async fn run() {
     let (Ok(role), Ok(folder), Ok(port)) = (env::var(ROLE), env::var(FOLDER), env::var(PORT))
     else {
@@ -99,7 +101,8 @@ pub(crate) async fn run() {
     }
 }
 
-/// Writes one number after the other until it is told to end, and then until all are handled.
+/// Appends consecutive numbers until a command arrives, then waits until the ledger has handled all
+/// of them.
 #[expect(clippy::print_stdout, reason = "the test reads it")]
 async fn write(store: &Store, port: &str) {
     let builder = Node::builder("Test").listen("tcp://127.0.0.1:0").settings(Settings::local());
@@ -113,7 +116,7 @@ async fn write(store: &Store, port: &str) {
         let batch: Vec<u64> = (last + 1..=last + fastrand::u64(1..20)).collect();
         last = numbers.append_all(&batch).await.unwrap();
         println!("\nacknowledged {last}");
-        // Each entry waits for the disk, so the ledger is slower.
+        // The ledger is slower than the writer, because each entry waits for an fsync.
         follower.when_confirmed(last.saturating_sub(AHEAD)).await;
     }
     follower.when_confirmed(last).await;
@@ -121,7 +124,8 @@ async fn write(store: &Store, port: &str) {
     std::future::pending().await
 }
 
-/// Enters each number into a journal of its own, in one transaction with how far it has come.
+/// Appends each received number to the ledger's journal, in the same transaction as the consumer
+/// offset.
 async fn enter(store: &Store, port: &str) {
     let node = Node::builder("Test").listen(format!("tcp://127.0.0.1:{port}")).positions(store);
     let node = node.settings(Settings::local()).closed().start().await.unwrap();
@@ -140,6 +144,6 @@ const ROLE: &str = "JOURNAL_ROLE";
 const FOLDER: &str = "JOURNAL_FOLDER";
 const PORT: &str = "JOURNAL_PORT";
 const KILLS: u32 = 16;
-/// Records that the writer is ahead at most.
+/// The maximum number of records by which the writer may be ahead of the ledger.
 const AHEAD: u64 = 500;
 const LONG: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! Nodes that go in order.
+//! Graceful leaving of members that run in separate processes.
 
 use tellwire::testkit::proxy::Cut;
 
@@ -18,8 +18,8 @@ async fn the_leader_leaves_and_another_one_leads() {
     assert!(others.contains(&stage.leader(others[0]).await));
     for member in others {
         let mut course = stage.told(member, leader);
-        // A process that has left answers nobody, which may be noticed before the last member lets
-        // it go.
+        // A process that has left no longer answers heartbeats, so a member may find the process
+        // unreachable before learning of the removal.
         course.retain(|told| told != "Unreachable");
         assert!(
             course.ends_with(&["Leaving", "Exited", "Removed"].map(String::from)),

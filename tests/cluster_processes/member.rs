@@ -1,4 +1,5 @@
-//! One member in a process of its own: it takes orders on standard input, and prints what it sees.
+//! A cluster member in a child process, which reads commands from standard input and prints its
+//! view of the cluster.
 //!
 //! ```text
 //!   at PORT                                     it listens there
@@ -30,7 +31,8 @@ use tellwire::testkit::processes;
 use tellwire::testkit::proxy::Detours;
 use tellwire::{Node, Settings};
 
-/// Runs a member as the environment says; does nothing in a process that nobody has started as one.
+/// Runs a member configured by environment variables. Returns immediately if the process was not
+/// started as a member.
 pub(crate) async fn run() {
     let Ok(detours) = env::var(DETOURS) else { return };
     let mut orders = processes::orders();
@@ -42,7 +44,7 @@ pub(crate) async fn run() {
     let mut entities = hosted::Hosted::start(&node);
     let mut looks = tokio::time::interval(LOOK);
     loop {
-        // Biased: events are printed before the next order is carried out.
+        // Biased, so that pending events are printed before the next command runs.
         tokio::select! { biased;
             update = updates.next() => match update {
                 Some(ClusterUpdate::Event(event)) => tell(&event),
@@ -79,7 +81,8 @@ async fn start(detours: Detours) -> Node {
         _ => (Settings::local(), brisk()),
     };
     settings.cluster.leave_timeout = Duration::from_secs(5);
-    // The tests tell by its end who has gone; `tests/long/hosts.rs` shows how nodes come back.
+    // The tests detect a downed member by the exit of its process. `tests/long/hosts.rs` covers
+    // rejoining.
     settings.cluster.when_downed = WhenDowned::ShutDown;
     if let Ok(wait) = given(BACK_OFF).parse() {
         let wait = Duration::from_millis(wait);
@@ -91,14 +94,14 @@ async fn start(detours: Detours) -> Node {
     }
     let node = Node::builder(env::var(SYSTEM).unwrap_or_else(|_| "Test".to_owned()));
     let node = node.listen("tcp://127.0.0.1:0").advertise(given(ENDPOINT)).transport(detours);
-    // Without this call the node would form a cluster for the first node that names it as a seed;
-    // with an empty list it waits for the order to join.
+    // Without `standalone`, the node would form a cluster as soon as another node uses it as a
+    // seed. With an empty seed list, the node waits for the `join` command.
     let node = node.standalone().roles(roles);
     node.settings(settings).cluster_settings(cluster).start().await.unwrap()
 }
 
-/// Returns settings with which everything takes moments, but a busy machine is not mistaken for a
-/// dead one.
+/// Returns settings with short intervals, but with enough tolerance that a busy machine does not
+/// trigger the failure detector.
 fn brisk() -> ClusterSettings {
     let ms = Duration::from_millis;
     let mut settings = ClusterSettings::local();
@@ -140,7 +143,7 @@ async fn obey(order: &str, cluster: &Cluster) {
     }
 }
 
-/// Writes who is there, in the order of the names.
+/// Formats the members, sorted by name, followed by the convergence, the leader and the cluster id.
 fn view(state: &ClusterState) -> String {
     let row = |member: &Member| {
         let lost = if state.unreachable().contains(member.node()) { "?" } else { "" };
@@ -176,7 +179,7 @@ fn tell(event: &ClusterEvent) {
     println!("told {} {what}", name(member));
 }
 
-/// Returns the name of a member, and its roles behind it.
+/// Formats a member's name, followed by its other roles in brackets.
 fn spell(member: &Member) -> String {
     let roles = member.profile().roles().map(|role| role.as_str());
     let roles: Vec<&str> = roles.filter(|role| !role.starts_with(IS)).collect();
@@ -190,27 +193,29 @@ fn name(member: &Member) -> String {
     name.unwrap_or("nobody").to_owned()
 }
 
-/// What begins the role that is the name of a member.
+/// The prefix of the role that carries a member's name.
 const IS: &str = "is-";
-/// Time between two looks at the state.
+/// The interval at which the cluster state is polled.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// The environment variable that tells a member how to dial the others.
+/// The environment variable with the proxy routes through which a member dials the other members.
 pub(crate) const DETOURS: &str = "MEMBER_DETOURS";
-/// What peers dial.
+/// The environment variable with the member's advertised endpoint.
 pub(crate) const ENDPOINT: &str = "MEMBER_ENDPOINT";
-/// What it is called.
+/// The environment variable with the member's name.
 pub(crate) const NAME: &str = "MEMBER_NAME";
-/// Its roles beside its name.
+/// The environment variable with the member's additional roles, separated by white space.
 pub(crate) const ROLES: &str = "MEMBER_ROLES";
-/// Its actor system, if it is not that of the others.
+/// The environment variable with the member's system name; `Test` if unset.
 pub(crate) const SYSTEM: &str = "MEMBER_SYSTEM";
-/// `default`, or else everything takes moments.
+/// The environment variable that selects the timing: `default` for the default settings, and any
+/// other value for short intervals.
 pub(crate) const PACE: &str = "MEMBER_PACE";
-/// Milliseconds between two dials of a peer that does not answer.
+/// The environment variable with the backoff between dials of an unresponsive peer, in
+/// milliseconds.
 pub(crate) const BACK_OFF: &str = "MEMBER_BACK_OFF";
-/// Milliseconds for which things have to be stable before downing decides.
+/// The environment variable with `downing.stable_after`, in milliseconds.
 pub(crate) const STABLE_AFTER: &str = "MEMBER_STABLE_AFTER";
-/// Has it run entities.
+/// The environment variable that makes the member host entities.
 #[cfg(feature = "entities")]
 pub(crate) const ENTITIES: &str = "MEMBER_ENTITIES";

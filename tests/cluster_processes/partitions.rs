@@ -1,4 +1,4 @@
-//! Cuts between processes that live on.
+//! Network partitions between processes that keep running.
 
 use tellwire::testkit::proxy::Cut;
 
@@ -46,7 +46,7 @@ async fn of_a_lasting_partition_exactly_one_side_survives() {
     for member in 0..2 {
         assert_eq!(stage.ended(member).await, "Stopped(Downed)");
     }
-    // Their successors get in again once the cut is over.
+    // New incarnations of the downed members can join after the partition heals.
     stage.mesh.heal();
     stage.start(0..2).await;
     for member in 0..2 {
@@ -61,7 +61,8 @@ async fn of_indirectly_connected_nodes_no_bystander_goes() {
     let mut stage = stage(4).await;
     stage.form(0..4).await;
     stage.mesh.cut(1, 2, Cut::Silent);
-    // All may agree that one is Down before it is removed.
+    // The cluster can converge while the downed member is still listed, so also wait for the
+    // removal.
     let are_three = |sees: &str| sees.contains("; converged; ") && sees.matches('=').count() == 3;
     let sees = stage.until(0, "three members", are_three).await;
     let (stays, goes) = if sees.contains("bob=") { (1, 2) } else { (2, 1) };

@@ -1,5 +1,5 @@
-//! Members in processes of their own, with a mesh of proxies between them, and waiting for what
-//! they see.
+//! Multi-process test harness: runs each member in a child process, connects the members through a
+//! mesh of proxies, and waits for their reported state.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,22 +11,22 @@ use tokio::task::JoinSet;
 
 use crate::member;
 
-/// The members of one scenario, known by their numbers, which are the order of [`NAMES`].
+/// The members of a scenario, identified by their index in [`NAMES`].
 pub(crate) struct Stage {
     pub(crate) mesh: Mesh,
     actors: BTreeMap<usize, Actor>,
-    /// What every member is told in its environment.
+    /// The environment variables passed to every member.
     common: Vec<(&'static str, String)>,
     process: fn(&str) -> ProcessBuilder,
 }
 
 struct Actor {
     process: Process,
-    /// What it saw last.
+    /// The member's last reported view of the cluster.
     sees: String,
-    /// The shards of entities that it had last.
+    /// The member's last reported entity shards.
     has: String,
-    /// What it has refused, or was refused, and nobody has asked for yet.
+    /// The refusals that the member has reported and the test has not consumed yet.
     refusals: VecDeque<String>,
 }
 
@@ -35,7 +35,7 @@ impl Actor {
         Self { process, sees: String::new(), has: String::new(), refusals: VecDeque::new() }
     }
 
-    /// Hears the next line that it says.
+    /// Reads and records the member's next line of output.
     async fn hear(&mut self, limit: Duration) -> Result<(), ProcessError> {
         let line = self.process.line(|_| true, limit).await?;
         if let Some(sees) = line.strip_prefix("sees ") {
@@ -48,12 +48,12 @@ impl Actor {
         Ok(())
     }
 
-    /// Hears what it has said already, so that nothing old is taken for the present.
+    /// Reads all pending output, so that a stale report is not mistaken for the current state.
     async fn catch_up(&mut self) {
         while self.hear(Duration::ZERO).await.is_ok() {}
     }
 
-    /// Hears lines until it is so.
+    /// Reads output until `is_so` returns true.
     async fn hear_until(&mut self, is_so: impl Fn(&Self) -> bool) -> Result<(), ProcessError> {
         while !is_so(self) {
             self.hear(PATIENCE).await?;
@@ -63,19 +63,20 @@ impl Actor {
 }
 
 impl Stage {
-    /// Sets up a stage for so many members, each in such a process.
+    /// Creates a harness for `members` members. `process` builds the child process for a member's
+    /// name.
     pub(crate) async fn new(members: usize, process: fn(&str) -> ProcessBuilder) -> Self {
         let mesh = Mesh::start(members).await.unwrap();
         Self { mesh, actors: BTreeMap::new(), common: Vec::new(), process }
     }
 
-    /// Tells every member that starts from now on.
+    /// Sets an environment variable for every member started after this call.
     pub(crate) fn with(mut self, key: &'static str, value: impl ToString) -> Self {
         self.common.push((key, value.to_string()));
         self
     }
 
-    /// Starts members all at once, and waits until they can be dialled.
+    /// Starts the members concurrently, and waits until they are listening.
     pub(crate) async fn start(&mut self, members: impl IntoIterator<Item = usize>) {
         let members: Vec<usize> = members.into_iter().collect();
         for member in &members {
@@ -86,20 +87,20 @@ impl Stage {
         }
     }
 
-    /// Starts one member that is told something of its own.
+    /// Starts a member with additional environment variables.
     pub(crate) async fn start_as(&mut self, member: usize, told: &[(&'static str, &str)]) {
         self.spawn(member, told);
         self.arrive(member).await;
     }
 
-    /// Tells a member to join through these.
+    /// Commands a member to join through `seeds`.
     pub(crate) async fn join(&mut self, member: usize, seeds: &[usize]) {
         let seeds: String =
             seeds.iter().map(|seed| format!(" {}", self.mesh.endpoint(*seed))).collect();
         self.say(member, &format!("join{seeds}")).await;
     }
 
-    /// Starts members and lets all of them join through the first two of them, until all are Up.
+    /// Starts the members, joins them with the first two as seeds, and waits until all are `Up`.
     pub(crate) async fn form(&mut self, members: impl IntoIterator<Item = usize>) {
         let members: Vec<usize> = members.into_iter().collect();
         self.start(members.iter().copied()).await;
@@ -113,12 +114,12 @@ impl Stage {
         self.actor(member).process.say(order).await.unwrap();
     }
 
-    /// Kills a member without warning.
+    /// Kills a member's process.
     pub(crate) async fn kill(&mut self, member: usize) {
         self.actors.remove(&member).unwrap().process.kill().await.unwrap();
     }
 
-    /// Kills members without warning, all at the same moment.
+    /// Kills the processes of several members concurrently.
     pub(crate) async fn kill_all(&mut self, members: impl IntoIterator<Item = usize>) {
         let mut kills = JoinSet::new();
         for member in members {
@@ -136,7 +137,8 @@ impl Stage {
         self.actor(member).process.resume().await.unwrap();
     }
 
-    /// Waits until a member has ended by itself, in order, and returns why its membership has.
+    /// Waits until a member's process exits successfully, and returns the reason why its membership
+    /// ended.
     pub(crate) async fn ended(&mut self, member: usize) -> String {
         let mut actor = self.actors.remove(&member).unwrap();
         let status = actor.process.ended(PATIENCE).await.unwrap();
@@ -146,14 +148,15 @@ impl Stage {
         why.unwrap_or("for no reason").to_owned()
     }
 
-    /// Returns what a member sees at present.
+    /// Returns a member's current view of the cluster.
     pub(crate) async fn sees(&mut self, member: usize) -> String {
         let actor = self.actor(member);
         actor.catch_up().await;
         actor.sees.clone()
     }
 
-    /// Waits until a member sees what is wanted, for however short a time, and returns it.
+    /// Waits until a member reports a view that satisfies `is_so`, however briefly, and returns the
+    /// view.
     pub(crate) async fn until(
         &mut self,
         member: usize,
@@ -169,8 +172,8 @@ impl Stage {
         self.actor(member).sees.clone()
     }
 
-    /// Waits until these members and nobody else are Up, and all of them agree; returns their
-    /// cluster and leader.
+    /// Waits until the cluster consists of exactly these members, all `Up` and converged. Returns
+    /// their leader and cluster id.
     pub(crate) async fn all_up(&mut self, members: &[usize]) -> String {
         let mut rows: Vec<String> =
             members.iter().map(|member| format!("{}=Up", NAMES[*member])).collect();
@@ -178,8 +181,8 @@ impl Stage {
         self.all_see(members, &rows.join(" ")).await
     }
 
-    /// Waits until these members see this at present, and all of them agree; returns their cluster
-    /// and leader.
+    /// Waits until the current view of each member is `rows` and has converged. Returns the leader
+    /// and cluster id, and panics if the members disagree on them.
     pub(crate) async fn all_see(&mut self, members: &[usize], rows: &str) -> String {
         let wanted = format!("{rows}; converged; ");
         let mut agreed = BTreeMap::new();
@@ -192,7 +195,8 @@ impl Stage {
         agreed.into_keys().next().unwrap().split_at(wanted.len()).1.to_owned()
     }
 
-    /// Waits until members have so many shards of entities, in any order, and returns which.
+    /// Waits until the members' shard counts, sorted in ascending order, equal `counts`. Returns
+    /// each member's shard report.
     #[cfg(feature = "entities")]
     pub(crate) async fn has_shards(&mut self, members: &[usize], counts: &[usize]) -> Vec<String> {
         let begun = std::time::Instant::now();
@@ -215,14 +219,14 @@ impl Stage {
         }
     }
 
-    /// Waits until one member cannot be reached in the eyes of another.
+    /// Waits until the member `by` reports `member` as unreachable.
     pub(crate) async fn lost(&mut self, by: usize, member: usize) {
         let row = format!("{}=Up?", NAMES[member]);
         let sees_it = |sees: &str| sees.split([' ', ';']).any(|word| word == row);
         self.until(by, &format!("{row} seen"), sees_it).await;
     }
 
-    /// Waits until a member refuses something, or is refused, and returns why.
+    /// Waits until a member reports a refusal, whether issued or received, and returns the reason.
     pub(crate) async fn refused(&mut self, member: usize) -> String {
         let actor = self.actor(member);
         let waiting = actor.hear_until(|actor| !actor.refusals.is_empty());
@@ -230,7 +234,7 @@ impl Stage {
         actor.refusals.pop_front().unwrap()
     }
 
-    /// Returns who leads in the eyes of a member.
+    /// Returns the leader according to the member `by`.
     pub(crate) async fn leader(&mut self, by: usize) -> usize {
         let is_led =
             |sees: &str| NAMES.iter().position(|name| sees.contains(&format!("; leader {name};")));
@@ -238,8 +242,10 @@ impl Stage {
         is_led(&sees).unwrap()
     }
 
-    /// Returns what a member was told of another, in order. A process that a busy machine holds up
-    /// is unreachable for a moment: that is left out.
+    /// Returns the events that `member` received about the member `of`, in order.
+    ///
+    /// Omits pairs of `Unreachable` and `Reachable`, because a busy machine can make a process
+    /// briefly unreachable.
     pub(crate) fn told(&mut self, member: usize, of: usize) -> Vec<String> {
         let output = self.actor(member).process.output();
         let prefix = format!("told {} ", NAMES[of]);
@@ -255,7 +261,7 @@ impl Stage {
         course
     }
 
-    /// Fails if a member was told that another one is dead.
+    /// Panics if any member has received a `Downed` event.
     pub(crate) fn nobody_downed(&mut self) {
         for (number, actor) in &self.actors {
             let output = actor.process.output();
@@ -290,7 +296,7 @@ impl Stage {
         actor.unwrap_or_else(|| panic!("{} does not run", NAMES[member]))
     }
 
-    /// Fails with what every member sees, and why.
+    /// Panics with the output and the explanation of every member.
     async fn explain(&mut self, what: &str) {
         let mut text = format!("too late: {what}\n");
         for (number, actor) in &mut self.actors {
@@ -304,6 +310,6 @@ impl Stage {
 
 pub(crate) const NAMES: [&str; 9] =
     ["ada", "bob", "cleo", "dan", "eve", "finn", "gus", "hal", "ivy"];
-/// A deadline that no test may live to see.
+/// The timeout for each wait, which a passing test never reaches.
 const PATIENCE: Duration = Duration::from_secs(30);
 const MOMENT: Duration = Duration::from_secs(1);

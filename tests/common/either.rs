@@ -1,4 +1,4 @@
-//! An actor of two message types that records the order in which they came.
+//! An actor that accepts two message types and records their order of arrival.
 
 use tellwire::node::{Actor, Context};
 
@@ -21,7 +21,7 @@ impl From<Text> for Either {
     }
 }
 
-/// Records the numbers of both types, and lets others run in between.
+/// Records the sequence numbers of both message types, yielding to other tasks before each message.
 pub(crate) struct Recorder(pub(crate) Box<dyn Fn(u64) + Send + Sync>);
 
 impl Actor<Either> for Recorder {

@@ -1,6 +1,6 @@
-//! A run of an expectation that must fail.
+//! Helper for testing that an expectation panics.
 
-/// Runs an expectation that must fail, and returns its subject with the reason.
+/// Runs an expectation that must panic, and returns the subject with the panic message.
 pub(crate) async fn failure<S>(mut subject: S, run: impl AsyncFnOnce(&mut S)) -> (S, String) {
     let mut running = Box::pin(run(&mut subject));
     let outcome = std::future::poll_fn(|cx| {

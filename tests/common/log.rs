@@ -1,4 +1,4 @@
-//! What nodes write into the log, as text.
+//! Log capture: records the log output of nodes as text.
 
 use std::fmt::{Debug, Write};
 use std::sync::{Arc, LazyLock, Mutex};
@@ -8,16 +8,16 @@ use tracing::field::{Field, Visit};
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 use tracing::{Dispatch, Event, Level, Metadata, Subscriber, span};
 
-/// Has a subscriber hear all that this thread logs.
+/// Installs `subscriber` for the current thread until the guard is dropped.
 pub(crate) fn hear(subscriber: impl Subscriber + Send + Sync) -> DefaultGuard {
-    // With one subscriber alone, the first thread that comes to a line decides for all whether
-    // anybody hears it.
+    // While only a single subscriber exists, the first thread to reach a call site decides for all
+    // threads whether the call site is enabled. A second subscriber prevents this.
     static ANOTHER: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(NoSubscriber::new()));
     LazyLock::force(&ANOTHER);
     tracing::subscriber::set_default(subscriber)
 }
 
-/// What this thread logs, while it lives.
+/// Captures the current thread's log output until dropped.
 pub(crate) struct Log {
     lines: Lines,
     _guard: DefaultGuard,
@@ -27,12 +27,12 @@ pub(crate) struct Log {
 struct Lines(Arc<Mutex<String>>, Level);
 
 impl Log {
-    /// Takes warnings and errors.
+    /// Starts capturing warnings and errors.
     pub(crate) fn start() -> Self {
         Self::down_to(Level::WARN)
     }
 
-    /// Takes lines of this level, and of those above.
+    /// Starts capturing events at `level` and all more severe levels.
     pub(crate) fn down_to(level: Level) -> Self {
         let lines = Lines(Arc::default(), level);
         let _guard = hear(lines.clone());

@@ -1,5 +1,5 @@
-//! What tests share: nodes on both transports, and waiting for what a test expects, always with a
-//! deadline.
+//! Shared test helpers: nodes on each transport, and functions that wait for a condition with a
+//! timeout.
 #![allow(dead_code, reason = "each test binary uses its part of this file")]
 
 pub(crate) mod diagnostics;
@@ -32,27 +32,27 @@ pub(crate) use either::Recorder;
 #[allow(unused_imports, reason = "each test binary uses its part of this file")]
 pub(crate) use wrapped::{Wires, Wrapped};
 
-/// A message with its place in its sender's order.
+/// A message with a sender id and a sequence number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Note {
     pub(crate) from: u32,
     pub(crate) seq: u64,
 }
 
-/// A message of another type.
+/// A second message type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Text(pub(crate) String);
 
-/// A request.
+/// A request to double a number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Double(pub(crate) u64);
 
-/// The reply to it.
+/// The reply to `Double`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Doubled(pub(crate) u64);
 
 tellwire::remote_messages! {
-    /// The messages that every node of these tests accepts.
+    /// The messages that every node in these tests accepts.
     pub(crate) table COMMON, codec = tellwire::codec::Bincode;
     "test.v1.Note" => Note,
     "test.v1.Text" => Text,
@@ -60,7 +60,7 @@ tellwire::remote_messages! {
     "test.v1.Doubled" => Doubled,
 }
 
-/// The network of one test: all kinds keep the same promises.
+/// The transport used by a test. All transports must provide the same guarantees.
 #[derive(Debug, Clone)]
 pub(crate) enum Net {
     Tcp,
@@ -71,7 +71,7 @@ pub(crate) enum Net {
     Mem(InProcessNetwork),
 }
 
-/// Runs a test over each transport.
+/// Runs a test once over each transport.
 pub(crate) async fn on_each<F: AsyncFn(Net)>(test: F) {
     let nets = [
         Net::Tcp,
@@ -95,13 +95,13 @@ impl Net {
         Self::Tls(tellwire::transport::Tls::new(identity()))
     }
 
-    /// The same over UDP.
+    /// Returns a QUIC network whose nodes share a certificate.
     #[cfg(feature = "quic")]
     pub(crate) fn quic() -> Self {
         Self::Quic(tellwire::transport::Quic::new(identity()))
     }
 
-    /// Returns a builder for a node at a free port, with short time-outs.
+    /// Returns a builder for a node on a free port, with short timeouts.
     pub(crate) fn builder(&self) -> NodeBuilder {
         self.builder_at(self.free_port())
     }
@@ -116,7 +116,7 @@ impl Net {
         self.over(Node::builder(system).listen(endpoint).settings(Settings::local()))
     }
 
-    /// Gives a node this network.
+    /// Adds this network's transport to `builder`.
     pub(crate) fn over(&self, builder: NodeBuilder) -> NodeBuilder {
         match self {
             Self::Tcp => builder,
@@ -133,7 +133,7 @@ impl Net {
         self.builder().start().await.unwrap()
     }
 
-    /// Starts a node with some settings changed.
+    /// Starts a node with settings modified by `change`.
     pub(crate) async fn node_with(&self, change: impl FnOnce(&mut Settings)) -> Node {
         let mut settings = Settings::local();
         change(&mut settings);
@@ -145,12 +145,13 @@ impl Net {
         (self.node().await, self.node().await)
     }
 
-    /// Starts a node where another one has just ended; its port may be free a moment later.
+    /// Starts a node at the address of a node that has just stopped, retrying until the port is
+    /// free.
     pub(crate) async fn restart(&self, address: &Address) -> Node {
         self.restart_with(address, |builder| builder).await
     }
 
-    /// As `restart`, with more settings on the builder.
+    /// Restarts a node like `restart`, and applies `with` to the builder.
     pub(crate) async fn restart_with(
         &self,
         address: &Address,
@@ -169,7 +170,8 @@ impl Net {
         within("the port to be free", starting).await
     }
 
-    /// Returns an address where nobody listens, and nobody else will while the value lives.
+    /// Returns an address without a listener. The port stays reserved until the returned value is
+    /// dropped.
     pub(crate) fn nobody(&self) -> Nobody {
         match self {
             Self::Mem(_) => Nobody { address: "mem://Test@nobody:1".parse().unwrap(), _held: None },
@@ -213,7 +215,8 @@ impl Net {
     }
 }
 
-/// Returns short time-outs, but for those that end a link which a busy machine holds up.
+/// Returns `Settings::local()` with long connect, handshake and drain timeouts, so that a busy
+/// machine does not cause a link to close.
 pub(crate) fn patient() -> Settings {
     let mut settings = Settings::local();
     let links = &mut settings.association;
@@ -221,13 +224,13 @@ pub(crate) fn patient() -> Settings {
     settings
 }
 
-/// Returns an identity that trusts itself alone.
+/// Returns a TLS identity that trusts only its own, newly created certificate authority.
 #[cfg(feature = "tls")]
 fn identity() -> tellwire::transport::Identity {
     pki::Authority::new("the tests").identity(&["127.0.0.1"])
 }
 
-/// An address that refuses links.
+/// An address at which no node accepts connections.
 #[derive(Debug)]
 pub(crate) struct Nobody {
     pub(crate) address: Address,
@@ -235,35 +238,35 @@ pub(crate) struct Nobody {
 }
 
 impl Nobody {
-    /// Returns the path of an actor that is not there.
+    /// Returns the full path of an actor at this address.
     pub(crate) fn path(&self, local: &str) -> String {
         format!("{}{local}", self.address)
     }
 }
 
-/// The messages that a mailbox of [`collector`] was given.
+/// The receiver for the messages delivered to a [`collector`] mailbox.
 pub(crate) struct Collected<M>(mpsc::UnboundedReceiver<M>);
 
-/// Returns a mailbox that takes everything, and the receiver of its messages.
+/// Returns an unbounded mailbox and the receiver of its messages.
 pub(crate) fn collector<M: Send + 'static>()
 -> (impl Fn(M) + Clone + Send + Sync + 'static, Collected<M>) {
     let (tx, rx) = mpsc::unbounded_channel();
-    // A test that has seen enough drops the receiver.
+    // Sending fails if the test has already dropped the receiver, which is allowed.
     (move |message| drop(tx.send(message)), Collected(rx))
 }
 
 impl<M: fmt::Debug> Collected<M> {
-    /// Returns the next message.
+    /// Waits for the next message.
     pub(crate) async fn next(&mut self) -> M {
         within("the next message", self.0.recv()).await.unwrap()
     }
 
-    /// Returns the next message if it has come.
+    /// Returns the next message if it has already arrived.
     pub(crate) fn try_next(&mut self) -> Option<M> {
         self.0.try_recv().ok()
     }
 
-    /// Returns the next `count` messages.
+    /// Waits for the next `count` messages.
     pub(crate) async fn take(&mut self, count: usize) -> Vec<M> {
         let mut taken = Vec::with_capacity(count);
         while taken.len() < count {
@@ -272,13 +275,12 @@ impl<M: fmt::Debug> Collected<M> {
         taken
     }
 
-    /// Returns what has come by now.
+    /// Returns all messages that have arrived so far.
     pub(crate) fn drain(&mut self) -> Vec<M> {
         std::iter::from_fn(|| self.0.try_recv().ok()).collect()
     }
 
-    /// Waits until every mailbox that feeds this is gone, and returns the messages that came
-    /// before.
+    /// Waits until all clones of the mailbox are dropped, and returns the remaining messages.
     pub(crate) async fn rest(&mut self) -> Vec<M> {
         let mut rest = Vec::new();
         while let Some(message) = within("the mailboxes to end", self.0.recv()).await {
@@ -288,7 +290,8 @@ impl<M: fmt::Debug> Collected<M> {
     }
 }
 
-/// Asks a service of another node something, in the name of the same service here.
+/// Sends an ask to a system service on the node `to`, with the same service on `from` as the
+/// sender.
 pub(crate) async fn ask_service(
     (from, to): (&Node, &Node),
     (service, message): (&str, &str),
@@ -310,7 +313,7 @@ pub(crate) async fn letter(letters: &mut DeadLetterStream) -> DeadLetter {
     }
 }
 
-/// Waits for the next event for which `pick` returns something, and returns that.
+/// Skips events until `pick` returns `Some`, and returns the value.
 pub(crate) async fn event<T>(events: &mut EventStream, pick: impl Fn(NodeEvent) -> Option<T>) -> T {
     loop {
         match within("an event", events.next()).await {
@@ -330,7 +333,8 @@ pub(crate) fn association(node: &Node, peer: &Address) -> AssociationSnapshot {
     all.find(|association| association.address == *peer).unwrap()
 }
 
-/// Waits until every tell of `sender` was delivered at `receiver` or is a dead letter of either.
+/// Waits until every tell from `sender` has been delivered at `receiver` or has become a dead
+/// letter on either node.
 pub(crate) async fn until_accounted(sender: &Node, receiver: &Node) {
     let balance = || {
         let (from, to) = (sender.stats(), receiver.stats());
@@ -345,7 +349,7 @@ pub(crate) async fn until_accounted(sender: &Node, receiver: &Node) {
     .await;
 }
 
-/// Waits until a condition holds that nothing notifies of.
+/// Polls until `is_so` returns true. Use this function for conditions that have no notification.
 pub(crate) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let polling = async {
         while !is_so() {
@@ -355,7 +359,7 @@ pub(crate) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     within(what, polling).await;
 }
 
-/// Fails the test if `future` takes unreasonably long.
+/// Awaits `future`, and panics if it takes longer than `PATIENCE`.
 pub(crate) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(PATIENCE, future).await {
         Ok(value) => value,
@@ -368,9 +372,9 @@ async fn pause() {
     tokio::time::sleep(Duration::from_millis(1)).await;
 }
 
-/// The system of every node here.
+/// The system name of the nodes in these tests.
 pub(crate) const SYSTEM: &str = "Test";
-/// Far more than anything here takes, so that a hang ends with a message.
+/// The timeout for each wait. Far longer than any test needs, so that a hang fails with a message.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// A deadline that no test may reach.
+/// A timeout that must never expire during a test.
 pub(crate) const LONG: Duration = Duration::from_secs(90);

@@ -1,13 +1,13 @@
-//! A throw-away authority, and certificates of it.
+//! A temporary certificate authority for TLS tests.
 
 use rcgen::string::Ia5String;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
 use tellwire::transport::Identity;
 
-/// An authority that signs what the test asks for.
+/// A certificate authority that signs any certificate that a test requests.
 pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
-/// A certificate with its key, as text.
+/// A certificate and its private key, in PEM format.
 #[derive(Debug, Clone)]
 pub(crate) struct Issued {
     pub(crate) certificate: String,
@@ -22,12 +22,12 @@ impl Authority {
         Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
     }
 
-    /// Returns an authority below this one.
+    /// Returns an intermediate authority signed by this authority.
     pub(crate) fn below(&self, name: &str) -> Self {
         self.below_with(name, |_| {})
     }
 
-    /// Returns one that is special.
+    /// Returns an intermediate authority with certificate parameters modified by `change`.
     pub(crate) fn below_with(
         &self,
         name: &str,
@@ -45,12 +45,12 @@ impl Authority {
         self.0.pem()
     }
 
-    /// Signs a certificate for hosts, IP addresses and URIs.
+    /// Issues a certificate for the given host names, IP addresses and URIs.
     pub(crate) fn issue(&self, names: &[&str]) -> Issued {
         self.issue_with(names, |_| {})
     }
 
-    /// Signs one that is special.
+    /// Issues a certificate with parameters modified by `change`.
     pub(crate) fn issue_with(
         &self,
         names: &[&str],
@@ -69,7 +69,7 @@ impl Authority {
         Issued { certificate: certificate.pem(), key: key.serialize_pem() }
     }
 
-    /// Returns the identity of a node with these names, which trusts this authority.
+    /// Returns a node identity that has a certificate for `names` and trusts this authority.
     pub(crate) fn identity(&self, names: &[&str]) -> Identity {
         self.identity_of(&self.issue(names))
     }

@@ -1,8 +1,8 @@
-//! A client that speaks the wire format by hand, and may send anything to a node at any time: over
-//! TCP, or over what the environment variable [`TRANSPORT`] names.
+//! Raw protocol client, which can send arbitrary bytes to a node at any time. The client uses TCP,
+//! or the transport named by the environment variable [`TRANSPORT`].
 //!
-//! The PDUs are mirrored here as types of their own, so that these tests notice when the format of
-//! a handshake changes. Everything that waits does so for [`PATIENCE`] at most.
+//! The PDUs are duplicated here as separate types, so that the tests detect changes to the
+//! handshake format. Every wait times out after [`PATIENCE`].
 
 use std::future::Future;
 use std::num::NonZeroU32;
@@ -20,13 +20,13 @@ use tellwire::wire::{
 use tellwire::{Address, Node};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Mirrors the name of one incarnation, which goes over the wire with a check sum.
+/// Mirrors the identity of an incarnation, which is sent with a checksum.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "(String, u64, u32)", from = "(String, u64, u32)")]
 pub(crate) struct Unique {
-    /// Where it is.
+    /// The node's address.
     pub(crate) address: String,
-    /// Which one it is.
+    /// The incarnation's UID.
     pub(crate) uid: u64,
 }
 
@@ -45,134 +45,134 @@ impl From<(String, u64, u32)> for Unique {
     }
 }
 
-/// Mirrors the body of a HELLO behind its prefix.
+/// Mirrors the body of a `HELLO` frame, after the prefix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
-    /// Who calls.
+    /// The dialler's identity.
     pub(crate) from: Unique,
-    /// Who is called.
+    /// The dialled address.
     pub(crate) to: String,
-    /// The largest message that the caller takes.
+    /// The size of the largest message that the dialler accepts.
     pub(crate) max_message: u32,
-    /// The fingerprint of its registry.
+    /// The fingerprint of the dialler's message registry.
     pub(crate) registry: u64,
-    /// The acceptor's uid and the number of the activation that the caller saw last.
+    /// The acceptor's UID and the activation generation that the dialler saw last.
     pub(crate) seen: Option<(u64, u64)>,
 }
 
-/// Mirrors the answer to a Hello.
+/// Mirrors the reply to a `Hello`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Welcome {
-    /// The version both speak.
+    /// The negotiated protocol version.
     pub(crate) version: u8,
-    /// Who answers.
+    /// The acceptor's identity.
     pub(crate) from: Unique,
-    /// The largest message that the acceptor takes.
+    /// The size of the largest message that the acceptor accepts.
     pub(crate) max_message: u32,
-    /// The fingerprint of its registry.
+    /// The fingerprint of the acceptor's message registry.
     pub(crate) registry: u64,
 }
 
 /// Mirrors the control PDUs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Control {
-    /// The handshake is done.
+    /// Accepts the handshake.
     Welcome(Welcome),
-    /// There will be no handshake.
+    /// Refuses the handshake.
     Refuse(Refusal),
-    /// Chooses the link.
+    /// Selects this link as the active link of the association.
     Activate { generation: u64, received: u64 },
-    /// Asks for a sign of life.
+    /// Requests a `Pong` as a liveness check.
     Ping { nonce: u64, received: u64 },
-    /// Returns one.
+    /// Answers a `Ping`.
     Pong { nonce: u64, received: u64 },
     /// Acknowledges frames.
     Received { received: u64 },
     /// Ends the association.
     Goodbye,
-    /// Ends an ask.
+    /// Fails an ask.
     AskFailed { correlation: u64, reason: Reason },
-    /// Sums up what could not be delivered.
+    /// Summarizes messages that could not be delivered.
     Refused { reason: Reason, count: u64, target: String, manifest: String },
-    /// Lists what the sender's registry accepts.
+    /// Lists the message types that the sender's registry accepts.
     Codecs { lines: String, rest: Rest },
-    /// Grants credit.
+    /// Grants flow control credit.
     Credit { grants: Vec<Grant> },
-    /// Says what had come by the beginning of a link.
+    /// Reports how much each credit account had received when the link started.
     Standing { accounts: Vec<((u64, u64), Grant)>, is_last: bool },
 }
 
-/// Mirrors what follows a part of the list.
+/// Mirrors the marker that follows each part of a `Codecs` list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Rest {
-    /// Another part.
+    /// Another part follows.
     More,
-    /// Nothing more is accepted.
+    /// The list is complete.
     Nothing,
-    /// Something that is not listed may be accepted.
+    /// The sender may also accept types that are not listed.
     Unlisted,
 }
 
-/// Mirrors the bounds of one account: its number, then messages and bytes.
+/// Mirrors a credit grant: the account number, then the limits in messages and bytes.
 pub(crate) type Grant = (u16, (u64, u64));
 
-/// Mirrors the reasons for which there is no handshake.
+/// Mirrors the reasons for refusing a handshake.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Refusal {
-    /// No common version.
+    /// The nodes have no protocol version in common.
     Version { min: u8, max: u8 },
-    /// Another system.
+    /// The node belongs to another system.
     System { system: String },
-    /// Another node was wanted.
+    /// The `Hello` was addressed to another node.
     WrongTarget { address: String },
-    /// The caller claims the node's own address.
+    /// The dialler claims the node's own address.
     OwnAddress,
     /// The incarnation was replaced.
     StaleIncarnation,
     /// The incarnation is quarantined.
     Quarantined,
-    /// The node stops.
+    /// The node is shutting down.
     Stopping,
-    /// The node knows too many peers.
+    /// The node has reached its peer limit.
     TooManyPeers,
-    /// Another live node has the uid.
+    /// Another live node has the same UID.
     UidTaken,
-    /// The certificate does not name the address.
+    /// The certificate does not cover the claimed address.
     Certificate { claimed: String, names: String },
 }
 
-/// A tell as it came from a node, its texts resolved.
+/// A tell received from a node, with its dictionary ids resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Told {
-    /// The path it is for.
+    /// The path of the target actor.
     pub(crate) target: String,
-    /// What it is.
+    /// The wire name of the message type.
     pub(crate) wire_name: String,
-    /// Its number, if it is an ask.
+    /// The correlation id, if the message is an ask.
     pub(crate) correlation: Option<u64>,
     /// The encoded message.
     pub(crate) payload: Vec<u8>,
 }
 
-/// One link to a node, spoken by hand.
+/// A raw link to a node, on which the test controls every byte.
 pub(crate) struct Raw {
     reader: Box<dyn AsyncRead + Send + Unpin>,
     writer: Box<dyn AsyncWrite + Send + Unpin>,
     decoder: FrameDecoder,
     dictionary: Dictionary,
-    /// Who this client claims to be.
+    /// The identity that this client claims.
     pub(crate) claims: Unique,
-    /// The node at the other end.
+    /// The address of the node at the other end.
     pub(crate) node: Address,
 }
 
 impl Raw {
-    /// Connects, and says nothing.
+    /// Connects to the node without sending anything.
     pub(crate) async fn connect(node: &Node, claims: Unique) -> Self {
         Self::connect_over(&*transport(), node, claims).await
     }
 
-    /// Connects over TCP with room for so many bytes that were not read yet.
+    /// Connects over TCP with a socket receive buffer of `room` bytes.
     pub(crate) async fn connect_with(node: &Node, claims: Unique, room: NonZeroU32) -> Self {
         let mut settings = TcpSettings::default();
         settings.receive_buffer = Some(room);
@@ -185,7 +185,7 @@ impl Raw {
         Self::over(link, address, claims)
     }
 
-    /// Connects and completes the handshake, whoever has to choose the link.
+    /// Connects and completes the handshake, regardless of which side chooses the link.
     pub(crate) async fn join(node: &Node, claims: Unique) -> Self {
         let mut raw = Self::connect(node, claims).await;
         raw.send(&raw.hello().frame()).await;
@@ -194,7 +194,7 @@ impl Raw {
         raw
     }
 
-    /// Takes a link that a node dials.
+    /// Accepts a link dialled by the node.
     pub(crate) async fn accept(listener: &mut dyn Listener, node: &Node, uid: u64) -> Self {
         let link = soon(listener.accept()).await.expect("the node dials");
         Self::over(link, node.address(), Unique { address: address_of(listener), uid })
@@ -206,23 +206,23 @@ impl Raw {
         Self { reader, writer, decoder, dictionary, claims, node }
     }
 
-    /// Returns an honest Hello.
+    /// Returns a valid `Hello`.
     pub(crate) fn hello(&self) -> Hello {
         let (from, to) = (self.claims.clone(), self.node.to_string());
         Hello { from, to, max_message: 1 << 20, registry: 0, seen: None }
     }
 
-    /// Returns an honest Welcome.
+    /// Returns a valid `Welcome`.
     pub(crate) fn welcome(&self) -> Welcome {
         Welcome { version: 1, from: self.claims.clone(), max_message: 1 << 20, registry: 0 }
     }
 
-    /// Tells whether it is this client that chooses the link.
+    /// Returns whether this client chooses the link, which is the case if it has the lower address.
     pub(crate) fn is_chooser(&self) -> bool {
         self.claims.address.parse::<Address>().expect("an address") < self.node
     }
 
-    /// Does this side's part of an activation.
+    /// Performs this client's side of the `Activate` exchange.
     pub(crate) async fn activate(&mut self, generation: u64) {
         if self.is_chooser() {
             self.send(&Control::Activate { generation, received: 0 }.frame()).await;
@@ -233,12 +233,13 @@ impl Raw {
         }
     }
 
-    /// Sends bytes; fails if the node does not take them all.
+    /// Sends bytes, and panics if the write fails.
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
         assert!(self.try_send(bytes).await, "the node takes what is sent");
     }
 
-    /// Sends bytes, and tells whether the node took them: it may have closed the link by then.
+    /// Sends bytes, and returns whether the write succeeded. The write can fail if the node has
+    /// closed the link.
     pub(crate) async fn try_send(&mut self, bytes: &[u8]) -> bool {
         let sending = async {
             self.writer.write_all(bytes).await?;
@@ -247,24 +248,25 @@ impl Raw {
         soon(sending).await.is_ok()
     }
 
-    /// Ends this side of the link, so that the node reads its end behind what was sent.
+    /// Shuts down the write half of the link, so that the node reads EOF after the bytes sent so
+    /// far.
     pub(crate) async fn finish(&mut self) {
         soon(self.writer.shutdown()).await.expect("a live socket");
     }
 
-    /// Reads the next frame; `None` when the link ends or breaks.
+    /// Reads the next frame. Returns `None` if the link closes or breaks.
     pub(crate) async fn next(&mut self) -> Option<(FrameKind, Vec<u8>)> {
         soon(self.next_whenever()).await
     }
 
-    /// Reads the next control PDU, skipping pings, credit, receipts and all other frames; `None`
-    /// when the link ends.
+    /// Reads the next control PDU, skipping `Ping`, `Credit`, `Received` and all other frame kinds.
+    /// Returns `None` if the link closes.
     pub(crate) async fn control(&mut self) -> Option<Control> {
         loop {
             let (kind, body) = self.next().await?;
             if kind == FrameKind::CONTROL {
                 match decode(&body) {
-                    // They come at times of the node's own.
+                    // The node can send these PDUs at any time.
                     Control::Ping { .. } | Control::Credit { .. } | Control::Received { .. } => {}
                     pdu => return Some(pdu),
                 }
@@ -272,7 +274,7 @@ impl Raw {
         }
     }
 
-    /// Reads the node's Hello.
+    /// Reads the node's `Hello`.
     pub(crate) async fn greeted(&mut self) -> Hello {
         let (kind, body) = self.next().await.expect("a Hello");
         assert_eq!(kind, FrameKind::HELLO);
@@ -281,7 +283,7 @@ impl Raw {
         decode(body)
     }
 
-    /// Reads the node's Welcome.
+    /// Reads the node's `Welcome`.
     pub(crate) async fn welcomed(&mut self) -> Welcome {
         match self.control().await {
             Some(Control::Welcome(welcome)) => welcome,
@@ -289,7 +291,7 @@ impl Raw {
         }
     }
 
-    /// Reads the node's refusal, and the clean end of the link behind it.
+    /// Reads the node's refusal, and asserts that the link then closes without a reset.
     pub(crate) async fn refused(&mut self) -> Refusal {
         match self.control().await {
             Some(Control::Refuse(refusal)) => {
@@ -300,7 +302,7 @@ impl Raw {
         }
     }
 
-    /// Reads until the next tell of the node.
+    /// Reads frames until the node sends a tell, and returns the tell.
     pub(crate) async fn told(&mut self) -> Told {
         loop {
             let (kind, body) = self.next().await.expect("a tell");
@@ -320,12 +322,12 @@ impl Raw {
         }
     }
 
-    /// Reads to the end of the link, however it ends.
+    /// Reads until the link closes or breaks.
     pub(crate) async fn ended(&mut self) {
         soon(async { while self.next_whenever().await.is_some() {} }).await;
     }
 
-    /// Waits for a time of the caller's choice for the link to end.
+    /// Returns whether the link closes or breaks within `limit`.
     pub(crate) async fn ends_within(&mut self, limit: Duration) -> bool {
         let ended = async { while self.next_whenever().await.is_some() {} };
         tokio::time::timeout(limit, ended).await.is_ok()
@@ -336,8 +338,8 @@ impl Raw {
         assert_eq!(read.expect("no reset"), 0, "the link ends behind a Refuse");
     }
 
-    /// Reads the node's Activate, answering the Ping by which it makes sure that a new incarnation
-    /// lives.
+    /// Reads the node's `Activate`. Answers the `Ping` with which the node checks that a new
+    /// incarnation is alive.
     async fn expect_activate(&mut self) -> u64 {
         loop {
             let (kind, body) = self.next().await.expect("an Activate");
@@ -347,7 +349,7 @@ impl Raw {
                 Control::Ping { nonce, .. } => {
                     self.send(&Control::Pong { nonce, received: 0 }.frame()).await;
                 }
-                // Of what a former incarnation has told.
+                // Refers to tells from a previous incarnation.
                 Control::Refused { .. } => {}
                 other => panic!("an Activate was due, not {other:?}"),
             }
@@ -368,12 +370,12 @@ impl Raw {
 }
 
 impl Hello {
-    /// Returns the whole HELLO frame of version 1.
+    /// Encodes a complete `HELLO` frame for protocol version 1.
     pub(crate) fn frame(&self) -> Vec<u8> {
         self.frame_of_versions(1, 1)
     }
 
-    /// Returns the whole HELLO frame, offering these versions.
+    /// Encodes a complete `HELLO` frame that offers the given version range.
     pub(crate) fn frame_of_versions(&self, min_version: u8, max_version: u8) -> Vec<u8> {
         let mut body = Vec::new();
         HelloPrefix { min_version, max_version }.encode(&mut body);
@@ -383,34 +385,34 @@ impl Hello {
 }
 
 impl Control {
-    /// Returns the whole CONTROL frame.
+    /// Encodes a complete `CONTROL` frame.
     pub(crate) fn frame(&self) -> Vec<u8> {
         frame(FrameKind::CONTROL, &encode(self))
     }
 }
 
-/// Claims a low port: this client chooses the link.
+/// Returns an identity with a low port, so that this client chooses the link.
 pub(crate) fn chooser(uid: u64) -> Unique {
     Unique { address: at(1), uid }
 }
 
-/// Claims a high port, out of the range that systems hand out: the node chooses the link.
+/// Returns an identity with a port above the ephemeral range, so that the node chooses the link.
 pub(crate) fn follower(uid: u64) -> Unique {
     Unique { address: at(65_535), uid }
 }
 
-/// Claims a port, and a uid of the same number.
+/// Returns an identity with the given port, and the same number as its UID.
 pub(crate) fn stranger(port: u16) -> Unique {
     Unique { address: at(port), uid: port.into() }
 }
 
-/// Listens for a node to dial.
+/// Returns a listener on a free port, for a node to dial.
 pub(crate) async fn listener() -> Box<dyn Listener> {
     let at = anywhere().parse().expect("an endpoint");
     transport().listen(&at).await.expect("a free port")
 }
 
-/// Returns the address that a node reaches the listener at.
+/// Returns the address at which a node can dial the listener.
 pub(crate) fn address_of(listener: &dyn Listener) -> String {
     at(listener.endpoint().port())
 }
@@ -420,12 +422,12 @@ pub(crate) fn at(port: u16) -> String {
     format!("{}://{SYSTEM}@127.0.0.1:{port}", transport().scheme())
 }
 
-/// Returns the endpoint of a node at any free port.
+/// Returns an endpoint that binds to any free port.
 pub(crate) fn anywhere() -> String {
     format!("{}://127.0.0.1:0", transport().scheme())
 }
 
-/// Returns the builder of a node at any free port.
+/// Returns a builder for a node on any free port.
 pub(crate) fn builder() -> NodeBuilder {
     let builder = Node::builder(SYSTEM).listen(anywhere());
     match transport().scheme() {
@@ -437,7 +439,7 @@ pub(crate) fn builder() -> NodeBuilder {
     }
 }
 
-/// Returns the transport of these tests; each has sockets of its own.
+/// Returns a new instance of the selected transport. Instances do not share sockets.
 pub(crate) fn transport() -> Arc<dyn Transport> {
     match std::env::var(TRANSPORT).as_deref() {
         #[cfg(feature = "tls")]
@@ -449,7 +451,8 @@ pub(crate) fn transport() -> Arc<dyn Transport> {
     }
 }
 
-/// Returns the identity that all share: whoever has it is let in.
+/// Returns the TLS identity shared by all nodes and clients. Any peer with this identity is
+/// admitted.
 #[cfg(feature = "tls")]
 fn identity() -> tellwire::transport::Identity {
     static SHARED: std::sync::OnceLock<tellwire::transport::Identity> = std::sync::OnceLock::new();
@@ -463,19 +466,19 @@ fn identity() -> tellwire::transport::Identity {
     shared.clone()
 }
 
-/// Spells a frame.
+/// Encodes a frame.
 pub(crate) fn frame(kind: FrameKind, body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(body.len() + 1).expect("a short body");
     [&length.to_be_bytes()[..], &[kind.0], body].concat()
 }
 
-/// Spells a tell whose texts are literals.
+/// Encodes a tell with a literal target and wire name.
 pub(crate) fn tell(target: &str, wire_name: &str, payload: &[u8]) -> Vec<u8> {
     let header = TellHeader::new(TextRef::Literal(target), TextRef::Literal(wire_name));
     tell_with(&header, payload)
 }
 
-/// Spells a tell with this header.
+/// Encodes a tell with the given header.
 pub(crate) fn tell_with(header: &TellHeader<'_>, payload: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     let mark = wire::begin(&mut out, FrameKind::TELL);
@@ -485,12 +488,12 @@ pub(crate) fn tell_with(header: &TellHeader<'_>, payload: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Spells a tell by dictionary ids.
+/// Encodes a tell that refers to its target and manifest by dictionary id.
 pub(crate) fn tell_by_id(target: u16, manifest: u16, payload: &[u8]) -> Vec<u8> {
     tell_with(&TellHeader::new(id(target), id(manifest)), payload)
 }
 
-/// Spells a reply whose name is a literal.
+/// Encodes a reply with a literal wire name.
 pub(crate) fn reply(correlation: u64, wire_name: &str, payload: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     let header = ReplyHeader::new(correlation, TextRef::Literal(wire_name));
@@ -499,22 +502,22 @@ pub(crate) fn reply(correlation: u64, wire_name: &str, payload: &[u8]) -> Vec<u8
     frame(FrameKind::REPLY, &body)
 }
 
-/// Spells a definition.
+/// Encodes a `DEFINE` frame.
 pub(crate) fn define(id: u16, text: &str) -> Vec<u8> {
     frame(FrameKind::DEFINE, &[&id.to_be_bytes()[..], text.as_bytes()].concat())
 }
 
-/// Refers to a text by its id.
+/// Returns a reference to a dictionary entry.
 pub(crate) fn id(id: u16) -> TextRef<'static> {
     TextRef::Id(TextId::new(id).expect("an id within the dictionary"))
 }
 
-/// Encodes in the format of messages and PDUs.
+/// Encodes a value in the bincode configuration used for messages and PDUs.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bincode::serde::encode_to_vec(value, bincode::config::standard()).expect("a plain value")
 }
 
-/// Decodes what must be one value and nothing else.
+/// Decodes a value, and panics if any bytes remain.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> T {
     let decoded = bincode::serde::decode_from_slice(bytes, bincode::config::standard());
     let (value, used) = decoded.expect("the format of this test");
@@ -522,14 +525,14 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> T {
     value
 }
 
-/// Waits for what must happen soon.
+/// Awaits a future, and panics if it takes longer than `PATIENCE`.
 pub(crate) async fn soon<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, what).await.expect("it happens in time")
 }
 
-/// The environment variable with the scheme of the transport; TCP without it.
+/// The environment variable with the scheme of the transport. TCP is used if the variable is unset.
 pub(crate) const TRANSPORT: &str = "TELLWIRE_RAW_TRANSPORT";
-/// The actor system of these tests.
+/// The system name of the nodes in these tests.
 pub(crate) const SYSTEM: &str = "Hostile";
-/// How long anything may take: ample, because the machine may be busy.
+/// The timeout for each wait. The value is generous because the machine may be busy.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);

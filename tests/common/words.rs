@@ -1,4 +1,4 @@
-//! Whatever a member can say: one PDU of each kind.
+//! Sample membership PDUs, covering every variant.
 
 use tellwire::UniqueAddress;
 use tellwire::membership::card::Card;
@@ -8,7 +8,7 @@ use tellwire::membership::gossip::{Gossip, GossipForm, RemovalTime};
 use tellwire::membership::pdu::{Admission, Beat, MembershipPdu, SharedSettings};
 use tellwire::membership::profile::Profile;
 
-/// What the PDUs are about.
+/// The values from which the PDUs are built.
 pub(crate) struct Words {
     pub(crate) from: UniqueAddress,
     pub(crate) to: UniqueAddress,
@@ -19,7 +19,7 @@ pub(crate) struct Words {
 }
 
 impl Words {
-    /// Returns the PDUs; the node's settings fit no cluster.
+    /// Returns PDUs of every variant. The settings in the `InitJoin` PDUs match no cluster.
     pub(crate) fn say(self) -> Vec<MembershipPdu> {
         let Self { from: own, to, cluster, card, state, number } = self;
         let from = || own.clone();

@@ -1,4 +1,4 @@
-//! A transport that changes each link that it dials.
+//! Transport wrapper for intercepting dialled links.
 
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +14,7 @@ use tokio::task::AbortHandle;
 
 use crate::common::Net;
 
-/// A transport that dials through another one and changes each link.
+/// A transport that dials through an inner transport and applies a function to each dialled link.
 #[derive(Clone)]
 pub(crate) struct Wrapped {
     inner: Arc<dyn Transport>,
@@ -34,7 +34,7 @@ impl Wrapped {
         Self { inner, alter: Arc::new(alter) }
     }
 
-    /// Counts the links that it dials.
+    /// Returns a transport and a counter of the links that the transport has dialled.
     pub(crate) fn counting(net: &Net) -> (Self, Arc<AtomicUsize>) {
         let dials = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&dials);
@@ -45,7 +45,7 @@ impl Wrapped {
         (Self::over(net, count), dials)
     }
 
-    /// Dials through wires that [`Wires::break_links`] cuts.
+    /// Returns a transport whose dialled links can be broken with [`Wires::break_links`].
     pub(crate) fn breaking(net: &Net) -> (Self, Wires) {
         let wires = Wires::default();
         let laid = wires.clone();
@@ -78,12 +78,12 @@ impl fmt::Debug for Wrapped {
     }
 }
 
-/// Links that a test can break, in the middle of whatever they carry.
+/// A set of links that a test can break at any point in the byte stream.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Wires(Arc<Mutex<Vec<AbortHandle>>>);
 
 impl Wires {
-    /// Cuts every link that was dialled: what is under way is gone.
+    /// Breaks every link dialled so far. Data in flight is lost.
     pub(crate) fn break_links(&self) {
         for wire in self.0.lock().unwrap().drain(..) {
             wire.abort();
@@ -102,7 +102,7 @@ impl Wires {
 async fn carry(mut far: DuplexStream, link: Link) {
     let (reader, writer) = link.split();
     let mut link = join(reader, writer);
-    // When one direction ends, both do.
+    // When either direction ends, both directions are closed.
     drop(tokio::io::copy_bidirectional(&mut far, &mut link).await);
     drop(link.shutdown().await);
 }
