@@ -1,10 +1,15 @@
-//! Enforces the floors: a module imports only from lower floors, and siblings do not know each
-//! other.
+//! Architecture tests that enforce the layering: a module imports only from lower layers, and
+//! modules in the same layer do not import each other.
 //!
-//! Also: no clock and no randomness in the protocol, tasks only in `node/` and `testkit/`, and one
-//! place that asks the system for the time of day. And no text names what only the protocol knows.
+//! These tests also check that:
 //!
-//! The submodules check the manual, which also needs nothing but the files of the repository.
+//! - the protocol crate uses no clock and no randomness;
+//! - tasks are spawned only in `node/` and `testkit/`, apart from a few listed exceptions;
+//! - only a few designated files read the system's wall clock;
+//! - user-facing messages contain no protocol-internal terms.
+//!
+//! The submodules check the manual, because those checks also need only the files of the
+//! repository.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -17,7 +22,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Each top-level module with its floor. Words (floor 0) may use each other.
+/// The layer of each top-level module. The basic modules in layer 0 may import each other.
 const FLOORS: &[(&str, u8)] = &[
     ("address", 0),
     ("backoff", 0),
@@ -55,7 +60,7 @@ const FLOORS: &[(&str, u8)] = &[
     ("bin", 7),
 ];
 
-/// The rooms of `node/`, each with its floor there: a room imports only from those below.
+/// The layer of each module within `node/`. A module imports only from lower layers.
 const ROOMS: &[(&str, u8)] = &[
     ("clock", 0),
     ("slots", 0),
@@ -89,7 +94,7 @@ const ROOMS: &[(&str, u8)] = &[
     ("builder", 18),
 ];
 
-/// The rooms of `service/`, in the same way.
+/// The layer of each module within `service/`. A module imports only from lower layers.
 const SERVICES: &[(&str, u8)] = &[
     ("pause", 0),
     ("routing", 0),
@@ -102,11 +107,12 @@ const SERVICES: &[(&str, u8)] = &[
     ("mod", 5),
 ];
 
-/// What the protocol may not name: it is told the time, and given its random numbers.
+/// Names that the protocol crate must not use, because its caller supplies the time and the random
+/// numbers.
 const FORBIDDEN_IN_PROTO: &[&str] =
     &["Instant::now", "SystemTime", "fastrand::Rng::new()", "thread::sleep"];
 
-/// What nodes say to each other, which whoever reads a log has never heard of.
+/// Protocol-internal terms, which mean nothing to a user who reads a log.
 const FORBIDDEN_IN_TEXTS: &[&str] =
     &["Hello", "Welcome", "Activate", "Refuse", "PDU", "PDUs", "incarnation", "tombstone", "card"];
 
@@ -140,7 +146,7 @@ fn rooms_import_only_from_lower_rooms() {
             let room = first_module(&file, &root);
             let own = *floors.get(room.as_str()).unwrap_or_else(|| panic!("{room} has no floor"));
             for used in paths_in(&code, &format!("crate::{house}::")) {
-                // Names in capitals are what the house itself offers.
+                // A name that is not a listed module is an item exported by the parent's `mod.rs`.
                 let floor = floors.get(used.as_str()).or(floors.get("mod"));
                 if used != room && floor.is_some_and(|floor| *floor >= own) {
                     wrong.push(format!("{}: {room} uses {used}", file.display()));
@@ -167,7 +173,7 @@ fn the_time_of_day_comes_from_the_clock_of_a_node() {
     let mut wrong = Vec::new();
     for (_, file, code) in library() {
         let name = file.to_string_lossy().replace('\\', "/");
-        // A store and a certificate may be there before any node.
+        // Stores and certificates can exist before any node, so they cannot use a node's clock.
         let may_ask = ["node/clock.rs", "store/clock.rs", "transport/tls/"];
         let asks = code.contains("SystemTime::now");
         if asks && !may_ask.iter().any(|place| name.contains(place)) {
@@ -181,9 +187,9 @@ fn the_time_of_day_comes_from_the_clock_of_a_node() {
 fn tasks_are_spawned_only_by_nodes_and_the_test_kit() {
     let mut wrong = Vec::new();
     for (module, file, code) in library() {
-        // A socket for UDP, which all of its links share, has to be served by somebody.
+        // All QUIC links share a UDP socket, which needs a task to drive it.
         let is_quic = file.components().any(|part| part.as_os_str() == "quic");
-        // A PostgreSQL store connects on a runtime of its own, which ends with the store.
+        // A PostgreSQL store connects on a dedicated runtime, which shuts down with the store.
         let is_store_runtime = file.ends_with("postgres/target/connect.rs");
         // A blocking task keeps paused time from advancing while a store's thread is working.
         let is_store_wait = file.ends_with("store/blocking.rs");
@@ -199,7 +205,8 @@ fn tasks_are_spawned_only_by_nodes_and_the_test_kit() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// What a formatter leaves alone. Tables, examples and code in a line may be as wide as they are.
+/// Checks the width of comments, which rustfmt does not wrap. Tables, examples and lines with
+/// inline code are exempt.
 #[test]
 fn comments_are_no_wider_than_code() {
     for (_, file, _) in library() {
@@ -219,7 +226,7 @@ fn texts_are_in_words_of_the_user() {
     let mut wrong = Vec::new();
     for (_, file, code) in library().into_iter().filter(|(module, ..)| module != "testkit") {
         for text in code.lines().flat_map(|line| line.split('"').skip(1).step_by(2)) {
-            // One word alone is a name.
+            // A string without spaces is a name rather than a message.
             let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
             if text.contains(' ') && words.any(|word| FORBIDDEN_IN_TEXTS.contains(&word)) {
                 wrong.push(format!("{}: {text}", file.display()));
@@ -229,13 +236,13 @@ fn texts_are_in_words_of_the_user() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// Returns the files of both crates of the library.
+/// Returns the source files of both library crates.
 fn library() -> Vec<(String, PathBuf, String)> {
     [files_in("proto/src"), files_in("src")].concat()
 }
 
-/// Returns (top-level module, file, code without its tests and comments) for each file below a
-/// folder.
+/// Returns the top-level module, the path and the code of each source file under `folder`. The code
+/// excludes tests and comments.
 fn files_in(folder: &str) -> Vec<(String, PathBuf, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
     let mut files = Vec::new();
@@ -249,7 +256,7 @@ fn files_in(folder: &str) -> Vec<(String, PathBuf, String)> {
     files.into_iter().map(describe).collect()
 }
 
-/// Returns the module right below `root` that a file belongs to.
+/// Returns the module directly under `root` that contains `file`.
 fn first_module(file: &Path, root: &Path) -> String {
     let first = file.strip_prefix(root).unwrap().components().next().unwrap();
     Path::new(first.as_os_str()).file_stem().unwrap().to_str().unwrap().to_owned()
@@ -267,14 +274,14 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// Leaves out comments, and everything from the test module at the bottom on.
+/// Strips comment lines, and everything from the start of the test module to the end of the file.
 fn code(text: &str) -> String {
     let text = text.split("\n#[cfg(test)]\nmod ").next().unwrap_or_default();
     let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the names that follow `prefix` in the code, also within braces.
+/// Returns the names that follow `prefix` in the code, including names in a braced group.
 fn paths_in(code: &str, prefix: &str) -> Vec<String> {
     let mut found = Vec::new();
     for after in code.split(prefix).skip(1) {

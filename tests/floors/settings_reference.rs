@@ -91,7 +91,7 @@ impl Sources {
         self.section(&format!("### {path}"), type_name, &format!("{path}."), values)
     }
 
-    /// Parses a definition, relying on the layout that rustfmt gives it.
+    /// Parses a definition, relying on rustfmt's layout.
     fn find(&self, keyword: &str, name: &str) -> Option<Definition> {
         let (before, rest) = self.0.split_once(&format!("\npub {keyword} {name} {{"))?;
         let mut docs: Vec<_> = before.lines().rev().take_while(|line| !line.is_empty()).collect();
