@@ -1,7 +1,7 @@
-//! Fuzzing of a node by one link: a handshake, and any sequence of frames after it.
+//! Fuzz target for an association: a handshake on a single link, followed by arbitrary frames.
 //!
-//! The node is a real one over an in-process link, on one thread and in virtual time, so that
-//! nothing waits.
+//! The target is a real node behind an in-process link. The node runs on a single thread in virtual
+//! time, so timers cause no delay.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -24,27 +24,30 @@ tellwire::remote_messages! {
     "fuzz.v1.Letter" => Letter,
 }
 
-/// A short text for an actor.
+/// A short text message for an actor.
 #[derive(Debug, Serialize, serde::Deserialize)]
 pub(super) struct Letter(pub(super) String);
 
-/// Sends a node what `bytes` say, to the end of the link.
+/// Sends the input to a node over a new link, then closes the link.
 ///
-/// The first byte says who calls: bit 0 set, nobody, and the rest is the whole link; else a peer
-/// that chooses the link or, with bit 1 set, lets the node choose, and the rest follows its
-/// handshake. The other bits cut the rest into pieces.
+/// The first byte selects the mode:
+///
+/// - If bit 0 is set, no handshake is sent, and the remaining input is the entire stream. Otherwise
+///   the remaining input follows a valid handshake.
+/// - If bit 1 is set, the node chooses the link. Otherwise the peer chooses.
+/// - The other bits determine the number of pieces in which the remaining input is written.
 pub fn association(bytes: &[u8]) -> Verdict {
     let Some((mode, frames)) = bytes.split_first() else { return Verdict::Refused };
     STAGE.with(|stage| stage.runtime.block_on(stage.call(*mode, frames)))
 }
 
-/// One node for all inputs, each of which comes from a peer of its own.
+/// The node shared by all inputs. Each generated handshake uses a new peer address.
 struct Stage {
     runtime: Runtime,
     network: InProcessNetwork,
     node: Node,
     callers: Cell<u32>,
-    /// The books at the end of the last call.
+    /// The node's metrics after the previous input.
     stats: RefCell<Stats>,
 }
 
@@ -61,14 +64,15 @@ impl Stage {
     async fn call(&self, mode: u8, frames: &[u8]) -> Verdict {
         let link = self.network.dial(&self.node.address()).await.expect("the node listens");
         let (mut reader, mut writer) = link.split();
-        // A node that closes the link takes no more, which is its right.
+        // The write may fail, because the node is allowed to close the link.
         let is_sent = self.send(mode, frames, &mut writer).await.is_ok();
         let (mut heard, mut room) = (0, [0; 1024]);
         while let Ok(length @ 1..) = reader.read(&mut room).await {
             heard += length;
         }
         assert!(heard <= 1024 + 8 * frames.len(), "{heard} bytes in answer to {}", frames.len());
-        // The node gives its caller up, and so forgets it when there are too many.
+        // Wait until the node gives up on the peer, so that the node can evict the peer at the peer
+        // limit.
         tokio::time::sleep(2 * GIVE_UP_AFTER).await;
         let after = self.node.stats();
         let before = self.stats.replace(after.clone());
@@ -96,17 +100,18 @@ impl Stage {
     }
 }
 
-/// Checks that each tell that came in was delivered or became a dead letter.
+/// Asserts that every received tell was delivered or became a dead letter.
 fn accounts_for_everything(before: &Stats, after: &Stats) {
     let ended = |stats: &Stats| stats.delivered + stats.dead_letters_total();
     let told = after.tells_received - before.tells_received;
     assert_eq!(told, ended(after) - ended(before), "{before:?} {after:?}");
 }
 
-/// Starts a node with a mailbox that takes everything, one that is soon full, and one that is gone.
+/// Starts a node with three mailboxes: `/a` accepts every message, `/f` is full after one message,
+/// and `/g` is closed.
 async fn node(network: &InProcessNetwork) -> Node {
     let mut settings = Settings::default();
-    // Each call looks at every peer that is known, so these are few.
+    // Each input iterates over all known peers, so keep the limit low.
     settings.inbound.max_peers = 4;
     settings.association.give_up_after = GIVE_UP_AFTER;
     settings.association.backoff_min = 100 * GIVE_UP_AFTER;
@@ -115,10 +120,11 @@ async fn node(network: &InProcessNetwork) -> Node {
     let node = node.expect("a node in memory");
     let (full, held) = mpsc::channel::<Delivery<Letter>>(1);
     let (gone, _) = mpsc::channel::<Delivery<Letter>>(1);
-    // The receiver of the full one must outlive the call.
+    // The closure owns the receiver of `/f`, which must outlive this function.
     let any = move |_: Letter| assert!(!held.is_closed());
     node.register::<Letter, _>("/a", any).expect("a free path");
-    // What waits for room in front of a full one would have no end for the books of one call.
+    // With backpressure, messages for the full mailbox would be held indefinitely, and the metrics
+    // for an input would not balance.
     let registration =
         node.registration("/f").accept::<Letter, _>(full).when_full(WhenFull::Refuse);
     registration.register().expect("a free path");
@@ -126,13 +132,13 @@ async fn node(network: &InProcessNetwork) -> Node {
     node
 }
 
-/// Spells an honest handshake, whoever has to choose the link.
+/// Encodes a valid handshake, which works regardless of which side chooses the link.
 pub(super) fn opening(from: &str) -> Vec<u8> {
     let activate = (2_u8, 1_u64, 0_u64);
     [hello(from), frame(FrameKind::CONTROL, &spelt(&activate))].concat()
 }
 
-/// Spells the Hello of a peer.
+/// Encodes the `HELLO` frame of the peer at the address `from`.
 pub(super) fn hello(from: &str) -> Vec<u8> {
     let mut body = Vec::new();
     HelloPrefix { min_version: 1, max_version: 1 }.encode(&mut body);
@@ -143,13 +149,13 @@ pub(super) fn hello(from: &str) -> Vec<u8> {
     frame(FrameKind::HELLO, &body)
 }
 
-/// Sums an address and a uid up, as the handshake does.
+/// Computes the handshake's FNV-1a checksum of an address and a UID.
 fn check_sum(address: &str, uid: u64) -> u32 {
     let bytes = address.bytes().chain(uid.to_be_bytes());
     bytes.fold(0x811c_9dc5, |sum, byte| (sum ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
-/// Spells a frame.
+/// Encodes a frame.
 pub(super) fn frame(kind: FrameKind, body: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     let mark = wire::begin(&mut out, kind);
@@ -158,14 +164,14 @@ pub(super) fn frame(kind: FrameKind, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Encodes in the format of messages and PDUs.
+/// Encodes a value in the bincode configuration used for messages and PDUs.
 pub(super) fn spelt<T: Serialize + serde::de::DeserializeOwned>(value: &T) -> Vec<u8> {
     let mut out = Vec::new();
     Bincode::encode(value, &mut out).expect("a plain value");
     out
 }
 
-/// Hears gossip and makes nothing of it.
+/// A gossip sink that discards its input.
 struct Ears;
 
 impl GossipSink for Ears {
@@ -176,7 +182,7 @@ thread_local! {
     static STAGE: Stage = Stage::new();
 }
 
-/// The shortest there is.
+/// The minimum value of `association.give_up_after`.
 const GIVE_UP_AFTER: Duration = Duration::from_millis(10);
 const SYSTEM: &str = "Fuzz";
 const NODE: &str = "mem://node:5";

@@ -1,4 +1,4 @@
-//! Fuzzing of each codec under its guard.
+//! Fuzz targets for the codecs, each with its decoding limits in effect.
 
 use tellwire::codec::{
     self, Bincode, Codec, CodecEntry, CodecError, CodecFault, Origin, RemoteMessage,
@@ -35,7 +35,8 @@ pub fn protobuf(bytes: &[u8]) -> Verdict {
     reads::<Crate>(bytes)
 }
 
-/// Reads a message as a registry does; one that was accepted is written and read again.
+/// Decodes a message as a registry does. If the input is accepted, checks that the message survives
+/// a round trip.
 fn reads<M: RemoteMessage>(bytes: &[u8]) -> Verdict {
     let entry = CodecEntry::new::<M>(Origin::new(file!(), line!(), module_path!()));
     let message: M = match entry.decode(bytes) {
@@ -48,7 +49,8 @@ fn reads<M: RemoteMessage>(bytes: &[u8]) -> Verdict {
     let spelt = spell(&message);
     match entry.decode::<M>(&spelt) {
         Ok(again) => assert_eq!(spell(&again), spelt, "a message that came back different"),
-        // Written shortly, it may have fewer bytes than its elements without content call for.
+        // The canonical encoding can be shorter than the input, and therefore too short to allow
+        // the message's number of zero-sized elements.
         Err(error) => assert!(
             matches!(error.fault(), CodecFault::TooManyElements { .. }),
             "{error}: {spelt:x?}"
@@ -63,7 +65,8 @@ fn spell<M: RemoteMessage>(message: &M) -> Vec<u8> {
     out
 }
 
-/// Checks that an error says of which message it is, and where or by which budget it ended.
+/// Asserts that an error names the codec and the manifest, and gives either a byte position or the
+/// exceeded limit.
 fn names_its_cause(error: &CodecError, codec: &str, manifest: &str) {
     assert_eq!((error.codec(), error.manifest()), (codec, manifest));
     shown(error);

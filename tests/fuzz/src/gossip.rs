@@ -1,4 +1,4 @@
-//! Fuzzing of the messages between members, which are also merged into a valid state.
+//! Fuzz target for membership PDUs. Any gossip state in a PDU is also merged into a valid state.
 
 use std::num::NonZeroU32;
 use std::sync::LazyLock;
@@ -13,7 +13,7 @@ use tellwire::{Address, Uid, UniqueAddress};
 
 use super::{Verdict, shown};
 
-/// Reads one PDU of the membership, and a state in it as far as a node would.
+/// Decodes a membership PDU, and processes any gossip state in the PDU as a node would.
 pub fn gossip(bytes: &[u8]) -> Verdict {
     let pdu = match pdu::decode(bytes) {
         Ok(pdu) => pdu,
@@ -43,7 +43,8 @@ pub fn gossip(bytes: &[u8]) -> Verdict {
     Verdict::Accepted
 }
 
-/// Checks the laws of merging between a peer's state and a good one.
+/// Merges a peer's state with a valid state, and asserts that the merge is commutative, idempotent
+/// and monotonic.
 fn meets(theirs: &Gossip) {
     let again = Gossip::try_from(GossipForm::from(theirs));
     assert_eq!(again.as_ref(), Ok(theirs), "a state that does not survive its spelling");
@@ -57,7 +58,8 @@ fn meets(theirs: &Gossip) {
     assert_eq!(spelt.as_ref(), Ok(&merged), "a merged state that nobody would take");
 }
 
-/// Checks that nobody is lost, comes back, or takes a step back.
+/// Asserts that no member disappears without a tombstone, in addition to the checks of
+/// `leads_forward`.
 fn grew(before: &Gossip, after: &Gossip) {
     for member in before.members() {
         let is_known = after.contains(member.node()) || after.has_tombstone(member.node());
@@ -66,7 +68,7 @@ fn grew(before: &Gossip, after: &Gossip) {
     leads_forward(before, after);
 }
 
-/// Checks that nobody comes back or takes a step back.
+/// Asserts that no removed member returns, and that no member's status moves backward.
 fn leads_forward(before: &Gossip, after: &Gossip) {
     for now in after.members() {
         let was = before.member(now.node()).map_or(now.status(), Member::status);
@@ -77,7 +79,8 @@ fn leads_forward(before: &Gossip, after: &Gossip) {
     }
 }
 
-/// Lets a node of the good state receive an envelope; it may refuse, but not forget itself.
+/// Delivers an envelope to a member of the valid state. The member may refuse the envelope, but
+/// must not drop itself from the state.
 fn received(envelope: Envelope) {
     let own = node(1);
     let receiver = Receiver { own: &own, local: &STATE, mark: OwnMark::Give };
@@ -85,8 +88,8 @@ fn received(envelope: Envelope) {
         Ok(received) => {
             assert!(received.gossip.contains(&own), "{received:?}");
             leads_forward(&STATE, &received.gossip);
-            // Whoever is missing in a newer state was removed so long ago that the tombstone is
-            // gone.
+            // A newer state may omit a member that was removed so long ago that the tombstone has
+            // expired.
             if received.outcome != Outcome::Taken {
                 grew(&STATE, &received.gossip);
             }
@@ -95,13 +98,13 @@ fn received(envelope: Envelope) {
     }
 }
 
-/// Names the node with this port.
+/// Returns the identity of the node with the given port.
 pub(super) fn node(port: u16) -> UniqueAddress {
     let address = Address::new("mem", "Test", "node", port).expect("an address");
     UniqueAddress::new(address, Uid::new(u64::from(port) << 32))
 }
 
-/// Builds a state of three members, of whom one is leaving and one was complained of.
+/// Builds a state with three members, of which one is leaving and another is reported unreachable.
 pub(super) fn state() -> Gossip {
     let mut state = Gossip::default();
     for port in [1, 2, 3] {

@@ -1,14 +1,14 @@
-//! Fuzzing of everything that reads bytes from a peer, with checks of what may never go wrong.
+//! Fuzz targets for all code that parses bytes from a peer, with checks of the parsers' invariants.
 //!
-//! Used twice: by the fuzz targets of this package, one program each, and by
-//! `tests/protocol/corpora.rs` of the library, which includes this file and replays the corpora. A
-//! target takes any bytes and returns whether they were accepted; it panics if a reader breaks a
-//! promise:
+//! This file has two users: the fuzz binaries of this package, one per target, and the library's
+//! `tests/protocol/corpora.rs`, which includes the file and replays the corpora. A target takes
+//! arbitrary bytes and returns whether they were accepted. A target panics if a parser violates any
+//! of these invariants:
 //!
-//! * a refusal is a typed error; one of a codec names codec, manifest, and a byte or the budget
-//!   that was used up;
-//! * what was accepted survives being written and read again;
-//! * the heap never holds more than 4 times the input plus 4 MiB.
+//! * Invalid input produces a typed error. A codec error names the codec, the manifest, and either
+//!   a byte position or the exceeded limit.
+//! * An accepted value survives a round trip of encoding and decoding.
+//! * Peak heap usage is at most 4 times the input size plus 4 MiB.
 #![forbid(unsafe_code)]
 
 pub mod association;
@@ -23,19 +23,19 @@ use std::fmt::Write as _;
 
 pub use self::seeds::seeds;
 
-/// What became of an input.
+/// The outcome of running a target on an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It was what the reader reads.
+    /// The parser accepted the input.
     Accepted,
-    /// It ended as a typed error.
+    /// The parser rejected the input with a typed error.
     Refused,
 }
 
-/// Reads an input, and panics if the reader breaks a promise.
+/// A fuzz target, which parses an input and panics if the parser violates an invariant.
 pub type Target = fn(&[u8]) -> Verdict;
 
-/// Lists every target under the name of its program and its corpus.
+/// All targets, each with the name of its binary and corpus.
 pub const TARGETS: &[(&str, Target)] = &[
     ("frames", wire::frames),
     ("headers", wire::headers),
@@ -50,10 +50,11 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("association", association::association),
 ];
 
-/// Runs a target on `bytes`, and holds it to its share of memory.
+/// Runs a target on `bytes`, and checks its peak heap usage.
 ///
 /// # Panics
-/// Fails by panicking, as the target does.
+///
+/// Panics if the target panics or exceeds its heap limit.
 pub fn run(target: Target, bytes: &[u8]) -> Verdict {
     let mut verdict = Verdict::Refused;
     let heap = allocation_counter::measure(|| verdict = target(bytes));
@@ -62,17 +63,17 @@ pub fn run(target: Target, bytes: &[u8]) -> Verdict {
     verdict
 }
 
-/// Turns the outcome of a reader into a verdict.
+/// Converts a parser's result into a verdict.
 fn verdict<T, E>(outcome: Result<T, E>) -> Verdict {
     if outcome.is_ok() { Verdict::Accepted } else { Verdict::Refused }
 }
 
-/// Formats a value into nothing, for the sake of what formatting may get wrong.
+/// Formats a value and discards the output, to detect failures in its `Display` implementation.
 fn shown(value: &impl std::fmt::Display) {
     assert!(write!(Nowhere, "{value}").is_ok(), "a value that cannot be shown");
 }
 
-/// Takes text and forgets it.
+/// A writer that discards its input.
 struct Nowhere;
 
 impl std::fmt::Write for Nowhere {
@@ -81,5 +82,5 @@ impl std::fmt::Write for Nowhere {
     }
 }
 
-/// What any reader may hold beside four times its input, in bytes.
+/// The heap allowance in bytes, in addition to four times the input size.
 const HEAP_BYTES: u64 = 4 << 20;

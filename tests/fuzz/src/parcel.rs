@@ -1,4 +1,4 @@
-//! The message types for the fuzz targets of codecs.
+//! Message types for the codec fuzz targets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use serde::{Deserialize, Serialize};
 use tellwire::codec::{Codec, RemoteMessage};
 
-/// A message with something of each kind that serde knows.
+/// A message that covers each kind of value in the serde data model.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum Parcel {
     Nothing,
@@ -24,7 +24,7 @@ pub(super) enum Parcel {
     Outcome(Result<u8, String>),
 }
 
-/// A parcel that travels in one format.
+/// A `Parcel` that is encoded with the codec `C`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(transparent, bound = "")]
 pub(super) struct In<C> {
@@ -44,7 +44,7 @@ impl<C> In<C> {
     }
 }
 
-/// A message of Protocol Buffers with a field of each kind.
+/// A Protocol Buffers message with a field of each kind.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Crate {
     #[prost(sint64, tag = "1")]
@@ -67,11 +67,11 @@ pub(super) struct Crate {
     pub(super) fractions: Vec<f64>,
 }
 
-/// A message without content.
+/// A message without fields.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(super) struct Empty {}
 
-/// Is one of two.
+/// A `oneof` field with two alternatives.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub(super) enum Choice {
     #[prost(bool, tag = "8")]
@@ -85,7 +85,7 @@ impl RemoteMessage for Crate {
     type Codec = tellwire_protobuf::Protobuf;
 }
 
-/// Carries bytes as such, where a list of numbers is what serde makes of them.
+/// Serializes a `Vec<u8>` as a byte string. By default, serde uses a sequence of numbers.
 mod bytes {
     use std::fmt;
 
@@ -113,7 +113,7 @@ mod bytes {
             Ok(bytes.to_vec())
         }
 
-        // Formats without raw bytes write a list.
+        // Formats without a byte string type write a sequence.
         fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<u8>, A::Error> {
             let mut bytes = Vec::new();
             while let Some(byte) = list.next_element()? {

@@ -1,4 +1,4 @@
-//! Fuzzing of the grammar of paths and addresses.
+//! Fuzz target for the parsers of actor paths and addresses.
 
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use tellwire::{ActorPath, Address, UniqueAddress};
 
 use super::{Verdict, shown, verdict};
 
-/// Reads a text as everything that is named by one.
+/// Parses the input as an actor path, an address, an endpoint and a unique address.
 pub fn paths(bytes: &[u8]) -> Verdict {
     let Ok(text) = std::str::from_utf8(bytes) else { return Verdict::Refused };
     let path = kept::<ActorPath>(text);
@@ -25,7 +25,8 @@ pub fn paths(bytes: &[u8]) -> Verdict {
     verdict(if is_known { Ok(()) } else { Err(()) })
 }
 
-/// Checks that a path keeps its parts, and none of them is one that hostile paths are made of.
+/// Asserts that a path has no segment that could be used for path traversal, and that changing the
+/// address preserves the local part.
 fn whole(path: &ActorPath) {
     for segment in path.segments() {
         assert!(!matches!(segment, "" | "." | ".."), "{path}");
@@ -40,7 +41,8 @@ fn whole(path: &ActorPath) {
     }
 }
 
-/// Reads a text; what was read is spelt as something that reads the same.
+/// Parses `text`, and asserts that an accepted value survives a round trip of formatting and
+/// parsing.
 fn kept<T: FromStr<Err: Display> + Display + PartialEq + Debug>(text: &str) -> Option<T> {
     match text.parse::<T>() {
         Ok(value) => {

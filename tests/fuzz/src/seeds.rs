@@ -1,4 +1,4 @@
-//! Valid inputs for each target, where fuzzing begins.
+//! Seed corpus: the initial inputs for each fuzz target.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use super::association::{Letter, frame, hello, opening, spelt};
 use super::gossip::{node, state};
 use super::parcel::{Choice, Crate, Empty, In, Parcel};
 
-/// Returns the seeds of the target of this name; none if there is no such target.
+/// Returns the seed inputs for the named target, or an empty list if there is no such target.
 pub fn seeds(name: &str) -> Vec<Vec<u8>> {
     match name {
         "frames" => streams(),
@@ -45,7 +45,7 @@ fn streams() -> Vec<Vec<u8>> {
     [0, 1, 2, 3].map(|pieces| [&[u8::MAX, pieces * 70], &frames[..]].concat()).into()
 }
 
-/// Returns the body of a frame of each kind, valid as it stands.
+/// Returns valid frame bodies of each kind.
 fn bodies() -> Vec<(FrameKind, Vec<u8>)> {
     let mut bodies = vec![(FrameKind::HELLO, hello("mem://Fuzz@node:1").split_off(5))];
     bodies.extend(CONTROL.iter().map(|pdu| (FrameKind::CONTROL, pdu.to_vec())));
@@ -69,7 +69,7 @@ fn bodies() -> Vec<(FrameKind, Vec<u8>)> {
     bodies
 }
 
-/// Spells tells to each actor, with all the header may hold.
+/// Encodes the bodies of tells and asks to each actor. The asks use every optional header field.
 fn tells() -> Vec<Vec<u8>> {
     let mut records = Vec::new();
     Extensions::append(&mut records, 1, &1000_u32.to_be_bytes()).expect("a short record");
@@ -141,7 +141,8 @@ fn gossip() -> Vec<Vec<u8>> {
     pdus.iter().map(spell).collect()
 }
 
-/// Returns states before, beside and after the one they will meet.
+/// Returns states that are older than, equal to and newer than the state with which the target
+/// merges them.
 fn states() -> Vec<Gossip> {
     let mut removed = state();
     removed.remove(&node(3), RemovalTime::since_1970(Duration::from_secs(9))).expect("a member");
@@ -199,8 +200,8 @@ fn spell<M: RemoteMessage>(message: &M) -> Vec<u8> {
     out
 }
 
-/// Returns links that begin well, with frames of each kind, and one that is heard from its first
-/// byte on.
+/// Returns streams with frames of each kind. The first stream contains its own handshake; the
+/// others rely on the target's valid handshake.
 fn links() -> Vec<Vec<u8>> {
     let kinds = [FrameKind::DEFINE, FrameKind::TELL, FrameKind::REPLY, FrameKind::GOSSIP];
     let of = |kind: FrameKind| {
@@ -218,10 +219,10 @@ fn links() -> Vec<Vec<u8>> {
     links
 }
 
-/// Wire name of the one message that the actors take.
+/// The wire name of the only message type that the actors accept.
 const LETTER: &str = "bincode:fuzz.v1.Letter";
 
-/// A control PDU of each kind, as frozen by the golden bytes of the library.
+/// A control PDU of each kind, in the encoding pinned by the library's golden bytes.
 const CONTROL: &[&[u8]] = &[
     b"\x00\x01\x11mem://Fuzz@node:5\x07\xfc\x11\x99\xa3\x75\xfc\x00\x00\x10\x00\x00",
     b"\x01\x00\x02\x03",

@@ -1,4 +1,4 @@
-//! Fuzzing of the frame decoder, the headers, and the PDUs of handshake and control.
+//! Fuzz targets for the frame decoder, the frame headers, and the handshake and control PDUs.
 
 use std::fmt::Debug;
 
@@ -10,10 +10,11 @@ use tellwire::wire::{
 
 use super::{Verdict, shown, verdict};
 
-/// Reads a stream of frames in pieces, and compares it with the same stream cut by a few plain
-/// lines.
+/// Feeds a stream to the frame decoder in pieces, and compares the result with a simple reference
+/// implementation.
 ///
-/// The first byte sets the limit of a frame, the second the pieces; the rest is the stream.
+/// The first byte sets the frame size limit, and the second byte seeds the piece lengths. The
+/// remaining bytes are the stream.
 pub fn frames(bytes: &[u8]) -> Verdict {
     let [limit, pieces, stream @ ..] = bytes else { return Verdict::Refused };
     let limit = 1 + usize::from(*limit) * 16;
@@ -53,7 +54,8 @@ pub fn frames(bytes: &[u8]) -> Verdict {
     Verdict::Accepted
 }
 
-/// Reads one frame's header, and a Hello or a control PDU whole. The first byte is the kind.
+/// Parses the header of a frame, or the entire body of a `HELLO` or `CONTROL` frame. The first byte
+/// is the frame kind.
 pub fn headers(bytes: &[u8]) -> Verdict {
     let Some((kind, body)) = bytes.split_first() else { return Verdict::Refused };
     let raw = RawFrame { kind: FrameKind(*kind), body };
@@ -67,7 +69,8 @@ pub fn headers(bytes: &[u8]) -> Verdict {
                 prefix.encode(out);
                 Ok(())
             };
-            // The rest of a Hello is read as well, and may be wrong all the same.
+            // `read` also covers the rest of the `Hello`, which can be invalid despite a valid
+            // prefix, so the two results are not compared.
             kept(body, HelloPrefix::parse, write);
         }
         FrameKind::TELL => {
@@ -89,8 +92,8 @@ pub fn headers(bytes: &[u8]) -> Verdict {
     verdict(read)
 }
 
-/// Checks that what was read of a header is written as it was, byte by byte; tells whether it was
-/// read.
+/// Parses a header, and asserts that encoding the header reproduces the input bytes. Returns
+/// whether parsing succeeded.
 fn kept<'a, H: Debug>(
     body: &'a [u8],
     parse: impl Fn(&'a [u8]) -> Result<(H, &'a [u8]), FrameError>,
@@ -99,13 +102,14 @@ fn kept<'a, H: Debug>(
     let Ok((header, rest)) = parse(body) else { return false };
     let mut out = Vec::with_capacity(body.len());
     write(&header, &mut out).expect("what was read can be written");
-    // An empty list of extensions may be left out.
+    // The encoder may omit an empty list of extensions.
     let is_same = out == body[..body.len() - rest.len()];
     assert!(is_same || out.len() + 2 == body.len() - rest.len(), "{header:?} became {out:x?}");
     true
 }
 
-/// Reads a body as a definition, and as as many as fit into it, into one dictionary.
+/// Parses the whole body, and then each 5-byte piece of the body, as a definition. All definitions
+/// go into the same dictionary.
 fn definitions(body: &[u8]) {
     let mut dictionary = Dictionary::new();
     for piece in std::iter::once(body).chain(body.chunks(5)) {
@@ -123,7 +127,8 @@ fn definitions(body: &[u8]) {
     }
 }
 
-/// Cuts the first frame off what has arrived.
+/// Returns the first complete frame in `arrived`. This function is the reference implementation for
+/// the decoder.
 fn cut(arrived: &[u8], limit: usize) -> Result<Option<(FrameKind, &[u8])>, FrameError> {
     let Some((prefix, rest)) = arrived.split_first_chunk::<PREFIX>() else { return Ok(None) };
     let length = u32::from_be_bytes(*prefix) as usize;
@@ -135,7 +140,7 @@ fn cut(arrived: &[u8], limit: usize) -> Result<Option<(FrameKind, &[u8])>, Frame
     Ok(Some((FrameKind(*kind), body)))
 }
 
-/// Returns the lengths of the pieces in which a stream arrives.
+/// A pseudorandom generator for the lengths of the pieces in which a stream arrives.
 struct Pieces(u8);
 
 impl Pieces {
@@ -150,7 +155,7 @@ impl Pieces {
     }
 }
 
-/// The length of a frame takes so many bytes.
+/// The size of a frame's length prefix, in bytes.
 const PREFIX: usize = 4;
-/// The smallest buffer of a decoder in bytes.
+/// The minimum size of a decoder's buffer, in bytes.
 const FIRST_BUFFER: usize = 4096;

@@ -1,4 +1,4 @@
-//! Writes the seeds of each target into its corpus: `cargo run --bin seeds`.
+//! Writes the seed inputs of each fuzz target to its corpus. Run with `cargo run --bin seeds`.
 
 use std::path::Path;
 use std::{fs, io};
