@@ -1,7 +1,8 @@
-//! Tests of hostile and broken peers: such a peer loses its own link, and harms nobody else.
+//! Tests with hostile and faulty peers. Such a peer must lose its own link without affecting other
+//! peers.
 //!
-//! Each test runs a node of its own and a client that speaks the wire by hand: over TCP, and once
-//! more over TLS and QUIC.
+//! Each test runs its own node and a raw protocol client. The tests run over TCP, and again over
+//! TLS and QUIC.
 
 #[path = "hostile/chunks.rs"]
 mod chunks;
@@ -46,33 +47,33 @@ use tokio::sync::mpsc;
 
 use crate::raw::{PATIENCE, soon};
 
-/// The message that must always get through.
+/// A valid message, which the node must always deliver.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Note {
     text: String,
 }
 
-/// Nests as deeply as its bytes say.
+/// A recursive type whose nesting depth is controlled by the input.
 #[derive(Serialize, Deserialize)]
 struct Nest(Option<Box<Nest>>);
 
-/// Has elements that take no bytes.
+/// A list of elements that occupy no bytes on the wire.
 #[derive(Serialize, Deserialize)]
 struct Units(Vec<()>);
 
-/// Has elements that claim lengths of their own.
+/// A list of elements that each have their own length prefix.
 #[derive(Serialize, Deserialize)]
 struct Texts(Vec<String>);
 
-/// Counts how often it is decoded.
+/// A message that counts how often it is decoded.
 #[derive(Serialize)]
 struct Counted;
 
-/// Panics when it is decoded.
+/// A message whose decoder panics.
 #[derive(Serialize)]
 struct Bomb;
 
-/// Panics when it becomes what its actor takes.
+/// A message whose conversion to the actor's message type panics.
 #[derive(Serialize, Deserialize)]
 struct Fuse;
 
@@ -95,7 +96,7 @@ impl From<Fuse> for Note {
     }
 }
 
-/// Panics at what it does not like to hear.
+/// A gossip sink that panics on the input `scandal`.
 struct Gossiper;
 
 impl GossipSink for Gossiper {
@@ -120,7 +121,7 @@ static DECODED: AtomicU32 = AtomicU32::new(0);
 const NOTE: &str = "bincode:hostile.v1.Note";
 const NOTES: &str = "/user/notes";
 
-/// A node under attack, with what can be observed of it.
+/// The node under test, with its received notes, dead letters and events.
 struct Target {
     node: Node,
     notes: mpsc::Receiver<Delivery<Note>>,
@@ -137,7 +138,7 @@ impl Target {
         Self::start_as(raw::builder(), set).await
     }
 
-    /// Starts a node with a mailbox for notes and an actor that sends them back.
+    /// Starts a node with a mailbox for notes and an echo actor.
     async fn start_as(builder: NodeBuilder, set: impl FnOnce(&mut Settings)) -> Self {
         let mut settings = Settings::default();
         set(&mut settings);
@@ -151,7 +152,7 @@ impl Target {
         Self { node, notes, dead, events }
     }
 
-    /// Waits for the next note, which must be this one.
+    /// Waits for the next note, and asserts that its text is `text`.
     async fn hears(&mut self, text: &str) -> Delivery<Note> {
         let delivery = soon(self.notes.recv()).await.expect("the node runs");
         assert_eq!(delivery.message.text, text);
@@ -166,7 +167,7 @@ impl Target {
         }
     }
 
-    /// Waits for an event that is wanted.
+    /// Waits for the next event that satisfies `wanted`.
     async fn event(&mut self, wanted: impl Fn(&NodeEvent) -> bool) -> NodeEvent {
         loop {
             match soon(self.events.next()).await {
@@ -177,19 +178,20 @@ impl Target {
         }
     }
 
-    /// Counts the dead letters of one reason.
+    /// Returns the number of dead letters with the given reason.
     fn dead(&self, reason: Reason) -> u64 {
         self.node.stats().dead_letters_for(reason)
     }
 
-    /// Shows that a healthy peer is served, however long it has to try.
+    /// Asserts that a well-behaved peer gets a reply, regardless of how often the peer has to
+    /// redial.
     async fn serves_a_healthy_peer(&self) {
         let healthy = Healthy::start().await;
         healthy.asks(&self.node, 1).await;
     }
 }
 
-/// A peer that keeps the rules.
+/// A well-behaved peer.
 struct Healthy(Node);
 
 impl Healthy {
@@ -201,7 +203,7 @@ impl Healthy {
         Self(builder.codecs(HOSTILE).start().await.expect("a node on loopback"))
     }
 
-    /// Asks so many times and gets every reply.
+    /// Sends `times` asks to the node's echo actor, and checks every reply.
     async fn asks(&self, node: &Node, times: u32) {
         let echo = self.0.resolve(node.path("/user/echo")).expect("a path");
         for number in 0..times {
@@ -224,7 +226,7 @@ fn again_over_quic() {
     again_over("quic");
 }
 
-/// Runs all tests once more over another transport, but for those that are about sockets.
+/// Reruns all tests over another transport, except the tests that depend on TCP sockets.
 #[cfg(feature = "tls")]
 fn again_over(scheme: &str) {
     let skipped = ["again_over", "descriptors", "pongs_for_a_peer_that_does_not_read"];
@@ -234,12 +236,12 @@ fn again_over(scheme: &str) {
     assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stdout));
 }
 
-/// Returns the address of another node.
+/// Returns the address of an unrelated node.
 fn elsewhere() -> String {
     raw::at(9).replace("127.0.0.1", "127.0.0.9")
 }
 
-/// Spells a note for the mailbox of the node under attack.
+/// Encodes a tell of a note to the mailbox of the node under test.
 fn note(text: &str) -> Vec<u8> {
     raw::tell(NOTES, NOTE, &payload(text))
 }

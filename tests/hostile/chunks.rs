@@ -1,5 +1,5 @@
-//! Chunks out of turn cost the link, whatever they claim takes no memory, and what is whole is
-//! delivered.
+//! Chunked messages from a hostile peer. Protocol violations close the link, an announced size
+//! allocates no memory, and complete messages are delivered.
 
 use std::time::Duration;
 
@@ -134,19 +134,19 @@ async fn a_bad_message_in_chunks_is_a_dead_letter_like_any_other() {
     assert_eq!(target.node.stats().tells_received, 3);
 }
 
-/// Spells the body of a tell of a note.
+/// Encodes the frame body of a tell that contains a note.
 fn body(text: &str) -> Vec<u8> {
     raw::tell(NOTES, NOTE, &raw::encode(&Note { text: text.to_owned() }))[5..].to_vec()
 }
 
-/// Spells a chunk of a tell; `begins` is the whole body if it is the first.
+/// Encodes a chunk of a tell. For the first chunk, `begins` is the complete frame body.
 fn chunk(message: u32, begins: Option<&[u8]>, is_last: bool, bytes: &[u8]) -> Vec<u8> {
     let total = |body: &[u8]| u32::try_from(body.len()).expect("a small body");
     let start = begins.map(|body| ChunkStart { total: total(body), kind: FrameKind::TELL });
     spell(ChunkHeader { message, start, is_last }, bytes)
 }
 
-/// Spells a first chunk that announces this.
+/// Encodes a first chunk that announces the given total size and frame kind.
 fn announced(total: usize, kind: FrameKind, bytes: &[u8]) -> Vec<u8> {
     let total = u32::try_from(total).expect("a u32");
     spell(

@@ -1,5 +1,5 @@
-//! In each format, each hostile input ends as one dead letter that says why, and the next good
-//! message arrives.
+//! Malformed payloads in every format. Each payload becomes a single dead letter that states the
+//! reason, and the next valid message is delivered.
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use crate::raw::{self, Raw, chooser, soon};
 
-/// A message of every format.
+/// A message that is registered in every format.
 #[derive(Clone, PartialEq, Serialize, Deserialize, prost::Message)]
 struct Tree {
     #[prost(string, tag = "1")]
@@ -57,28 +57,28 @@ async fn each_hostile_input_of_each_format_costs_one_dead_letter_that_says_why()
     assert_eq!(node.stats().dead_letters_total(), node.stats().delivered);
 }
 
-/// A payment as its sender knows it.
+/// A payment as defined by the sender.
 #[derive(Serialize, Deserialize)]
 struct Said {
     card: String,
     cents: u32,
 }
 
-/// A payment whose card is a number.
+/// A payment whose card field is an integer.
 #[derive(Serialize, Deserialize)]
 struct Numbered {
     card: u64,
     cents: u32,
 }
 
-/// A payment whose card is checked.
+/// A payment whose card field is validated.
 #[derive(Serialize, Deserialize)]
 struct Checked {
     card: Card,
     cents: u32,
 }
 
-/// A card that quotes whatever it refuses.
+/// A card whose decoder always fails, and quotes the input in its error.
 #[derive(Serialize)]
 struct Card(String);
 
@@ -91,7 +91,7 @@ impl<'de> Deserialize<'de> for Card {
     }
 }
 
-/// A payment with a field that its sender does not know.
+/// A payment with a field that the sender does not have.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Shipped {
@@ -112,13 +112,14 @@ fn what_a_message_says_is_in_no_refusal() {
     says_nothing::<MessagePack>();
     says_nothing::<Cbor>();
     says_nothing::<Json>();
-    // A number where the key of a field belongs.
+    // The card number appears in the position of a field key.
     let mut bytes = Vec::new();
     prost::encode_length_delimiter(4_111_111_111_111_111, &mut bytes).expect("a buffer grows");
     refusal::<Protobuf, Tree>(&bytes).expect("no field has such a key");
 }
 
-/// Has a format refuse a payment as several types.
+/// Decodes a payment as several mismatched types, and asserts that no error reveals the card
+/// number.
 fn says_nothing<C>()
 where
     C: Codec<Said>
@@ -140,13 +141,12 @@ where
     );
     let kind = refusal::<C, Kind>(&text).expect("no kind of payment");
     assert!(kind.ends_with("expected one of `Cash`, `Cheque` in Kind"), "{kind}");
-    // Formats without names may take one thing for another.
+    // Formats without field names may decode these types successfully.
     refusal::<C, Numbered>(&said);
     refusal::<C, Shipped>(&said);
 }
 
-/// Returns why bytes with the number of a card are refused, if they are; it must not say the
-/// number.
+/// Returns the decoding error, if any, and asserts that the error does not contain the card number.
 fn refusal<C: Codec<M>, M>(bytes: &[u8]) -> Option<String> {
     let fault = C::decode(bytes).err()?;
     let all = format!("{fault} {fault:?}");
@@ -154,7 +154,8 @@ fn refusal<C: Codec<M>, M>(bytes: &[u8]) -> Option<String> {
     Some(fault.to_string())
 }
 
-/// What a format writes, and what it must refuse: what it is, the bytes, and what the refusal says.
+/// The test inputs for a format: a valid payload, and invalid payloads as tuples of a description,
+/// the bytes and the expected error text.
 struct Format {
     name: &'static str,
     good: Vec<u8>,
@@ -178,8 +179,8 @@ fn formats() -> [Format; 6] {
     ]
 }
 
-/// Derives from what the format writes what it must refuse; what claims to be longer than it is
-/// comes as it is.
+/// Derives invalid payloads from a valid encoding. The caller supplies `long_text` and `long_list`,
+/// which claim more data than they contain.
 fn format<C: Codec<Tree>>(long_text: &[u8], long_list: &[u8]) -> Format {
     let good = spelt::<C>(&tree());
     let cut = good[..good.len() - 1].to_vec();
@@ -196,7 +197,7 @@ fn format<C: Codec<Tree>>(long_text: &[u8], long_list: &[u8]) -> Format {
         ("another type", vec![0xfe; 3], "at byte "),
         ("a deep nest", deep, " deep"),
     ];
-    // Protocol Buffers have no end.
+    // A Protocol Buffers message has no end marker, so there is no error for trailing bytes.
     if C::NAME != <Protobuf as Codec<Tree>>::NAME {
         bad.push(("bytes behind it", [&good[..], b"xy"].concat(), "2 bytes follow"));
     }

@@ -1,5 +1,5 @@
-//! A peer that sends more than it was granted is refused the rest, and what is kept of it is
-//! bounded.
+//! Flow control violations. Messages beyond a peer's credit are refused, and the number of held
+//! messages is bounded.
 
 use tellwire::event::Reason;
 use tellwire::node::bounded;
@@ -24,7 +24,8 @@ async fn a_peer_that_ignores_its_credit_is_refused_the_rest() {
         }
     })
     .await;
-    // The mailbox has one; the initial window and the target's budget may wait.
+    // One message is in the mailbox. The node may also hold the initial window (256) and the
+    // target's budget (100).
     let kept = 10_000 - refused();
     assert!((1 + 256..=1 + 256 + 100).contains(&kept), "{kept} are kept");
     for _ in 0..kept {
@@ -68,7 +69,7 @@ async fn a_peer_that_restarts_again_and_again_piles_nothing_up() {
         })
         .await;
     }
-    // At 131 bytes each, 500 of the 2 000 may wait.
+    // At 131 bytes per message, the node can hold 500 of the 2,000 messages.
     let refused = target.dead(Reason::MailboxFull);
     assert!((1490..=1500).contains(&refused), "{refused} were refused");
 }

@@ -1,4 +1,5 @@
-//! A node that runs out of descriptors goes on accepting once there are some again.
+//! File descriptor exhaustion. A node must accept connections again as soon as descriptors are
+//! available.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -44,7 +45,8 @@ async fn silent_links_leave_a_node_its_descriptors() {
     let healthy = Healthy::start().await;
     let echo = healthy.0.resolve(format!("{address}/user/echo")).expect("a path");
     let note = crate::Note { text: "are you there?".to_owned() };
-    // Long before the silent ones before it would have run out of time, fifty after fifty.
+    // The reply must arrive long before the silent links ahead in the queue would have timed out,
+    // in batches of about fifty.
     assert_eq!(echo.ask_if_up(&note, PATIENCE).await, Ok(note));
     child.end();
 }
@@ -90,16 +92,17 @@ async fn open_pages_leave_room_to_an_orchestrator_however_few_descriptors_there_
     child.end();
 }
 
-/// A node in a process of its own that may open 64 descriptors.
+/// A node in a child process with a limit of 64 file descriptors.
 struct Starved {
     process: Child,
-    /// Stays open, because the child's test harness has more to say.
+    /// The child's standard output, which must stay open because the child's test harness still
+    /// writes to it.
     out: BufReader<ChildStdout>,
     address: String,
 }
 
 impl Starved {
-    /// Starts one whose program leaves it so many of them at most.
+    /// Starts a child process that leaves at most `left` descriptors free for its node.
     fn start(left: usize) -> Self {
         let test = std::env::current_exe().expect("this test");
         let mut process = Command::new("sh")
@@ -128,7 +131,7 @@ impl Starved {
     }
 }
 
-/// Runs in the child: serves until the parent closes its end of the pipe.
+/// Runs a node in the child process until the parent closes the child's standard input.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "runs in a process of its own, started by its parent"]
 async fn starved_node() {
@@ -153,5 +156,6 @@ fn announce(node: &Node) {
 }
 
 const MARK: &str = "node at ";
-/// The environment variable that marks the child process, with the descriptors that are left.
+/// The environment variable that marks the child process. The value is the number of descriptors to
+/// leave free.
 const CHILD: &str = "TELLWIRE_STARVED_NODE";

@@ -1,4 +1,4 @@
-//! All kinds of wrong gossip to the membership of a node, from a stranger and as a flood.
+//! Hostile gossip: malformed, spoofed and flooding membership PDUs from a non-member.
 
 use tellwire::membership::card::{Card, Stance};
 use tellwire::membership::cluster_id::ClusterId;
@@ -25,10 +25,11 @@ async fn gossip_that_is_none_stops_no_cluster() {
             stranger.send(&frame(FrameKind::GOSSIP, &[&[kind], rest].concat())).await;
         }
     }
-    // More than a PDU may have, and a frame may carry.
+    // Larger than the limit for a PDU, but within the limit for a frame.
     stranger.send(&frame(FrameKind::GOSSIP, &vec![4; 10 << 20])).await;
-    // Bob's gossip is counted too. Over QUIC, what is still on its way would cost the third the
-    // datagrams of its handshake.
+    // `gossip_received` also counts Bob's gossip, so use a ping to confirm that the node has read
+    // everything. Over QUIC, data still in flight would cause the third node's handshake datagrams
+    // to be dropped.
     stranger.send(&Control::Ping { nonce: 7, received: 0 }.frame()).await;
     while !matches!(stranger.control().await.expect("its link stands"), Control::Pong { .. }) {}
     received(&ada, before + 61).await;
@@ -116,7 +117,7 @@ async fn a_node_that_was_told_of_a_cluster_that_does_not_answer_forms_one() {
     assert_eq!(ada.cluster().members().len(), 2);
 }
 
-/// Starts two nodes, and waits until both are Up.
+/// Starts two nodes, and waits until both are `Up`.
 async fn pair() -> (Node, Node) {
     let ada = start(&[]).await;
     let bob = start(&[ada.address()]).await;
@@ -125,7 +126,7 @@ async fn pair() -> (Node, Node) {
     (ada, bob)
 }
 
-/// Lets one more node join, and holds everybody to three members.
+/// Joins a third node, and asserts that each of `members` then sees exactly three members.
 async fn a_third_joins(members: &[&Node]) {
     let cleo = start(&[members[0].address()]).await;
     soon(cleo.cluster().when_up()).await.expect("cleo comes up");
@@ -141,7 +142,7 @@ async fn start(seeds: &[Address]) -> Node {
     node.start().await.expect("a free port")
 }
 
-/// Waits until the node has read so many PDUs.
+/// Waits until the node has received at least `count` gossip PDUs.
 async fn received(node: &Node, count: u64) {
     soon(async {
         while node.stats().gossip_received < count {

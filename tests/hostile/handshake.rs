@@ -1,4 +1,5 @@
-//! Before the activation of a link: nothing of a peer's is believed, decoded or kept.
+//! Hostile handshakes. Until a link is activated, the node must not trust, decode or retain any
+//! message from the peer.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -81,7 +82,8 @@ async fn invalid_hello_closes_the_link() {
     ];
     garbage.extend((0..50).map(|_| {
         let mut bytes: Vec<u8> = std::iter::repeat_with(|| random.u8(..)).take(64).collect();
-        // A length within the limit could wait for its bytes, rightly.
+        // Make the length exceed the limit. With a valid length, the node would correctly wait for
+        // the rest of the frame.
         bytes[0] = bytes[0].max(1);
         bytes
     }));
@@ -120,7 +122,7 @@ async fn no_frame_before_the_hello_reaches_a_codec() {
     );
     assert_eq!(stats.replies_received + stats.dead_letters_total(), 0);
     assert_eq!(DECODED.load(Ordering::Relaxed), 0);
-    // The count would have noticed: an honest link gets there.
+    // Control case: the same tell on an activated link does increment the counter.
     let mut raw = Raw::join(&target.node, chooser(1)).await;
     raw.send(&tell).await;
     raw.send(&Control::Ping { nonce: 1, received: 0 }.frame()).await;
@@ -143,7 +145,7 @@ async fn a_frame_out_of_bounds_before_the_hello_closes_the_link() {
 
 #[tokio::test]
 async fn a_stranger_is_told_why_it_is_refused() {
-    // One link is idle, and must not be refused too.
+    // Use long timeouts, so that the idle link is not counted as an additional refusal.
     let mut target = patient().await;
     let own = target.node.address().to_string();
     let port = target.node.address().port();
@@ -360,7 +362,7 @@ async fn links_that_are_never_activated_are_bounded() {
     target.serves_a_healthy_peer().await;
 }
 
-/// Starts a node that waits for long, so that what closes a link is not its time-out.
+/// Starts a node with long timeouts, so that a timeout cannot be the reason for a closed link.
 async fn patient() -> Target {
     Target::start_with(|s| {
         s.association.handshake_timeout = LONG;
@@ -369,7 +371,7 @@ async fn patient() -> Target {
     .await
 }
 
-/// The longest frame that a node takes before it knows the peer.
+/// The maximum frame length that a node accepts before the handshake completes.
 const HANDSHAKE_LIMIT: u32 = 16 * 1024 - 4;
 const SHORT: Duration = Duration::from_millis(200);
 const LONG: Duration = Duration::from_secs(120);

@@ -1,4 +1,4 @@
-//! Nodes that are not who they say, and nodes that are not wanted.
+//! Spoofed identities and quarantined nodes.
 
 use std::time::Duration;
 
@@ -137,11 +137,11 @@ async fn what_another_incarnation_had_sent_is_no_receipt_for_this_one() {
             for _ in 0..3 {
                 raw.told().await;
             }
-            // As a node asks whether a later incarnation lives: it has three tells of the former
-            // one.
+            // Imitate the ping with which a node checks that a new incarnation is alive. The count
+            // of three refers to tells from the previous incarnation.
             raw.send(&Control::Ping { nonce: 0, received: 3 }.frame()).await;
             assert!(matches!(raw.control().await, Some(Control::Pong { nonce: 0, .. })));
-            // There is something to dial for again.
+            // Close the link and queue another tell, so that the node dials again.
             drop(raw);
             target.event(|event| matches!(event, NodeEvent::AssociationDown { .. })).await;
             there.tell(&Note { text: "the next".to_owned() }).expect("room");
@@ -159,7 +159,7 @@ async fn what_another_incarnation_had_sent_is_no_receipt_for_this_one() {
     }
 }
 
-/// Claims the uid of a node at another address.
+/// Returns an identity that claims the UID of `node` at another address.
 fn with_uid_of(node: &Healthy, address: &str) -> Unique {
     Unique { address: address.to_owned(), uid: node.0.unique_address().uid().get() }
 }
@@ -187,7 +187,8 @@ async fn of_two_nodes_with_one_uid_the_one_that_answers_at_its_address_is_let_in
 
 #[tokio::test]
 async fn nobody_takes_the_place_of_a_node_that_answers_at_its_address() {
-    // In a quarter of that it is dialled for each who claims its place, one after the other.
+    // The node dials the claimed address once for each impostor, sequentially, and allows a quarter
+    // of the handshake timeout for the check.
     let set = |s: &mut Settings| s.association.handshake_timeout = 4 * raw::PATIENCE;
     let mut target = Target::start_with(set).await;
     let honest = Healthy::start().await;
@@ -198,7 +199,7 @@ async fn nobody_takes_the_place_of_a_node_that_answers_at_its_address() {
     assert_eq!(impostor.refused().await, Refusal::StaleIncarnation);
     let said = target.event(|event| matches!(event, NodeEvent::HandshakeRefused { .. })).await;
     assert!(said.to_string().contains("127.0.0.1: it advertises"), "the first time too: {said}");
-    // Nor do many that claim it at once.
+    // Many concurrent impostors are refused as well.
     let mut impostors = JoinSet::new();
     for uid in 8..40 {
         let node = target.node.clone();
@@ -220,7 +221,8 @@ async fn nobody_takes_the_place_of_a_node_that_answers_at_its_address() {
 async fn nobody_takes_the_place_of_a_node_in_the_middle_of_its_handshake() {
     for are_at_once in [false, true] {
         let set = |s: &mut Settings| s.association.handshake_timeout = 4 * raw::PATIENCE;
-        // The smaller address chooses the link, and this one does not get to it.
+        // The lower address chooses the link. Give the honest node the lower address, so that the
+        // handshake stays pending while `first` sends no `Activate`.
         let (target, honest) = loop {
             let (target, honest) = (Target::start_with(set).await, Healthy::start().await);
             if honest.0.address() < target.node.address() {
@@ -249,7 +251,8 @@ async fn the_last_dials_of_a_process_that_was_started_again_are_no_refusals() {
     let target = Target::start().await;
     let honest = Healthy::start().await;
     honest.asks(&target.node, 1).await;
-    // So they wait for a node that stands still.
+    // A paused node finds dials in this state when it resumes: the previous incarnation sent a
+    // `Hello` and then closed the link.
     for _ in 0..3 {
         let claims = Unique { address: honest.0.address().to_string(), uid: 7 };
         let mut former = Raw::connect(&target.node, claims).await;

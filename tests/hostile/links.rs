@@ -1,4 +1,5 @@
-//! Links that flood, stall, drip or return: memory stays bounded and the others are served.
+//! Links that flood, stall, send slowly or reconnect. Memory use must stay bounded, and other peers
+//! must still be served.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -104,9 +105,9 @@ async fn what_is_half_written_to_a_peer_that_stops_is_not_thought_received() {
     assert!(lost > 0 && waiting > 0 && lost + waiting == accepted, "{lost} and {waiting}");
 }
 
-/// Tells the peer until nothing more goes out, and returns how many tells were taken.
+/// Sends tells to the peer until the link is blocked, and returns the number of accepted tells.
 async fn fill(target: &mut Target, raw: &mut Raw) -> u64 {
-    // It grants whatever may be asked for, and then does not read it.
+    // The peer grants practically unlimited credit, and then stops reading.
     let grants = (0..8).map(|account| (account, (1 << 40, 1 << 40))).collect();
     raw.send(&Control::Credit { grants }.frame()).await;
     raw.send(&note("granted")).await;
@@ -115,7 +116,7 @@ async fn fill(target: &mut Target, raw: &mut Raw) -> u64 {
     let big = Note { text: "x".repeat(60_000) };
     let mut accepted = 0;
     soon(async {
-        // The kernel takes some megabytes; what it does not take has to wait here.
+        // The kernel buffers a few megabytes; the remainder has to wait in the outbox.
         while accepted < 2000 {
             match there.tell(&big) {
                 Ok(()) => accepted += 1,
@@ -133,7 +134,7 @@ async fn fill(target: &mut Target, raw: &mut Raw) -> u64 {
     accepted
 }
 
-/// Tells whether the outbox is full and its writer no longer empties it.
+/// Returns whether the outbox is full and its writer makes no progress.
 fn is_stuck(target: &Target) -> bool {
     let before = target.node.stats().bytes_sent;
     let snapshot = target.node.associations().remove(0);
@@ -225,7 +226,7 @@ async fn pongs_for_a_peer_that_does_not_read_are_bounded() {
     while let Some(Control::Pong { .. }) = raw.control().await {
         pongs += 1;
     }
-    // 64 KiB wait in the node, some more in the kernel; a Pong takes 16 bytes.
+    // The node buffers 64 KiB, and the kernel buffers some more. A `Pong` takes 16 bytes.
     assert!(pongs < PINGS / 4, "{pongs} pongs");
     target.serves_a_healthy_peer().await;
 }
@@ -300,7 +301,7 @@ async fn strangers_that_come_and_go_leave_room_for_others() {
     for port in 1..=64 {
         let claims = raw::stranger(port);
         soon(async {
-            // Room is made as soon as one of the earlier strangers is given up.
+            // Retry until the node gives up on an earlier peer, which frees a slot.
             loop {
                 let mut raw = Raw::connect(&target.node, claims.clone()).await;
                 raw.send(&raw.hello().frame()).await;
@@ -323,7 +324,8 @@ async fn strangers_that_come_and_go_leave_room_for_others() {
     assert!(target.node.associations().len() <= 8);
 }
 
-/// Finds dead links soon, yet not on a busy machine's first hiccup.
+/// Configures fast detection of dead links, with enough tolerance for a short delay on a busy
+/// machine.
 fn lively(settings: &mut tellwire::Settings) {
     settings.association.ping_interval = Duration::from_millis(300);
     settings.association.liveness_timeout = Duration::from_secs(1);
@@ -332,5 +334,5 @@ fn lively(settings: &mut tellwire::Settings) {
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 const MAX_MESSAGE: usize = MIB;
-/// What a frame may have beside its message.
+/// The number of bytes by which a frame may exceed the maximum message size.
 const HEADER_ROOM: usize = 64 * KIB;

@@ -1,6 +1,7 @@
-//! What a peer claims takes no memory; what it sends takes little more than its bytes.
+//! Memory limits under hostile input. A claimed length must not allocate memory, and received data
+//! must use little more memory than its size.
 //!
-//! Resident memory belongs to a process, so each of these tests runs in one of its own.
+//! Resident memory is measured per process, so each test runs in a separate process.
 
 use std::process::Command;
 
@@ -28,7 +29,8 @@ async fn lengths() {
         target.hears("before").await;
         waiting.push(raw);
     }
-    // All 64 frames together would be a gigabyte; code that runs for the first time counts too.
+    // Allocating all 64 frames would take a gigabyte. The margin allows for code that is paged in
+    // on first use.
     assert!(peak() < before + 64 * MIB, "{} MiB more", (peak() - before) / MIB);
     target.serves_a_healthy_peer().await;
 }
@@ -100,7 +102,7 @@ async fn names() {
     target.hears("literal").await;
 }
 
-/// Runs one ignored test in a process of its own.
+/// Runs an ignored test in a separate process.
 fn alone(test: &str) {
     let mut command = Command::new(std::env::current_exe().expect("this test"));
     let output = command.args(["--ignored", "--exact", test]).output().expect("a process");
@@ -108,8 +110,8 @@ fn alone(test: &str) {
     assert!(output.status.success() && said.contains("1 passed"), "{said}");
 }
 
-/// Returns the most memory that was ever resident in this process, in bytes; 0 where the system
-/// does not tell.
+/// Returns the peak resident memory of this process in bytes, or 0 if the operating system does not
+/// report it.
 fn peak() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
@@ -119,5 +121,5 @@ fn peak() -> usize {
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
-/// What a frame may have beside its message.
+/// The number of bytes by which a frame may exceed the maximum message size.
 const HEADER_ROOM: usize = 64 * KIB;

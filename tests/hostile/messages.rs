@@ -1,5 +1,5 @@
-//! After a proper handshake: a bad message costs one dead letter, a broken rule of the wire costs
-//! the link.
+//! Hostile messages after a valid handshake. An invalid message becomes a single dead letter, and a
+//! wire protocol violation closes the link.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -366,11 +366,12 @@ async fn a_hundred_thousand_bad_tells_flood_neither_log_nor_stream() {
     assert_eq!(soon(target.dead.next()).await, Some(Observed::Missed(100_000 - 64)));
     let windows = started.elapsed().as_secs() + 2;
     let written = lines.0.load(Ordering::Relaxed);
-    // Ten a second for dead letters, ten for protocol faults, and what a start says.
+    // Allow ten lines per second for dead letters, ten per second for protocol errors, and ten
+    // lines for startup.
     assert!((1..=20 * windows + 10).contains(&written), "{written} lines in {windows} s");
 }
 
-/// Counts the log lines of info and above that this thread writes.
+/// Counts the current thread's log lines at level INFO and above.
 #[derive(Clone, Default)]
 struct Lines(Arc<AtomicU64>);
 

@@ -1,5 +1,5 @@
-//! The list of what a peer's registry accepts: bounded, in order, once a link, and believed only
-//! where it delivers.
+//! Registry exchange with a hostile peer. The list of accepted types must be bounded, sorted and
+//! sent once per link, and is trusted only on the active link.
 
 use std::fmt::Write as _;
 
@@ -19,7 +19,7 @@ async fn a_node_lists_its_registry_behind_its_activate_to_whoever_has_another() 
         };
         let registry = CodecRegistry::from_tables(&[HOSTILE]).expect("a registry");
         let names: Vec<_> = registry.iter().map(|entry| entry.wire_name()).collect();
-        // What every node accepts comes on top.
+        // The list also contains the built-in types that every node accepts.
         let listed = lines.lines().map(|line| line.split(' ').next().unwrap_or_default());
         let listed = listed.filter(|name| !name.starts_with("bincode:tellwire.v"));
         assert!(listed.eq(names.iter().map(String::as_str)), "{lines}");
@@ -101,7 +101,7 @@ async fn messages_whose_schema_differs_are_never_decoded() {
     let differ = "has the schema 0000000000000007 here and 0000000000000008 at the peer";
     assert!(detail.contains(differ), "{detail}");
 
-    // By ids as well, each time.
+    // Tells that use dictionary ids are refused too, including on repeated use.
     raw.send(&[crate::raw::define(1, crate::NOTES), crate::raw::define(2, NOTE)].concat()).await;
     for _ in 0..2 {
         raw.send(&crate::raw::tell_by_id(1, 2, &crate::payload("decoded"))).await;
@@ -118,7 +118,7 @@ async fn a_list_from_a_link_that_does_not_deliver_is_not_believed() {
     let hello = Hello { registry: OTHER, ..raw.hello() };
     raw.send(&hello.frame()).await;
     raw.welcomed().await;
-    // The node, which is not the chooser, waits for the Activate.
+    // The client chooses the link, so the node is still waiting for the `Activate`.
     raw.send(&codecs(&format!("{NOTE} 0000000000000008\n"), Rest::Nothing)).await;
     raw.activate(1).await;
     raw.send(&note("believed")).await;
@@ -139,7 +139,7 @@ async fn the_event_lists_no_more_than_it_may() {
     assert_eq!(difference.more, 100 - RegistryDifference::MAX_LISTED);
 }
 
-/// Completes the handshake as a peer with a registry of this fingerprint.
+/// Completes the handshake as a peer whose registry has the given fingerprint.
 async fn join(target: &Target, claims: Unique, registry: u64) -> Raw {
     let mut raw = Raw::connect(&target.node, claims).await;
     let hello = Hello { registry, ..raw.hello() };
@@ -153,7 +153,7 @@ fn codecs(lines: &str, rest: Rest) -> Vec<u8> {
     Control::Codecs { lines: lines.to_owned(), rest }.frame()
 }
 
-/// A fingerprint that is not the node's.
+/// A fingerprint that differs from the node's.
 const OTHER: u64 = 7;
-/// Names that a list may have.
+/// The maximum number of names in a list.
 const BOUND: usize = 65_536;
