@@ -1,8 +1,8 @@
-//! Tests of clusters on hosts of their own: real nodes with default settings, and a network between
-//! them that really loses packets.
+//! Multi-host cluster tests: real nodes with default settings, on a virtual network that drops real
+//! packets.
 //!
-//! Each host is a network namespace, and each test a network that nobody else can reach; see
-//! [`alone`] for what that needs. Where it is not to be had, the tests say so and pass.
+//! Each host is a network namespace, and each test has an isolated network. See [`alone`] for the
+//! system requirements. If the requirements are not met, the tests print a notice and pass.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 #[path = "hosts/alone.rs"]
@@ -22,14 +22,14 @@ mod scenarios;
 #[path = "hosts/view.rs"]
 mod view;
 
-/// The process that runs on every host.
+/// The entry point of the node process on each host.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "is no test but a process of one"]
 async fn node_main() {
     node::run().await;
 }
 
-/// The process that asks a node.
+/// The entry point of the operator process, which sends an admin query to a node.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "is no test but a process of one"]
 async fn operator_main() {

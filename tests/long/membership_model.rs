@@ -1,18 +1,18 @@
-//! A model check of membership: three nodes join, gossip, lead, leave, crash and come back in every
-//! possible order, within the bounds below.
+//! Model checking of the membership protocol. Three nodes join, gossip, act as leader, leave, crash
+//! and rejoin in every possible order, within the bounds below.
 //!
-//! It checks the pure functions of membership, over a network that carries full states late, in any
-//! order, or not at all. `cargo test --release -p tellwire-long-tests --test membership_model --
-//! --include-ignored` runs the large bounds too.
+//! The model uses the pure functions of the membership module, over a network that can delay,
+//! reorder or drop full gossip states. To include the large bounds, run `cargo test --release -p
+//! tellwire-long-tests --test membership_model -- --include-ignored`.
 //!
-//! | joins | leaves | crashes | under way | states | generated |
+//! | Joins | Leaves | Crashes | Messages in flight | Unique states | Generated states |
 //! |---|---|---|---|---|---|
-//! | 2 | 0 | 0 | 3 | 560 701 | 3 253 239 |
-//! | 2 | 0 | 1 | 1 | 32 447 | 112 166 |
-//! | 2 | 1 | 0 | 1 | 315 147 | 1 000 380 |
-//! | 2 | 2 | 0 | 1 | 8 147 130 | 28 622 230 |
+//! | 2 | 0 | 0 | 3 | 560,701 | 3,253,239 |
+//! | 2 | 0 | 1 | 1 | 32,447 | 112,166 |
+//! | 2 | 1 | 0 | 1 | 315,147 | 1,000,380 |
+//! | 2 | 2 | 0 | 1 | 8,147,130 | 28,622,230 |
 //!
-//! 33 million states are generated in all, in four minutes.
+//! The large bounds generate 33 million states in total, and take about four minutes.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![expect(clippy::print_stdout, reason = "the counts of states are its output")]
@@ -23,7 +23,7 @@ mod world;
 use stateright::{Checker, Model, Property};
 use world::{Bounds, Step, World};
 
-/// Three nodes within bounds.
+/// The model of a three-node cluster with the given bounds.
 struct Cluster(Bounds);
 
 impl Model for Cluster {
@@ -68,9 +68,11 @@ impl Model for Cluster {
     }
 }
 
-/// Checks every order of what `bounds` allow, and tells how many states were generated.
+/// Checks every order of the steps that `bounds` allows, and returns the number of generated
+/// states.
 ///
-/// Fewer than `states` of them, each counted once, would mean that orders are missing.
+/// Panics if there are fewer than `states` unique states, which would mean that the model misses
+/// some orders.
 fn explore(states: usize, bounds: Bounds) -> usize {
     let checker = Cluster(bounds).checker().threads(2).spawn_bfs().join();
     checker.assert_properties();

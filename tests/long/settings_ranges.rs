@@ -1,5 +1,6 @@
-//! Sets each setting to 0, to the least and the most that is allowed, and to the maximum of its
-//! type. A node either refuses the value and says what is allowed, or works with it.
+//! Boundary value tests for settings. Each setting is set to 0, to its allowed minimum and maximum,
+//! and to the maximum of its type. A node must either work with the value, or refuse it with an
+//! error that states the allowed range.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 #[path = "../common/mod.rs"]
@@ -18,8 +19,8 @@ use tellwire::node::{Context, NodeBuilder, TellError};
 use tellwire::transport::InProcessNetwork;
 use tellwire::{Node, Settings};
 
-/// A setting: its name, the least and the most that is allowed, how a refusal says that, and what
-/// sets it.
+/// A setting under test: its name, its allowed minimum and maximum, the text expected in the error
+/// message, and its setter.
 type Row<S, T> = (&'static str, T, T, &'static str, fn(&mut S, T));
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,10 +167,10 @@ async fn members_work_with_any_time_or_refuse_it() {
     }
 }
 
-/// What gives settings to a node.
+/// A function that applies settings to a node builder.
 type Apply<S> = fn(NodeBuilder, S) -> NodeBuilder;
 
-/// Tries the least and the most that the row allows, and the ends of the type.
+/// Tests a setting at its allowed minimum and maximum, and at the limits of its type.
 async fn check<S: Clone, T: Copy + PartialOrd + Debug>(
     net: &Net,
     (knob, least, most, allowed, set): Row<S, T>,
@@ -193,8 +194,9 @@ async fn check<S: Clone, T: Copy + PartialOrd + Debug>(
     }
 }
 
-/// Lets two nodes tell each other something, and stops them; those in one process form a cluster
-/// and stay in it for a minute of virtual time.
+/// Starts two nodes, exchanges messages in both directions, and shuts the nodes down. On the
+/// in-process network, the nodes also form a cluster and must remain members for a minute of
+/// virtual time.
 async fn try_out(net: &Net, builder: impl Fn() -> NodeBuilder) {
     let panics = panics();
     let (sink, mut texts) = collector();
@@ -222,8 +224,8 @@ async fn try_out(net: &Net, builder: impl Fn() -> NodeBuilder) {
     assert_eq!(self::panics(), panics, "a task of a node panicked");
 }
 
-/// Tells until a small and a large text have arrived: with the shortest time-outs, a node gives up
-/// a peer that a busy machine keeps waiting.
+/// Delivers a small and a large text, resending each until it arrives. Retries are needed because,
+/// with the shortest timeouts, a node can give up on a peer on a busy machine.
 async fn reach(from: &Node, to: &Node, texts: &mut Collected<Text>) {
     let actor = from.resolve(to.path("/user/texts").unwrap()).unwrap();
     for size in [500, 200_000] {
@@ -243,7 +245,8 @@ async fn reach(from: &Node, to: &Node, texts: &mut Collected<Text>) {
     }
 }
 
-/// Counts the panics in this process, which a node's task keeps to itself.
+/// Returns the number of panics in this process, including panics in a node's tasks, which do not
+/// propagate to the test.
 fn panics() -> usize {
     static HOOK: Once = Once::new();
     static PANICS: AtomicUsize = AtomicUsize::new(0);

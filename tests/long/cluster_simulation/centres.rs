@@ -1,4 +1,5 @@
-//! Several data centres: each decides for itself, and they watch each other.
+//! Multiple data centres. Each data centre makes its own membership decisions and monitors the
+//! other data centres.
 
 use tellwire::membership::event::ClusterEvent;
 use tellwire::membership::member::MemberStatus;
@@ -140,7 +141,7 @@ fn whatever_happens_in_several_data_centres_those_that_are_left_agree() {
         }
         cluster.end_faults();
         cluster.run_for(secs(60))?;
-        // What is left of a data centre without running nodes is for an operator to down.
+        // The members of a data centre without running nodes must be downed by an operator.
         let running = running(cluster);
         let gone = centres.iter().filter(|it| !it.nodes.iter().any(|node| running.contains(node)));
         let gone: Vec<u16> = gone.flat_map(|centre| centre.nodes.clone()).collect();
@@ -150,13 +151,14 @@ fn whatever_happens_in_several_data_centres_those_that_are_left_agree() {
     });
 }
 
-/// The nodes of one data centre.
+/// The nodes of a data centre.
 struct Centre {
     name: &'static str,
     nodes: Vec<u16>,
 }
 
-/// Makes a cluster of data centres with so many nodes each, and waits until all are Up.
+/// Forms a cluster of `count` data centres, each with a random size from `sizes`, and waits until
+/// all members are `Up`.
 fn centres(
     cluster: &mut SimCluster,
     count: usize,
@@ -184,7 +186,8 @@ fn start(centre: &str) -> Start {
     Start::default().with_profile(Profile::default().with_data_centre(name))
 }
 
-/// Waits until all nodes of a data centre have told, and know, that another one is lost.
+/// Waits until every node of `observers` reports the data centre `lost` as unreachable, both in an
+/// event and in its state.
 fn alarmed(cluster: &mut SimCluster, observers: &Centre, lost: &Centre) -> Run {
     let expected = spelt(("lost", lost.name));
     let is_known = |it: &SimCluster, node: u16| {
@@ -203,7 +206,7 @@ fn no_alarm(cluster: &mut SimCluster, nodes: &[u16]) -> Run {
     nodes.iter().try_for_each(|node| told(cluster, *node, &[]))
 }
 
-/// Fails the run unless this is all that a node has told of data centres.
+/// Fails the run unless the node's data centre events are exactly `expected`.
 fn told(cluster: &mut SimCluster, node: u16, expected: &[(&str, &str)]) -> Run {
     let expected: Vec<_> = expected.iter().copied().map(spelt).collect();
     let told = alarms(cluster, node);
@@ -211,7 +214,7 @@ fn told(cluster: &mut SimCluster, node: u16, expected: &[(&str, &str)]) -> Run {
     cluster.require(&what, told == expected)
 }
 
-/// Returns what a node has told of data centres.
+/// Returns the data centre reachability events that a node has emitted.
 fn alarms(cluster: &SimCluster, node: u16) -> Vec<String> {
     let alarm = |event: &ClusterEvent| match event {
         ClusterEvent::DataCentreUnreachable(name) => Some(spelt(("lost", name.as_str()))),
@@ -225,7 +228,7 @@ fn spelt((what, centre): (&str, &str)) -> String {
     format!("{what} {centre}")
 }
 
-/// Does one thing that is drawn to a node, or to a whole data centre.
+/// Applies a random action to a node or to a whole data centre.
 fn disturb(cluster: &mut SimCluster, centres: &[Centre]) {
     let all: Vec<u16> = centres.iter().flat_map(|centre| centre.nodes.clone()).collect();
     let centre = &centres[cluster.rng().usize(..centres.len())];
@@ -247,5 +250,5 @@ fn disturb(cluster: &mut SimCluster, centres: &[Centre]) {
     }
 }
 
-/// The number of a node that joins later.
+/// The number of the node that joins after the cluster has formed.
 const NEWCOMER: u16 = 40;

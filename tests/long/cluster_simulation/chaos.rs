@@ -1,4 +1,4 @@
-//! Anything happens, at any time; and the same seed makes it happen again.
+//! Chaos tests: random faults at random times, reproducible from the random seed.
 
 use tellwire::membership::machine::Phase;
 use tellwire::testkit::cluster::{NetworkSettings, SimCluster, Start};
@@ -40,7 +40,8 @@ fn nothing_is_forgotten_when_the_seed_is_the_same() {
     }
 }
 
-/// Does one thing that is drawn; a node that is started again gets the `seeds` of its number.
+/// Applies a random action to the cluster. A restarted node uses `seeds(node, nodes)` as its seed
+/// list.
 pub(crate) fn disturb(cluster: &mut SimCluster, nodes: u16, seeds: fn(u16, u16) -> Vec<u16>) {
     let node = draw(cluster, 1..=nodes);
     let other = draw(cluster, 1..=nodes);
@@ -66,7 +67,8 @@ pub(crate) fn disturb(cluster: &mut SimCluster, nodes: u16, seeds: fn(u16, u16) 
     }
 }
 
-/// Names all others as seeds, so that nobody who is started again may form a cluster.
+/// Returns all other nodes as seeds, so that a restarted node is never the first seed and cannot
+/// form a cluster.
 fn any_other(node: u16, nodes: u16) -> Vec<u16> {
     (1..=nodes).filter(|seed| *seed != node).collect()
 }

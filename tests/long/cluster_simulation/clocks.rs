@@ -1,4 +1,4 @@
-//! Time goes wrong: processes are held up, PDUs come late, and clocks differ.
+//! Timing faults: process pauses, delayed PDUs and clock skew.
 
 use tellwire::membership::event::StopCause;
 use tellwire::testkit::cluster::{NetworkSettings, Seeds, SimCluster, SimSettings, Start, Wire};
@@ -54,7 +54,8 @@ fn who_was_removed_in_its_sleep_does_not_take_over_from_one_that_was_started_aga
         |it| {
             formed(it, 3)?;
             it.pause(1);
-            // So that nothing of its removal waits for it.
+            // Isolate the node, so that no PDU about its removal is queued for delivery after the
+            // pause.
             it.isolate(1);
             it.run_for(secs(90))?;
             it.crash(3);
@@ -93,11 +94,12 @@ fn wall_clocks_that_are_years_apart_do_no_harm() {
     });
 }
 
-/// Returns a node that takes the present for any time of the last fifty years.
+/// Returns start options with a wall clock set to a random time in the fifty or so years after
+/// 1970.
 fn astray(cluster: &mut SimCluster) -> Start {
     let wall = secs(cluster.rng().u64(0..1_700_000_000));
     Start::default().with_wall_clock(wall)
 }
 
-/// Seeds of the hour.
+/// The default number of random seeds for the hour-long scenario.
 const HOURS: u64 = 2;

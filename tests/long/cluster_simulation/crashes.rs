@@ -1,4 +1,4 @@
-//! Nodes go without warning, or seem to.
+//! Node crashes, and process pauses that resemble crashes.
 
 use tellwire::membership::downing::{Alone, KeepOldest};
 use tellwire::membership::event::{ClusterEvent, StopCause};
@@ -97,7 +97,8 @@ fn a_pause_of_all_costs_nobody_the_membership() {
     });
 }
 
-/// Lists what a node has told of the end of another.
+/// Returns the `Unreachable`, `Downed` and `Removed` events that `node` has emitted about the node
+/// `lost`, in order.
 fn course(cluster: &SimCluster, node: u16, lost: u16) -> Vec<&'static str> {
     let is_lost =
         |member: &tellwire::membership::member::Member| member.node().address().port() == lost;

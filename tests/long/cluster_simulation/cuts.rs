@@ -1,5 +1,5 @@
-//! Some pairs of nodes cannot reach each other for long, and who has to go begins anew: never do
-//! two clusters go on side by side.
+//! Long-lasting partial partitions, in which downed nodes rejoin. Two clusters must never keep
+//! running side by side.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -80,14 +80,14 @@ fn who_is_started_again_meanwhile_makes_no_second_cluster() {
     });
 }
 
-/// Draws some of the pairs of five nodes.
+/// Returns a random subset of the links between five nodes.
 fn any_cuts(cluster: &mut SimCluster) -> Vec<(u16, u16)> {
     let pairs = (1..=5).flat_map(|left| (left + 1..=5).map(move |right| (left, right)));
     pairs.filter(|_| draw(cluster, 0..=1) == 0).collect()
 }
 
-/// Cuts these pairs of five nodes for two minutes, in which there may be two clusters for a moment
-/// only.
+/// Forms a cluster of five nodes and cuts the given links for two minutes. Checks that a split
+/// brain lasts for at most `MOMENT`.
 fn one_goes_on(cluster: &mut SimCluster, cuts: &[(u16, u16)]) -> Run {
     formed(cluster, 5)?;
     wait(cluster, 0..=10_000)?;
@@ -97,7 +97,7 @@ fn one_goes_on(cluster: &mut SimCluster, cuts: &[(u16, u16)]) -> Run {
     reunited(cluster)
 }
 
-/// Lets time pass, and returns the longest for which there were several clusters.
+/// Runs the simulation for `time`, and returns the longest period with more than one cluster.
 pub(crate) fn longest_apart(
     cluster: &mut SimCluster,
     time: Duration,
@@ -112,7 +112,8 @@ pub(crate) fn longest_apart(
     Ok(longest)
 }
 
-/// Counts the groups of members that know of each other.
+/// Returns the number of separate groups of members. Two members are in the same group if either
+/// lists the other.
 fn side_count(cluster: &SimCluster) -> usize {
     let mut left = members(cluster);
     let knows = |one, other| status(cluster, one, other).is_some();
@@ -136,9 +137,9 @@ pub(crate) fn members(cluster: &SimCluster) -> BTreeSet<u16> {
     cluster.running().filter(is_member).collect()
 }
 
-/// Each node is cut off from the next one.
+/// Cuts that separate each node from the next node in a ring.
 const RING: [(u16, u16); 5] = [(1, 2), (2, 3), (3, 4), (4, 5), (1, 5)];
-/// Only the line 3, 1, 4, 2, 5 is left.
+/// Cuts that leave only the chain 3, 1, 4, 2, 5 connected.
 const ALL_BUT_A_LINE: [(u16, u16); 6] = [(1, 2), (1, 5), (2, 3), (3, 4), (3, 5), (4, 5)];
-/// Time for which two sides may both be there.
+/// The maximum time for which two clusters may coexist.
 pub(crate) const MOMENT: Duration = secs(10);

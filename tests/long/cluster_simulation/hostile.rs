@@ -1,4 +1,4 @@
-//! Peers send what they should not. Nothing may panic, evict an honest live member or stop the
+//! Invalid and malicious PDUs. No input may cause a panic, evict an honest live member or stop the
 //! gossip.
 
 use tellwire::membership::cluster_id::ClusterId;
@@ -101,7 +101,7 @@ fn statuses_that_go_backwards_are_corrected() {
         for node in 1..=3 {
             inject_form(cluster, &liar, node, form.clone());
         }
-        // It believes in changes of its own that it never made, and cannot be told otherwise.
+        // Node 4 now holds changes under its own name that it never made, and cannot be corrected.
         cluster.crash(4);
         cluster.run_for(secs(90))?;
         cluster.require("the others are there", running(cluster) == [1, 2, 3])?;
@@ -187,7 +187,7 @@ fn a_member_that_accuses_all_others_goes_alone() {
     });
 }
 
-/// Runs a scenario with a few seeds, on a formed cluster of four.
+/// Runs a scenario on a formed cluster of four nodes, once for each random seed.
 fn check(name: &str, scenario: impl Fn(&mut SimCluster) -> Result<(), Failure>) {
     Seeds::from_environment(SEEDS).run(name, |seed| {
         let mut cluster = SimCluster::new(settings(seed));
@@ -197,7 +197,8 @@ fn check(name: &str, scenario: impl Fn(&mut SimCluster) -> Result<(), Failure>) 
     });
 }
 
-/// Waits until all agree again, and lets the news of a newcomer prove that gossip goes on.
+/// Asserts that the members still agree and that no member was downed. Joins a new node to confirm
+/// gossip still works.
 fn unharmed(cluster: &mut SimCluster) -> Run {
     cluster.run_for(secs(60))?;
     cluster.boot([5], &[1, 2]);
@@ -247,7 +248,7 @@ fn envelope(cluster: &SimCluster, from: &UniqueAddress, to: u16, state: &Gossip)
     })
 }
 
-/// Lets node 4 tell all others that it can reach none of them.
+/// Injects gossip in which node 4 reports all other members as unreachable.
 fn lie(cluster: &mut SimCluster, liar: &UniqueAddress) {
     let mut state = known(cluster, 1);
     for node in 1..=3 {
@@ -261,5 +262,5 @@ fn lie(cluster: &mut SimCluster, liar: &UniqueAddress) {
     }
 }
 
-/// Seeds of each scenario; there are 9 of them.
+/// The default number of random seeds for each scenario in this module.
 const SEEDS: u64 = 12;

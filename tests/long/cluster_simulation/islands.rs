@@ -1,4 +1,4 @@
-//! Clusters that were formed apart stay apart if they are set to, and say so.
+//! Separately formed clusters with `Islands::KeepApart`, which stay separate and report each other.
 
 use std::ops::RangeInclusive;
 
@@ -57,7 +57,7 @@ fn two_clusters_told_to_join_each_other_stay_two() {
     });
 }
 
-/// Returns the settings of a node whose cluster joins no other.
+/// Returns start options for a node whose cluster never merges with another cluster.
 fn apart() -> Start {
     let mut settings = ClusterSettings::default();
     settings.islands = Islands::KeepApart;

@@ -1,4 +1,5 @@
-//! Nodes come: in any order, at once, late, again, and while somebody cannot be reached.
+//! Joining a cluster: in any order, concurrently, late, after a restart, and while a member is
+//! unreachable.
 
 use tellwire::membership::downing::StableAfter;
 use tellwire::membership::event::ClusterEvent;
@@ -108,7 +109,7 @@ fn a_joiner_is_weakly_up_while_a_member_is_unreachable() {
     });
 }
 
-/// Starts a node that waits for ten minutes before it declares anybody dead.
+/// Starts a node that waits ten minutes before downing an unreachable member.
 fn start_patient(cluster: &mut SimCluster, node: u16) {
     let mut settings = ClusterSettings::default();
     settings.downing.stable_after = StableAfter::Fixed(secs(600));

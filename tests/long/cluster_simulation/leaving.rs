@@ -1,4 +1,4 @@
-//! Members leave, and nobody mistakes it for a crash.
+//! Graceful leaving, which other members must not mistake for a crash.
 
 use tellwire::membership::event::{ClusterEvent, StopCause};
 use tellwire::membership::member::MemberStatus;

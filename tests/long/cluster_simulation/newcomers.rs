@@ -1,5 +1,5 @@
-//! New nodes are started while the network is cut, and some of them leave or crash before they are
-//! Up. They hold nobody up for good, and make no second cluster.
+//! Joining during a partition. New nodes start, and some leave or crash before they are `Up`. The
+//! new nodes must neither block the cluster permanently nor form a second cluster.
 
 use std::collections::BTreeSet;
 
@@ -150,14 +150,14 @@ fn whoever_comes_goes_or_crashes_within_seconds_nobody_waits_for_good() {
         cluster.end_faults();
         cluster.run_for(secs(60))?;
         newcomers.hold_nobody_up(cluster)?;
-        // Too few may be left to form a cluster.
+        // Too few nodes may be left to form a cluster.
         if members(cluster).is_empty() { Ok(()) } else { reunited(cluster) }
     });
 }
 
 /// The nodes that are started after the cluster was formed.
 struct Newcomers {
-    /// Those that were asked to leave since they were last started.
+    /// The nodes that were asked to leave since their last start.
     sent_off: BTreeSet<u16>,
 }
 
@@ -168,7 +168,7 @@ impl Newcomers {
         Ok(Self { sent_off: BTreeSet::new() })
     }
 
-    /// Starts some of them, and has some leave or crash, within a few seconds.
+    /// Starts some new nodes, and makes some of them leave or crash, at intervals of a few seconds.
     fn come_and_go(&mut self, cluster: &mut SimCluster) -> Run {
         for _ in 0..draw(cluster, 1..=6) {
             let (node, founder) = (draw(cluster, FOUNDERS + 1..=LAST), draw(cluster, 1..=FOUNDERS));
@@ -191,7 +191,8 @@ impl Newcomers {
         cluster.leave(node, node);
     }
 
-    /// Checks that who was to leave is gone, and that the members wait for nobody.
+    /// Checks that all members become `Up`, and that every node that was asked to leave has
+    /// stopped.
     fn hold_nobody_up(&self, cluster: &mut SimCluster) -> Run {
         let is_settled = |cluster: &SimCluster| {
             let mut known = members(cluster).into_iter().filter_map(|node| cluster.gossip(node));
@@ -203,7 +204,7 @@ impl Newcomers {
     }
 }
 
-/// The nodes of the cluster at first.
+/// The number of nodes in the initial cluster.
 const FOUNDERS: u16 = 5;
-/// The highest number of a newcomer.
+/// The highest node number of a new node.
 const LAST: u16 = 9;

@@ -1,5 +1,5 @@
-//! People give orders before, during and after partitions: to leave, to start again, to join, and
-//! that a member is dead. It costs no more than `docs/internals/membership.md` says.
+//! Operator commands (leave, restart, join and down) before, during and after partitions. The
+//! consequences must not exceed those documented in `docs/internals/membership.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn whoever_leaves_or_restarts_the_majority_goes_on_and_never_both_sides() {
         people.leave_and_restart(cluster, 3_000)?;
         let parted = Parted::now(cluster, &people);
         people.leave_and_restart(cluster, 3_000)?;
-        // Whoever is leaving can do so until somebody is found unreachable.
+        // A leaving member can complete its departure until a member is found unreachable.
         let passed = cluster.elapsed() - parted.since;
         cluster.run_for(secs(9).saturating_sub(passed))?;
         let mut staying = parted.majority(cluster);
@@ -104,7 +104,8 @@ fn downing_each_other_by_hand_costs_the_smaller_side_only() {
         wait(cluster, 0..=5_000)?;
         there.iter().for_each(|node| cluster.down(here[0], *node));
         here.iter().for_each(|node| cluster.down(there[0], *node));
-        // As soon as they hear each other, whoever is not removed yet hears that it is dead.
+        // Once the partition heals, any node that is not yet removed learns that it was downed, so
+        // wait for the removals.
         wait(cluster, 20_000..=60_000)?;
         reunited(cluster)?;
         let mut halves = [here, there].into_iter().filter(|side| side.len() * 2 >= before.len());
@@ -141,7 +142,8 @@ fn more_than_half_are_a_cluster_whoever_of_them_is_restarted_or_downed() {
         } else {
             gone.iter().for_each(|node| cluster.crash(*node));
         }
-        // Until they are found unreachable, those may have heard what happens here.
+        // Until the missing nodes are found unreachable, they may have learned of any restart or
+        // downing on this side.
         cluster.run_for(secs(8))?;
         for _ in 0..draw(cluster, 1..=2) {
             wait(cluster, 0..=6_000)?;
@@ -194,7 +196,7 @@ fn whatever_people_order_those_that_stay_become_one_cluster() {
 fn whoever_is_told_to_form_a_cluster_while_others_do_they_become_one() {
     check("whoever_is_told_to_form_a_cluster_while_others_do_they_become_one", |cluster| {
         let nodes = draw(cluster, 3..=7);
-        // The first seed may be gone for good.
+        // The first seed may be permanently absent.
         let first = draw(cluster, 1..=2);
         for node in first..=nodes {
             cluster.boot([node], &[1, 2, 3]);
@@ -211,7 +213,7 @@ fn whoever_is_told_to_form_a_cluster_while_others_do_they_become_one() {
         cluster.recover();
         let is_waiting = !running(cluster).iter().any(|node| is_member(cluster, *node));
         if is_waiting {
-            // Some order before may have been the same.
+            // The command may be refused, because an earlier command may have been identical.
             drop(cluster.name_seeds(nodes, &[nodes]));
         }
         cluster.run_for(secs(10))?;
@@ -247,22 +249,23 @@ fn who_is_told_to_join_stays_out_until_it_reaches_all_members_and_ends_nobody() 
     });
 }
 
-/// Tells a node to form a cluster, to join another node, or by mistake one that does not exist.
+/// Commands a node to form a cluster, to join `other`, or to join a nonexistent node by mistake.
 fn order_to_join(cluster: &mut SimCluster, node: u16, other: u16) {
     let seed = [node, other, NOBODY][usize::from(draw(cluster, 0..=2))];
-    // It may be on its way there, or a member.
+    // Ignore the result, because the node may already be a member or be joining through the same
+    // seed.
     drop(cluster.name_seeds(node, &[seed]));
 }
 
 /// A node that is never started.
 const NOBODY: u16 = 99;
 
-/// The people who run a cluster.
+/// The simulated operators of a cluster.
 struct People {
     nodes: u16,
-    /// The first incarnations, which all know to be Up.
+    /// The initial incarnations, which every member knows to be `Up`.
     founders: BTreeMap<u16, UniqueAddress>,
-    /// The nodes that were asked to leave since they were last started.
+    /// The nodes that were asked to leave since their last start.
     sent_off: BTreeSet<u16>,
 }
 
@@ -274,8 +277,8 @@ impl People {
         Ok(Self { nodes, founders: incarnations(cluster), sent_off: BTreeSet::new() })
     }
 
-    /// Gives two orders at most, as in a rolling restart, with up to `pause` milliseconds after
-    /// each.
+    /// Issues up to two leave or restart commands, as in a rolling restart, and waits up to `pause`
+    /// milliseconds after each.
     fn leave_and_restart(&mut self, cluster: &mut SimCluster, pause: u64) -> Run {
         for _ in 0..draw(cluster, 0..=2) {
             let node = draw(cluster, 1..=self.nodes);
@@ -313,8 +316,11 @@ impl People {
         }
     }
 
-    /// Ends the partition, and waits until all but those that were sent off are one cluster. If
-    /// these were too many, the others wait for them until one is told that they do not come back.
+    /// Ends all faults, and waits until the nodes that were not asked to leave form a single
+    /// cluster.
+    ///
+    /// If too many nodes have left, the remaining nodes wait for them, so this function commands a
+    /// remaining node to form a cluster.
     fn come_together(&self, cluster: &mut SimCluster) -> Run {
         cluster.end_faults();
         cluster.run_for(secs(30))?;
@@ -323,7 +329,7 @@ impl People {
         cluster.require("who was asked to leave stays out", is_out)?;
         let waits = !left.iter().any(|node| is_member(cluster, *node));
         if waits {
-            // One whose membership has just ended takes no order.
+            // A node whose membership has just ended refuses the command.
             let is_told = left.iter().any(|node| cluster.name_seeds(*node, &[*node]).is_ok());
             cluster.require("one of them takes the order", is_told || left.is_empty())?;
         }
@@ -331,14 +337,14 @@ impl People {
     }
 }
 
-/// A cluster as it was when it was parted.
+/// A snapshot of the cluster at the start of a partition.
 struct Parted {
     since: Duration,
     sides: [Vec<u16>; 2],
     before: BTreeMap<u16, UniqueAddress>,
-    /// The nodes of which all know that all count them.
+    /// The nodes that every member is certain to count in a downing decision.
     voters: Vec<u16>,
-    /// The members that anybody may count.
+    /// The number of nodes that at least one member may count in a downing decision.
     most_votes: usize,
 }
 
@@ -360,13 +366,14 @@ impl Parted {
         Self { since, sides: part(cluster, people.nodes), before, voters, most_votes }
     }
 
-    /// Returns which of these nodes are members as they were.
+    /// Returns the nodes in `of` that are still members with the same incarnation.
     fn present(&self, cluster: &SimCluster, of: &[u16]) -> Vec<u16> {
         let is_there = |node: &u16| are_as(cluster, &self.before, &[*node]);
         of.iter().copied().filter(is_there).collect()
     }
 
-    /// Returns the voters of the side that has the majority, whatever either side may have missed.
+    /// Returns the voters of the side that has a majority regardless of any updates that either
+    /// side missed. Returns an empty list if there is no such side.
     fn majority(&self, cluster: &SimCluster) -> Vec<u16> {
         let mut votes = self.sides.iter().map(|side| {
             let mut there = self.present(cluster, side);

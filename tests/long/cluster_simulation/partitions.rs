@@ -1,4 +1,4 @@
-//! The network breaks, along a line or between some nodes only.
+//! Network partitions: full, partial and one-way.
 
 use tellwire::membership::event::StopCause;
 use tellwire::membership::member::MemberStatus;
@@ -29,7 +29,7 @@ fn of_two_sides_exactly_one_survives() {
         let nodes = draw(cluster, 2..=8);
         formed(cluster, nodes)?;
         let sides = part(cluster, nodes);
-        // The majority, or the side of the first address if there is none.
+        // The larger side survives. In a tie, the side with the lowest address survives.
         let expected = sides.into_iter().max_by_key(|side| (side.len(), side.contains(&1)));
         cluster.run_for(secs(90))?;
         cluster.require("one side is there", Some(running(cluster)) == expected)?;
@@ -50,7 +50,7 @@ fn a_cluster_that_has_just_formed_outlives_a_partition() {
             (1..=nodes).all(is_up)
         };
         cluster.run_until("all know all to be Up", secs(60), all_up)?;
-        // Until all know that all know it.
+        // Wait until every member also knows that the other members have seen this state.
         wait(cluster, 1_500..=5_000)?;
         let sides = part(cluster, nodes);
         cluster.run_for(secs(90))?;
@@ -100,7 +100,8 @@ fn of_two_nodes_that_cannot_reach_each_other_one_goes() {
 fn beside_a_node_that_does_not_know_the_rule_both_go() {
     check("beside_a_node_that_does_not_know_the_rule_both_go", |cluster| {
         let nodes = draw(cluster, 5..=8);
-        // With so many roles there is no room for the one that says which rules it knows.
+        // With 32 roles, the profile has no space for the role that announces support for the
+        // partial partition rule.
         let roles = (0..32).filter_map(|number| format!("role-{number}").parse().ok());
         let profile = Profile::default().with_roles(roles).unwrap_or_default();
         cluster.start(1, Start::default().with_profile(profile));
@@ -133,7 +134,7 @@ fn a_partial_partition_costs_as_few_as_its_holes_demand() {
     check("a_partial_partition_costs_as_few_as_its_holes_demand", |cluster| {
         let nodes = draw(cluster, 4..=8);
         formed(cluster, nodes)?;
-        // Links of the first ring stay, so that all talk.
+        // Keep the links between neighbours in a ring, so that the cluster stays connected.
         for left in 1..=nodes {
             for right in left + 2..=nodes {
                 if (left, right) != (1, nodes) && draw(cluster, 1..=3) == 1 {
@@ -197,7 +198,7 @@ fn a_node_that_nobody_hears_goes_alone() {
     });
 }
 
-/// Cuts the link between two nodes that are drawn.
+/// Cuts the link between two random nodes, and returns the two nodes.
 fn cut_any(cluster: &mut SimCluster, nodes: u16) -> [u16; 2] {
     let left = draw(cluster, 1..=nodes - 1);
     let right = draw(cluster, left + 1..=nodes);
@@ -205,8 +206,8 @@ fn cut_any(cluster: &mut SimCluster, nodes: u16) -> [u16; 2] {
     [left, right]
 }
 
-/// Tries all sets of nodes, and returns the size of the smallest without which all others reach
-/// each other.
+/// Returns the minimum number of nodes that must be removed to leave the other nodes fully
+/// connected. Tries every subset.
 fn fewest_to_go(cluster: &SimCluster, nodes: u16) -> usize {
     let stays = |gone: u32, node: u16| gone >> node & 1 == 0;
     let is_mesh = |gone: &u32| {
@@ -217,7 +218,7 @@ fn fewest_to_go(cluster: &SimCluster, nodes: u16) -> usize {
     sets.filter(is_mesh).map(|set| set.count_ones() as usize).min().unwrap_or_default()
 }
 
-/// Parts the nodes into two groups that are drawn, neither of them empty.
+/// Partitions the nodes into two random, non-empty groups.
 pub(crate) fn part(cluster: &mut SimCluster, nodes: u16) -> [Vec<u16>; 2] {
     let mut all: Vec<u16> = (1..=nodes).collect();
     cluster.rng().shuffle(&mut all);

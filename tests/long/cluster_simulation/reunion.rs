@@ -1,5 +1,5 @@
-//! Clusters come together again by themselves: after partitions, restarts and in any order, without
-//! a hand.
+//! Automatic rejoining and cluster merging after partitions, restarts and random faults, without
+//! operator intervention.
 
 use tellwire::membership::event::ClusterEvent;
 use tellwire::testkit::cluster::{AfterEnd, Farewell, Seeds, SimCluster, Start};
@@ -7,17 +7,19 @@ use tellwire::testkit::cluster::{AfterEnd, Farewell, Seeds, SimCluster, Start};
 use crate::chaos::disturb;
 use crate::{Run, SEEDS, agreed, cluster_count, draw, formed, running, secs, settings, wait};
 
-/// Runs a scenario of nodes that do as real ones do: they tell whom they have removed, and begin
-/// anew when their membership has ended.
+/// Runs a scenario with nodes that behave like real nodes: they notify the members that they have
+/// removed, and rejoin when their own membership ends.
 pub(crate) fn check(name: &str, scenario: impl Fn(&mut SimCluster) -> Run) {
     check_also(name, &[], scenario);
 }
 
-/// The same, also with seeds that take a rare turn.
+/// Runs a scenario like `check`, and additionally with the random seeds in `rare`, which trigger
+/// rare cases.
 pub(crate) fn check_also(name: &str, rare: &[u64], scenario: impl Fn(&mut SimCluster) -> Run) {
     let run = |seed| {
         let settings = settings(seed).with_after_end(AfterEnd::BeginAnew);
-        // Some are told to leave and run on, others are shut down.
+        // For some seeds, a node keeps running after leaving. For the other seeds, the node shuts
+        // down.
         let settings = settings.with_answers_after_end(seed % 5 < 3);
         scenario(&mut SimCluster::new(settings.with_farewell(Farewell::Quarantine)))
     };
@@ -27,7 +29,8 @@ pub(crate) fn check_also(name: &str, rare: &[u64], scenario: impl Fn(&mut SimClu
     }
 }
 
-/// Ends all faults, and waits until the running nodes are one cluster, which then stays as it is.
+/// Ends all faults, waits until the running nodes form a single cluster, and checks that the
+/// cluster then stays stable.
 pub(crate) fn reunited(cluster: &mut SimCluster) -> Run {
     cluster.end_faults();
     agreed(cluster, secs(30))?;
@@ -37,7 +40,7 @@ pub(crate) fn reunited(cluster: &mut SimCluster) -> Run {
     agreed(cluster, secs(5))
 }
 
-/// Counts how often nodes have begun anew.
+/// Returns the total number of times that the running nodes have rejoined.
 fn renewals(cluster: &SimCluster) -> usize {
     let is_renewal = |event: &&ClusterEvent| matches!(event, ClusterEvent::Renewed { .. });
     cluster.running().map(|node| cluster.events(node).filter(is_renewal).count()).sum()
@@ -89,7 +92,8 @@ fn any_number_of_islands_becomes_one() {
         let groups: Vec<&[u16]> = groups.iter().map(Vec::as_slice).collect();
         cluster.split(&groups);
         for group in groups.iter().filter(|group| !group.is_empty()) {
-            // The first of each forms a cluster, and each node has a seed elsewhere.
+            // The first node of each group forms a cluster. The second seed belongs to another
+            // group.
             cluster.boot(group.iter().copied(), &[group[0], group[0] % nodes + 1]);
             wait(cluster, 0..=2_000)?;
         }
@@ -126,7 +130,7 @@ fn whatever_happens_all_that_run_are_one_cluster_in_the_end() {
             disturb(cluster, nodes, |_, _| vec![1, 2]);
             wait(cluster, 0..=12_000)?;
         }
-        // Who was asked to leave goes first.
+        // First, let the nodes that were asked to leave finish leaving.
         cluster.end_faults();
         cluster.run_for(secs(30))?;
         for node in 1..=nodes {
@@ -143,7 +147,7 @@ fn two_sides_that_have_removed_each_other_become_one_again() {
     check("two_sides_that_have_removed_each_other_become_one_again", |cluster| {
         formed(cluster, 5)?;
         cluster.split(&[&[1, 2], &[3, 4, 5]]);
-        // Told so by hand, each side takes the other for dead.
+        // Each side manually downs the other side.
         (3..=5).for_each(|node| cluster.down(1, node));
         (1..=2).for_each(|node| cluster.down(3, node));
         cluster.run_for(secs(60))?;

@@ -1,5 +1,6 @@
-//! Fewer than half of the members stand still until they are removed, and all who knew that are
-//! started anew or give way to others. However the sleepers wake, they are no cluster.
+//! Long process pauses. A minority of members (the sleepers) is paused until it is removed, and
+//! every member that saw the removal is then restarted or replaced. Regardless of how the sleepers
+//! resume, they must not act as a cluster.
 
 use tellwire::UniqueAddress;
 use tellwire::membership::machine::Phase;
@@ -22,7 +23,7 @@ fn those_that_were_removed_in_their_sleep_never_go_on_by_themselves() {
             wait(cluster, 0..=4_000)?;
             cluster.pause(*sleeper);
         }
-        // Links end before the word of a removal could wait in them.
+        // Cut the links, so that no notice of the removal is queued for the sleepers.
         let pairs = sleepers.iter().flat_map(|sleeper| awake.iter().map(|it| (*sleeper, *it)));
         let pairs = Vec::from_iter(pairs);
         pairs.iter().for_each(|(sleeper, other)| cluster.cut(*sleeper, *other));
@@ -33,7 +34,8 @@ fn those_that_were_removed_in_their_sleep_never_go_on_by_themselves() {
         let before = incarnations(cluster, &awake);
         cluster.rng().shuffle(&mut sleepers);
         for sleeper in &sleepers {
-            // It wakes cut off from nobody, from all that are awake, or from everybody.
+            // The sleeper resumes fully connected, cut off from the nodes that were not paused, or
+            // cut off from all nodes.
             let sides = usize::from(draw(cluster, 0..=2));
             for other in [&awake, &sleepers].into_iter().take(sides).flatten() {
                 cluster.cut(*sleeper, *other);
@@ -75,8 +77,8 @@ fn incarnations(cluster: &SimCluster, nodes: &[u16]) -> Vec<Option<UniqueAddress
     nodes.iter().map(|node| cluster.own(*node).cloned()).collect()
 }
 
-/// Has each node crash or leave, one after the other, and another one take its place. All but the
-/// first may have other addresses, which no sleeper knows.
+/// Replaces each node in turn, after a crash or a graceful leave. Every replacement except the
+/// first may have a new address, which the sleepers do not know.
 fn replace(cluster: &mut SimCluster, awake: &mut [u16]) -> Run {
     for place in 0..awake.len() {
         let node = awake[place];
@@ -96,7 +98,8 @@ fn replace(cluster: &mut SimCluster, awake: &mut [u16]) -> Run {
     Ok(())
 }
 
-/// Lets time pass, in which no sleeper may be in a cluster of sleepers alone.
+/// Runs the simulation for `time` milliseconds, and checks that no sleeper is a member of a cluster
+/// that contains only sleepers.
 fn stay_out(cluster: &mut SimCluster, sleepers: &[u16], time: u64) -> Run {
     for _ in 0..time.div_ceil(100) {
         cluster.run_for(millis(100))?;

@@ -1,5 +1,5 @@
-//! Nodes that are no members say whatever a member could say. Nobody's membership ends by it, and
-//! nobody gets in.
+//! Arbitrary membership PDUs from non-members. The PDUs must neither end any membership nor admit
+//! the sender.
 
 use fastrand::Rng;
 use tellwire::membership::card::{Card, Stance};
@@ -22,7 +22,7 @@ fn strangers_end_no_membership_and_do_not_get_in() {
         let members = incarnations(&cluster);
         for turn in 0..TURNS {
             if turn == TURNS / 2 {
-                // Who looks for the cluster hears them too.
+                // Also expose a joining node to the PDUs.
                 cluster.boot([6], &[1, 2]);
             }
             talk.go_on(&mut cluster);
@@ -50,16 +50,17 @@ fn what_strangers_say_takes_no_more_room_the_more_they_are() {
             cluster.run_for(secs(1)).unwrap_or_else(|failure| panic!("{failure}"));
         }
         if uid % 10_000 == 9_999 {
-            // All that the machine keeps is in its description.
+            // The `Debug` output contains the entire state machine, so its length measures the
+            // memory use.
             room.push(format!("{:?}", cluster.membership(1)).len());
         }
     }
     assert!(room[2] < room[0] + room[0] / 4, "{room:?}");
 }
 
-/// What is known to nodes that are no members and talk nevertheless.
+/// A group of non-members that send PDUs, and their knowledge of the cluster.
 struct Talk {
-    /// A client, one that has left, one that was removed, and one that was never there.
+    /// A client, a node that never joined, a node that left, and a node that was removed.
     strangers: Vec<UniqueAddress>,
     members: Vec<UniqueAddress>,
     cluster: ClusterId,
@@ -67,7 +68,7 @@ struct Talk {
 }
 
 impl Talk {
-    /// Forms a cluster of three that two others were members of.
+    /// Forms a cluster of five nodes, then lets one node leave and crashes another.
     fn begin(cluster: &mut SimCluster) -> Result<Self, tellwire::testkit::cluster::Failure> {
         formed(cluster, 5)?;
         let state = cluster.gossip(1).cloned().unwrap_or_default();
@@ -84,7 +85,7 @@ impl Talk {
         Ok(Self { strangers, members: incarnations(cluster), cluster: id, state })
     }
 
-    /// Lets each stranger say something to somebody.
+    /// Sends a random PDU from each non-member to a random running node.
     fn go_on(&self, cluster: &mut SimCluster) {
         for stranger in &self.strangers {
             let nodes = running(cluster);
@@ -94,7 +95,7 @@ impl Talk {
         }
     }
 
-    /// Returns any PDU, with contents that a member might have sent.
+    /// Returns a random PDU with plausible contents.
     fn word(&self, cluster: &mut SimCluster, from: &UniqueAddress, to: u16) -> MembershipPdu {
         let to = cluster.own(to).cloned().unwrap_or_else(|| from.clone());
         let (rng, from) = (cluster.rng(), from.clone());
@@ -104,12 +105,13 @@ impl Talk {
         words.swap_remove(rng.usize(..words.len()))
     }
 
-    /// Returns the cluster's own id, or that of one which does not exist.
+    /// Returns the real cluster id, or the id of a nonexistent cluster.
     fn cluster_id(&self, rng: &mut Rng) -> ClusterId {
         if rng.u8(..4) > 0 { self.cluster } else { ClusterId::new(rng.u64(..8)) }
     }
 
-    /// Returns the number of a round of heartbeats, or one that could be a proof.
+    /// Returns either a plausible heartbeat sequence number or an arbitrary number that could serve
+    /// as a proof.
     fn number(&self, rng: &mut Rng) -> u64 {
         if rng.bool() { rng.u64(..1_000) } else { rng.u64(..) }
     }
@@ -124,7 +126,7 @@ impl Talk {
         Card { cluster, speaker, size: rng.u32(1..100), contacts, stance }
     }
 
-    /// Returns a state in which the stranger is a member, and somebody else is none.
+    /// Returns a state in which the sender is a member and a real member is `Down`.
     fn state(&self, rng: &mut Rng, from: &UniqueAddress) -> Gossip {
         let mut state = self.state.clone();
         state.add(Member::joining(from.clone(), Profile::default())).unwrap_or_default();
@@ -139,7 +141,7 @@ fn incarnations(cluster: &SimCluster) -> Vec<UniqueAddress> {
     cluster.running().filter_map(|node| cluster.own(node).cloned()).collect()
 }
 
-/// Times that each stranger says something in a run.
+/// The number of PDUs that each non-member sends per run.
 const TURNS: u16 = 60;
-/// Runs; two minutes of a small cluster each.
+/// The default number of runs. Each run simulates a small cluster for about two minutes.
 const SEEDS: u64 = 200;

@@ -1,8 +1,9 @@
-//! Namespaces of its own for each scenario, so that it disturbs nobody and leaves nothing behind.
+//! Test isolation with Linux namespaces, so that a scenario affects no other process and leaves
+//! nothing behind.
 //!
-//! It takes Linux with `unshare`, `nsenter` and `ip`, and either root or the right to make user
-//! namespaces. A scenario is the first process of its namespaces: they end with it, and it ends
-//! with the process that has started it.
+//! Requires Linux with `unshare`, `nsenter` and `ip`, and either root or permission to create user
+//! namespaces. A scenario is the first process in its namespaces. The namespaces are destroyed when
+//! the scenario exits, and the scenario exits when its parent process does.
 
 use std::env;
 use std::io::{self, Write};
@@ -15,13 +16,15 @@ use tokio::process::Command;
 
 use crate::driver::Hosts;
 
-/// Returns so many hosts for the test with this name, if it runs in namespaces of its own.
+/// Returns `hosts` new hosts if the named test is already running in its own namespaces.
 ///
-/// If not, it runs the whole test there, fails if that does, and returns `None`.
+/// Otherwise, reruns the whole test in new namespaces and returns `None`. Panics if the rerun
+/// fails.
 #[expect(clippy::print_stdout, reason = "says what happened in the namespaces")]
 pub(crate) async fn alone(test: &str, hosts: usize) -> Option<Hosts> {
     if env::var_os(INSIDE).is_some() {
-        // Nobody gives orders; this ends the process with the one that has started it.
+        // No commands are sent. Reading standard input makes this process exit together with its
+        // parent.
         drop(processes::orders());
         return Some(Hosts::new(hosts));
     }
@@ -32,8 +35,8 @@ pub(crate) async fn alone(test: &str, hosts: usize) -> Option<Hosts> {
     None
 }
 
-/// Returns what runs a test of this binary in namespaces of its own; `None`, and says why, if the
-/// system does not allow them.
+/// Returns a builder for a process that runs a test of this binary in new namespaces. If the system
+/// does not allow namespaces, prints the reason and returns `None`.
 pub(crate) async fn enter(test: &str) -> Option<ProcessBuilder> {
     let mut refusals = String::new();
     for rights in [&[][..], &["--map-root-user"]] {
@@ -49,7 +52,7 @@ pub(crate) async fn enter(test: &str) -> Option<ProcessBuilder> {
             Err(error) => refusals += &format!("unshare: {error}\n"),
         }
     }
-    // Not by `eprintln`, which the harness hides when a test passes.
+    // Avoid `eprintln`, because the test harness hides its output when a test passes.
     let text = format!("{test} SKIPPED: this system gives it no network of its own\n{refusals}");
     io::stderr().write_all(text.as_bytes()).unwrap();
     None
@@ -64,25 +67,25 @@ fn through(way: &[&str], test: &str) -> ProcessBuilder {
         .env("RUST_BACKTRACE", "0")
 }
 
-/// Returns whether a test was found under its name, and passed.
+/// Returns whether the process found the named test and the test passed.
 pub(crate) fn has_run(process: &Process) -> bool {
     process.output().contains("1 passed")
 }
 
-/// Returns the command that runs one test of this binary.
+/// Returns the command line that runs a single test of this binary.
 pub(crate) fn this_test(test: &str) -> [String; 5] {
     let binary = env::current_exe().unwrap().to_str().unwrap().to_owned();
     [&binary, test, "--exact", "--nocapture", "--include-ignored"].map(str::to_owned)
 }
 
-/// The environment variable that is set in namespaces of one's own.
+/// The environment variable that is set inside the test's namespaces.
 const INSIDE: &str = "HOSTS_INSIDE";
 const NAMESPACES: [&str; 6] =
     ["--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
-/// Gives `ip` a place for the names of the hosts that nobody else sees.
+/// Mounts a private `/run/netns`, where `ip` stores the names of the hosts' namespaces.
 const SETUP: &str = "mount -t tmpfs none /run && mkdir /run/netns";
-/// Tries what a network is made of.
+/// Checks that network namespaces, bridges and veth pairs can be created.
 const TRIAL: &str =
     "ip netns add trial && ip link add name bridge type bridge && ip link add name port type veth";
-/// More than any test takes.
+/// The timeout for a whole test, which a passing test never reaches.
 const LONGEST: Duration = Duration::from_secs(600);

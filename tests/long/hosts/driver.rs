@@ -1,4 +1,5 @@
-//! The hands on the hosts: what happens to them, and waiting for one cluster.
+//! Test driver for the hosts: starts nodes, injects faults, and waits for the nodes to form a
+//! single cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,13 +12,13 @@ use crate::network::{Network, Wire, address};
 use crate::node::{self, clock};
 use crate::view::View;
 
-/// Hosts with a network between them, and a node on each that was started.
+/// A set of hosts on a shared network, with the node processes that run on them.
 #[derive(Debug)]
 pub(crate) struct Hosts {
     network: Network,
     /// The hosts whose nodes are started without seeds.
     seedless: Vec<usize>,
-    /// The data centres of hosts that are in one.
+    /// The data centre of each host that is assigned to a data centre.
     centres: BTreeMap<usize, &'static str>,
     running: BTreeMap<usize, Running>,
 }
@@ -25,12 +26,12 @@ pub(crate) struct Hosts {
 #[derive(Debug)]
 struct Running {
     process: Process,
-    /// What it saw last.
+    /// The node's last reported view of the cluster.
     view: Option<View>,
 }
 
 impl Running {
-    /// Hears what it has said so far.
+    /// Reads the node's pending output, and records the latest view.
     async fn catch_up(&mut self) {
         let is_view = |line: &str| line.contains(SEES);
         while let Ok(line) = self.process.line(is_view, Duration::ZERO).await {
@@ -40,7 +41,7 @@ impl Running {
 }
 
 impl Hosts {
-    /// Sets up so many hosts, on which nothing runs yet.
+    /// Creates `hosts` hosts, without starting any nodes.
     pub(crate) fn new(hosts: usize) -> Self {
         Self {
             network: Network::new(hosts),
@@ -50,27 +51,27 @@ impl Hosts {
         }
     }
 
-    /// Always starts the node of this host without seeds.
+    /// Configures the node of `host` to always start without seeds.
     pub(crate) fn seedless(mut self, host: usize) -> Self {
         self.seedless.push(host);
         self
     }
 
-    /// Always starts the nodes of these hosts in a data centre.
+    /// Configures the nodes of `hosts` to always start in the named data centre.
     pub(crate) fn data_centre(mut self, name: &'static str, hosts: &[usize]) -> Self {
         self.centres.extend(hosts.iter().map(|host| (*host, name)));
         self
     }
 
-    /// Lets all hosts [recover](Self::recover), which starts them at first, and returns how long it
-    /// takes until they are one cluster; fails after [`LIMIT`].
+    /// Calls [recover](Self::recover), which also starts the nodes initially, and returns how long
+    /// the hosts take to form a single cluster. Panics after [`LIMIT`].
     pub(crate) async fn gather(&mut self) -> Duration {
         self.recover().await;
         let took = self.together(&self.all(), LIMIT).await;
         took.unwrap_or_else(|| panic!("the hosts are not one cluster after {LIMIT:?}"))
     }
 
-    /// Starts the node of a host, always by the same line.
+    /// Starts the node of a host, with the same command line on every start.
     pub(crate) fn start(&mut self, host: usize) {
         say(&format!("start {host}"));
         let seeds: Vec<String> = self.network.hosts().take(3).map(endpoint).collect();
@@ -89,8 +90,8 @@ impl Hosts {
         assert!(self.running.insert(host, running).is_none(), "host {host} runs a node");
     }
 
-    /// Returns whether the node of a host takes questions of programs on another one, or on its
-    /// own.
+    /// Returns whether the node on `host` accepts admin queries from a program on the host `by`,
+    /// which may be the same host.
     pub(crate) async fn answers(&self, host: usize, by: usize) -> bool {
         let mut operator = Process::program("nsenter", format!("operator{by}"))
             .arg(format!("--net=/run/netns/host{by}"))
@@ -102,7 +103,8 @@ impl Hosts {
         said.ends_with("true")
     }
 
-    /// Kills the node of a host, if one runs; its system closes the links.
+    /// Kills the node of a host, if the node is running. The operating system closes the node's
+    /// connections.
     pub(crate) async fn kill(&mut self, host: usize) {
         if let Some(mut running) = self.running.remove(&host) {
             say(&format!("kill {host}"));
@@ -110,21 +112,23 @@ impl Hosts {
         }
     }
 
-    /// Kills a host as a power failure does: nobody hears that its links end. Whatever starts there
-    /// has no network until it is [plugged](Self::plug) in.
+    /// Simulates a power failure, in which peers are not notified that the host's connections have
+    /// closed. A node started on the host has no network until the host is [plugged](Self::plug) in
+    /// again.
     pub(crate) async fn crash(&mut self, host: usize) {
         say(&format!("unplug {host}"));
         self.network.wire(host, Wire::Unplugged);
         self.kill(host).await;
     }
 
-    /// Gives a host its network.
+    /// Reconnects a host to the network.
     pub(crate) fn plug(&self, host: usize) {
         say(&format!("plug {host}"));
         self.network.wire(host, Wire::Plugged);
     }
 
-    /// Stops the process of a host, if one runs, until all [recover](Self::recover).
+    /// Pauses the process of a host, if the process is running, until the next call to
+    /// [recover](Self::recover).
     pub(crate) async fn pause(&mut self, host: usize) {
         if let Some(running) = self.running.get_mut(&host) {
             say(&format!("pause {host}"));
@@ -132,13 +136,13 @@ impl Hosts {
         }
     }
 
-    /// Loses all packets between two groups.
+    /// Drops all packets between two groups of hosts.
     pub(crate) fn part(&self, some: &[usize], others: &[usize]) {
         self.part_one_way(some, others);
         self.part_one_way(others, some);
     }
 
-    /// Loses all packets from one group to another.
+    /// Drops all packets from the hosts in `from` to the hosts in `to`.
     pub(crate) fn part_one_way(&self, from: &[usize], to: &[usize]) {
         say(&format!("lose packets from {from:?} to {to:?}"));
         for from in from {
@@ -146,14 +150,14 @@ impl Hosts {
         }
     }
 
-    /// Ends all cuts, and gives every host its network.
+    /// Heals all partitions, and reconnects every host to the network.
     pub(crate) fn heal(&self) {
         say("heal");
         self.network.heal();
     }
 
-    /// Ends whatever was done: heals, lets stopped processes go on, and starts nodes where none
-    /// runs.
+    /// Ends all faults: heals the network, resumes paused processes, and starts a node on each host
+    /// without a running node.
     pub(crate) async fn recover(&mut self) {
         self.heal();
         for host in self.all() {
@@ -164,8 +168,9 @@ impl Hosts {
         }
     }
 
-    /// Returns how long it takes until these hosts are one cluster without others, all Up and
-    /// reachable, and stay so for [`STAY`]; `None` if it takes longer than `within`.
+    /// Returns how long these hosts take to form a cluster with no other members, in which all are
+    /// `Up` and reachable. The cluster must stay in this state for [`STAY`]. Returns `None` if
+    /// forming takes longer than `within`.
     pub(crate) async fn together(&mut self, hosts: &[usize], within: Duration) -> Option<Duration> {
         let began = Instant::now();
         let mut since = None;
@@ -187,7 +192,7 @@ impl Hosts {
         }
     }
 
-    /// Waits until two groups see each other as unreachable, all by all.
+    /// Waits until every host in each group sees every host in the other group as unreachable.
     pub(crate) async fn lost(&mut self, some: &[usize], others: &[usize], within: Duration) {
         let began = Instant::now();
         for (by, lost) in [(some, others), (others, some)] {
@@ -202,7 +207,7 @@ impl Hosts {
         say(&format!("{some:?} and {others:?} lost after {:.1?}", began.elapsed()));
     }
 
-    /// Waits until these hosts all see a data centre as unreachable.
+    /// Waits until all hosts in `by` see the named data centre as unreachable.
     pub(crate) async fn lost_centre(&mut self, by: &[usize], name: &str, within: Duration) {
         let began = Instant::now();
         let has_lost = |it: &Self, host| it.view(host).is_some_and(|it| it.has_lost_centre(name));
@@ -214,8 +219,8 @@ impl Hosts {
         say(&format!("{by:?} miss {name} after {:.1?}", began.elapsed()));
     }
 
-    /// Returns the incarnations of those of these nodes that are members: as long as a node goes
-    /// on, it has the same.
+    /// Returns the incarnations of the nodes on `hosts` that are members. A node keeps its
+    /// incarnation until it restarts or rejoins.
     pub(crate) async fn incarnations(&mut self, hosts: &[usize]) -> Vec<String> {
         self.catch_up().await;
         let members = hosts.iter().filter_map(|host| self.view(*host)?.incarnation());
@@ -248,7 +253,7 @@ impl Hosts {
     }
 }
 
-/// Says what happens, between the lines of the nodes.
+/// Prints a timestamped test action, to be read alongside the output of the nodes.
 #[expect(clippy::print_stdout, reason = "shown with a failure")]
 pub(crate) fn say(what: &str) {
     println!("{} ===== {what}", clock());
@@ -258,13 +263,13 @@ fn endpoint(host: usize) -> String {
     format!("tcp://{}:2551", address(host))
 }
 
-/// What stands in front of a view.
+/// The marker that precedes a view in a node's output.
 const SEES: &str = " sees ";
-/// Time between two looks at what the nodes see.
+/// The interval at which the nodes' views are polled.
 const LOOK: Duration = Duration::from_millis(100);
-/// How long a cluster has to stay one, so that nothing late is overlooked.
+/// How long a cluster must remain intact, so that delayed effects are detected.
 const STAY: Duration = Duration::from_secs(2);
-/// How long hosts may take to become one cluster once nothing hinders them.
+/// The timeout for the hosts to form a single cluster after all faults have ended.
 const LIMIT: Duration = Duration::from_secs(30);
-/// The most bytes that are shown of a node.
+/// The maximum number of bytes shown from a node's output.
 const LAST_WORDS: usize = 4_000;

@@ -1,4 +1,4 @@
-//! Random faults, drawn from a seed.
+//! Random fault injection, reproducible from a random seed.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use fastrand::Rng;
 
 use crate::driver::{Hosts, say};
 
-/// One fault and its time.
+/// A fault, its duration, and the action that follows.
 #[derive(Debug)]
 pub(crate) struct Step {
     fault: Fault,
@@ -14,41 +14,42 @@ pub(crate) struct Step {
     then: Then,
 }
 
-/// What happens to hosts, until all of them recover.
+/// A fault that lasts until the hosts recover.
 #[derive(Debug)]
 enum Fault {
-    /// The node is killed, and is started when all recover.
+    /// The node is killed, and restarted when the hosts recover.
     Kill(usize),
-    /// The node is killed and started at once, as a supervisor does.
+    /// The node is killed and restarted immediately, as by a supervisor.
     Restart(usize),
-    /// The host fails without a word, and is started when all recover.
+    /// The host fails without closing its connections, and is restarted when the hosts recover.
     Crash(usize),
-    /// The host fails without a word and is started at once, but its network comes late.
+    /// The host fails without closing its connections and restarts immediately, but has no network
+    /// until the hosts recover.
     LateNetwork(usize),
-    /// The process stands still.
+    /// The process is paused.
     Pause(usize),
-    /// Two groups hear nothing of each other; a host that is in neither reaches all.
+    /// Two groups are partitioned from each other. A host in neither group reaches all hosts.
     Part(Vec<usize>, Vec<usize>),
-    /// The second group does not hear the first one.
+    /// Packets from the first group to the second group are dropped.
     PartOneWay(Vec<usize>, Vec<usize>),
-    /// Single pairs hear nothing of each other.
+    /// Packets between individual pairs of hosts are dropped.
     Cut(Vec<(usize, usize)>),
 }
 
-/// What follows a fault.
+/// The action that follows a fault.
 #[derive(Debug)]
 enum Then {
-    /// All hosts recover, and have to become one cluster.
+    /// All hosts recover, and must form a single cluster.
     Gather,
-    /// All hosts recover, but the next fault follows at once.
+    /// All hosts recover, and the next fault starts immediately.
     Recover,
-    /// The next fault comes on top of this one.
+    /// The next fault starts while this fault is still active.
     GoOn,
 }
 
-/// Draws the faults of a round over these hosts: always the same ones from one seed.
+/// Generates the faults of a round. The same seed always produces the same faults.
 pub(crate) fn draw(seed: u64, hosts: &[usize]) -> Vec<Step> {
-    // Neighbouring seeds have alike first numbers.
+    // Scramble the seed, because adjacent seeds produce similar initial numbers.
     let mut rng = Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let mut steps: Vec<Step> = (0..rng.usize(1..=3)).map(|_| Step::draw(&mut rng, hosts)).collect();
     steps.last_mut().unwrap().then = Then::Gather;
@@ -57,7 +58,8 @@ pub(crate) fn draw(seed: u64, hosts: &[usize]) -> Vec<Step> {
 
 impl Step {
     fn draw(rng: &mut Rng, hosts: &[usize]) -> Self {
-        // Five nodes take about 16 s to find and down those they have lost.
+        // A cluster of five nodes takes about 16 s to detect and down unreachable members, so
+        // choose a duration on either side of that time.
         let lasts = if rng.bool() { rng.u64(500..15_000) } else { rng.u64(17_000..35_000) };
         let then = match rng.u8(..3) {
             0 => Then::Gather,
@@ -67,8 +69,8 @@ impl Step {
         Self { fault: Fault::draw(rng, hosts), lasts: Duration::from_millis(lasts), then }
     }
 
-    /// Lets it happen until its time is over; returns how long the hosts took to become one
-    /// cluster, if they had to.
+    /// Applies the fault for its duration. With `Then::Gather`, returns how long the hosts then
+    /// took to form a single cluster.
     pub(crate) async fn play(&self, hosts: &mut Hosts) -> Option<Duration> {
         say(&format!("{:?} for {:?}", self.fault, self.lasts));
         self.fault.strike(hosts).await;
@@ -123,7 +125,8 @@ impl Fault {
     }
 }
 
-/// Divides hosts among so many groups at random, and returns the first two; neither is empty.
+/// Divides the hosts randomly into `groups` groups, and returns the first two groups, which are
+/// never empty.
 fn groups(rng: &mut Rng, hosts: &[usize], groups: usize) -> [Vec<usize>; 2] {
     let mut hosts = hosts.to_vec();
     rng.shuffle(&mut hosts);

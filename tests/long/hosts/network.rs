@@ -1,4 +1,5 @@
-//! A network of hosts: namespaces on one bridge, 10.77.0.1 and on, that is reachable from nowhere.
+//! An isolated virtual network. Each host is a network namespace on a shared bridge, with addresses
+//! starting at 10.77.0.1.
 //!
 //! ```text
 //!   host1 eth0 ──── port1 ┐
@@ -6,19 +7,20 @@
 //!   host3 eth0 ──── port3 ┘
 //! ```
 //!
-//! Every host knows the hardware addresses of the others by heart. A cut gives it a wrong one: its
-//! packets are sent and reach nobody, and no program is told.
+//! Every host has static ARP entries for the other hosts. To cut a route, the test replaces an
+//! entry with a wrong MAC address. Packets are then sent but never arrive, and no program receives
+//! an error.
 
 use std::process::Command;
 
-/// The hosts and the wires between them.
+/// The hosts and the links between them.
 #[derive(Debug)]
 pub(crate) struct Network {
     hosts: usize,
 }
 
 impl Network {
-    /// Sets up so many hosts, known by their numbers from 1 on.
+    /// Creates `hosts` hosts, numbered from 1.
     pub(crate) fn new(hosts: usize) -> Self {
         ip("netns add switch");
         ip("-n switch link add bridge type bridge");
@@ -42,18 +44,18 @@ impl Network {
         1..=self.hosts
     }
 
-    /// Loses every packet from one host to another.
+    /// Drops every packet from one host to another.
     pub(crate) fn lose(&self, from: usize, to: usize) {
         reach(from, to, "02:00:00:00:00:ff");
     }
 
-    /// Takes a host off the network, or gives it back.
+    /// Disconnects a host from the network, or reconnects the host.
     pub(crate) fn wire(&self, host: usize, is: Wire) {
         let is = if is == Wire::Plugged { "up" } else { "down" };
         ip(&format!("-n switch link set port{host} {is}"));
     }
 
-    /// Lets every host reach every other one.
+    /// Restores connectivity between all hosts.
     pub(crate) fn heal(&self) {
         for from in self.hosts() {
             self.wire(from, Wire::Plugged);
@@ -64,14 +66,14 @@ impl Network {
     }
 }
 
-/// Whether the cable of a host is in.
+/// Whether a host's network cable is plugged in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wire {
     Plugged,
     Unplugged,
 }
 
-/// Returns the address of a host.
+/// Returns the IP address of a host.
 pub(crate) fn address(host: usize) -> String {
     format!("10.77.0.{host}")
 }
@@ -80,7 +82,7 @@ fn mac(host: usize) -> String {
     format!("02:00:00:00:00:{host:02x}")
 }
 
-/// Tells a host behind which hardware address it finds another one.
+/// Sets the static ARP entry for the host `to` on the host `from`.
 fn reach(from: usize, to: usize, mac: &str) {
     let to = address(to);
     ip(&format!("-n host{from} neigh replace {to} lladdr {mac} dev eth0 nud permanent"));

@@ -1,7 +1,8 @@
-//! The node of a host, as an operator would run it: default settings, the same line at each start.
+//! The node process of a host, run as in production: with default settings, and with the same
+//! command line on every start.
 //!
-//! It writes what it sees and every event of its cluster, and lives on whatever its membership
-//! does.
+//! The process prints its view of the cluster and every cluster event, and keeps running even if
+//! its membership ends.
 #![expect(clippy::print_stdout, reason = "whoever has started it reads its output")]
 
 use std::env;
@@ -15,7 +16,8 @@ use tellwire::node::cluster::ClusterUpdate;
 
 use crate::view::{self, View};
 
-/// Runs a node as the environment says; does nothing in a process that nobody has started as one.
+/// Runs a node configured by environment variables. Returns immediately if the process was not
+/// started as a node.
 pub(crate) async fn run() {
     let Ok(endpoint) = env::var(ENDPOINT) else { return };
     let builder = Node::builder("Ops").listen(endpoint).allow_plaintext().admin(Peers::Trusted);
@@ -32,7 +34,7 @@ pub(crate) async fn run() {
     tokio::join!(tell_views(&node), tell_events(&node));
 }
 
-/// Asks a node as its operator does, and says whether it takes questions of this host.
+/// Pings a node through the admin API, and prints whether the node accepts queries from this host.
 pub(crate) async fn ask() {
     let Ok(node) = env::var(ASKED) else { return };
     let me = Node::builder("Ops").client().allow_plaintext().start().await.unwrap();
@@ -41,15 +43,15 @@ pub(crate) async fn ask() {
         match admin.ping().await {
             Ok(_) => break true,
             Err(AdminError::NotAllowed { .. }) => break false,
-            // It may not have begun to listen.
+            // The node may not be listening yet.
             Err(_) => tokio::time::sleep(LOOK).await,
         }
     };
     println!("{ALLOWED}{is_allowed}");
 }
 
-/// Says what the node sees, whenever that changes. A node may begin a new membership after the
-/// events of the old one have ended, so it looks for itself.
+/// Prints the node's view whenever the view changes. Polls the state, because a node may rejoin
+/// after the event stream of its previous membership has ended.
 async fn tell_views(node: &Node) {
     let mut shown = None;
     loop {
@@ -97,21 +99,21 @@ fn spell(event: &ClusterEvent) -> String {
     format!("{what} {}", view::spell(member.node()))
 }
 
-/// Returns the seconds of a clock that all processes share.
+/// Formats a timestamp in seconds from the wall clock, which all processes share.
 pub(crate) fn clock() -> String {
     let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     format!("{:7.2}", time.as_secs_f64() % 10_000.0)
 }
 
-/// The environment variable that says where the node listens.
+/// The environment variable with the endpoint on which the node listens.
 pub(crate) const ENDPOINT: &str = "HOSTS_ENDPOINT";
-/// The environment variable with its seeds; without it, the node is given none.
+/// The environment variable with the node's seeds. If the variable is unset, the node has no seeds.
 pub(crate) const SEEDS: &str = "HOSTS_SEEDS";
-/// The environment variable with its data centre, if it is in one.
+/// The environment variable with the node's data centre, if any.
 pub(crate) const DATA_CENTRE: &str = "HOSTS_DATA_CENTRE";
-/// The environment variable with the address of the node that is asked.
+/// The environment variable with the address of the node that the operator process queries.
 pub(crate) const ASKED: &str = "HOSTS_ASKED";
-/// What stands in front of whether it takes questions.
+/// The prefix of the output line that reports whether the node accepts queries.
 pub(crate) const ALLOWED: &str = "allowed: ";
-/// Time between two looks at the state.
+/// The interval for polling and retries.
 const LOOK: Duration = Duration::from_millis(100);

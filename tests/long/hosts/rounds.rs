@@ -1,5 +1,5 @@
-//! Rounds of random faults, each in a network of its own and from a seed of its own. After each one
-//! all hosts have to be one cluster again.
+//! Rounds of random faults, each with its own network and random seed. After each round, all hosts
+//! must form a single cluster again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,18 +11,18 @@ use tokio::task::JoinSet;
 use crate::alone::{alone, enter, has_run};
 use crate::faults;
 
-/// How a round went.
+/// The result of a round.
 #[derive(Debug)]
 struct Round {
     seed: u64,
-    /// The most seconds that the hosts took to become one cluster after faults; `None` if they
-    /// did not.
+    /// The longest time in seconds that the hosts took to form a single cluster after a fault, or
+    /// `None` if the round failed.
     took: Option<f64>,
     output: String,
 }
 
-/// Plays `TELLWIRE_ROUNDS` rounds from the seeds that follow `TELLWIRE_SEED`, up to
-/// `TELLWIRE_NETWORKS` at a time.
+/// Runs `TELLWIRE_ROUNDS` rounds with consecutive seeds starting at `TELLWIRE_SEED`. Up to
+/// `TELLWIRE_NETWORKS` rounds run concurrently.
 #[tokio::test]
 async fn after_random_faults_all_are_one_cluster() {
     let (count, seed) = (given("TELLWIRE_ROUNDS", 5), given("TELLWIRE_SEED", 1));
@@ -46,7 +46,7 @@ async fn after_random_faults_all_are_one_cluster() {
     sum_up(times);
 }
 
-/// Is one round.
+/// Runs a single round in a child process.
 #[tokio::test]
 #[ignore = "is one of the rounds that the test above plays"]
 async fn round() {
@@ -61,7 +61,7 @@ async fn round() {
 }
 
 impl Round {
-    /// Plays a round in a network of its own; `None` if there is none to be had.
+    /// Runs a round in a new network. Returns `None` if the system does not allow namespaces.
     async fn play(seed: u64) -> Option<Self> {
         let mut process = enter(NAME).await?.env(ROUND, seed.to_string()).start().unwrap();
         let has_ended = process.ended(LONGEST).await.is_ok_and(|status| status.success());
@@ -87,7 +87,7 @@ fn report(took: Duration) {
     println!("\n{TOOK}{}", took.as_secs_f64());
 }
 
-/// Says how long the rounds took, and fails if one of them did.
+/// Prints the median and maximum recovery times, and panics if any round failed.
 #[expect(clippy::print_stdout, reason = "long runs are watched")]
 fn sum_up(rounds: Vec<Option<f64>>) {
     let count = rounds.len();
@@ -107,11 +107,11 @@ fn given(key: &str, otherwise: u64) -> u64 {
     number.unwrap_or_else(|| panic!("{key} has to be a number from 1 on, not {value:?}"))
 }
 
-/// The full name of the test that is one round.
+/// The full name of the test that runs a single round.
 const NAME: &str = "rounds::round";
-/// The environment variable with the seed of a round.
+/// The environment variable with the random seed of a round.
 const ROUND: &str = "HOSTS_ROUND";
-/// What begins the line with the time that a round took.
+/// The prefix of the output line with a round's longest recovery time.
 const TOOK: &str = "took ";
-/// More than a round takes.
+/// The timeout for a round, which a passing round never reaches.
 const LONGEST: Duration = Duration::from_secs(300);

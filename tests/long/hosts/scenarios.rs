@@ -1,4 +1,4 @@
-//! What operators meet, each with its right outcome; nobody lends a hand.
+//! Common production failures, each of which must resolve correctly without operator intervention.
 
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
-//! What a node sees of its cluster: a line at the node, and a value at the test.
+//! A node's view of its cluster, which the node prints as a line and the test parses.
 
 use std::fmt;
 
 use tellwire::membership::Member;
 use tellwire::{Node, UniqueAddress};
 
-/// What one node sees at a moment.
+/// A snapshot of a node's view of its cluster.
 ///
 /// ```text
 ///   Member 5f3a90b2c6d1e487 2#91c0 !south 1#b8a2=Up 2#91c0=Up 3#04fe=Up?
@@ -21,7 +21,7 @@ pub(crate) struct View {
 }
 
 impl View {
-    /// Looks at the cluster of a node.
+    /// Returns the current view of `node`.
     pub(crate) fn of(node: &Node) -> Self {
         let cluster = node.cluster();
         let state = cluster.state();
@@ -40,14 +40,15 @@ impl View {
         }
     }
 
-    /// Reads what `Display` has written.
+    /// Parses the output of `Display`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut words = text.split_whitespace().map(str::to_owned);
         let (phase, cluster, own) = (words.next()?, words.next()?, words.next()?);
         Some(Self { phase, cluster, own, members: words.collect() })
     }
 
-    /// Returns whether these nodes are one cluster without others, all Up and reachable.
+    /// Returns whether these nodes form a single cluster with no other members, in which all are
+    /// `Up` and reachable.
     pub(crate) fn are_one_cluster(views: &[&Self]) -> bool {
         let mut all: Vec<String> = views.iter().map(|view| format!("{}=Up", view.own)).collect();
         all.sort();
@@ -57,18 +58,18 @@ impl View {
         views.iter().all(agree)
     }
 
-    /// Returns which incarnation this is, as long as it is a member.
+    /// Returns the node's incarnation, if the node is a member.
     pub(crate) fn incarnation(&self) -> Option<&str> {
         (self.phase == "Member").then_some(&self.own)
     }
 
-    /// Returns whether this node takes a member of that host for unreachable.
+    /// Returns whether this node sees a member on `host` as unreachable.
     pub(crate) fn has_lost(&self, host: usize) -> bool {
         let is_it = |member: &&String| member.starts_with(&format!("{host}#"));
         self.members.iter().filter(is_it).any(|member| member.ends_with('?'))
     }
 
-    /// Returns whether this node takes a data centre for unreachable.
+    /// Returns whether this node sees the named data centre as unreachable.
     pub(crate) fn has_lost_centre(&self, name: &str) -> bool {
         self.members.iter().any(|word| word.strip_prefix('!') == Some(name))
     }
@@ -80,7 +81,7 @@ impl fmt::Display for View {
     }
 }
 
-/// Writes the number of a host, and enough of the uid to tell the incarnations of its node apart.
+/// Formats the node's host number, and a UID prefix long enough to distinguish incarnations.
 pub(crate) fn spell(node: &UniqueAddress) -> String {
     let address = node.address().to_string();
     let host = address.rsplit(['.', ':']).nth(1).unwrap_or(&address);

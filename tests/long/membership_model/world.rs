@@ -1,7 +1,8 @@
-//! The state of the model: three nodes with what they know, and the messages between them.
+//! The state of the membership model: three nodes with their gossip states, and the messages in
+//! flight between them.
 //!
-//! A node's own steps are those of the membership machine, without its timers: whatever could be
-//! due may happen.
+//! A node's steps are those of the membership state machine, but without timers: any enabled step
+//! can happen at any time.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
@@ -18,75 +19,78 @@ use tellwire::membership::profile::Profile;
 use tellwire::membership::reachability::ReachabilityStatus;
 use tellwire::{Address, Uid, UniqueAddress};
 
-/// How often each thing may happen.
+/// Limits on how often each kind of step can happen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Bounds {
-    /// Nodes that join the first one, from 0 to 2.
+    /// The number of nodes that join the first node, from 0 to 2.
     pub(crate) joins: u8,
-    /// Members that are asked to leave.
+    /// The number of members that are asked to leave.
     pub(crate) leaves: u8,
-    /// Members that end without warning; the others notice, and the leader downs them.
+    /// The number of members that crash. The other members detect the crash, and the leader downs
+    /// the member.
     pub(crate) crashes: u8,
-    /// Nodes that come back with another uid after they have left or crashed.
+    /// The number of nodes that rejoin with a new UID after leaving or crashing.
     pub(crate) returns: u8,
-    /// States under way at the same time.
+    /// The maximum number of gossip messages in flight at a time.
     pub(crate) under_way: usize,
 }
 
-/// One thing that may happen.
+/// A transition of the model. In variants with two node indices, the first node acts on the second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// A node asks a member to be added.
+    /// A node joins through a member.
     Join(usize, usize),
-    /// A node sends its state to another.
+    /// A node sends its state to another node.
     Send(usize, usize),
-    /// What is under way at this place arrives.
+    /// The in-flight message at this index is delivered.
     Deliver(usize),
-    /// What is under way at this place is lost.
+    /// The in-flight message at this index is lost.
     Lose(usize),
-    /// A leader does what there is to do.
+    /// A leader performs its pending leader actions.
     Lead(usize),
-    /// A node makes a member Leaving.
+    /// A node moves a member to `Leaving`.
     Leave(usize, usize),
-    /// An Exiting node tells one that may lead next that it is done, and ends.
+    /// An `Exiting` node confirms its exit to a possible next leader, and stops.
     Confirm(usize, usize),
-    /// A node ends without warning.
+    /// A node crashes.
     Crash(usize),
-    /// A node notices that another has ended.
+    /// A node marks a stopped node as unreachable.
     Miss(usize, usize),
-    /// A leader declares an unreachable member dead.
+    /// A leader downs an unreachable member.
     Down(usize, usize),
 }
 
-/// One node.
+/// The state of a single node.
 #[derive(Debug, Clone, PartialEq, Default)]
 struct Place {
-    /// How often it was started, less one.
+    /// The number of times that the node has restarted.
     incarnation: u8,
-    /// What it knows; None before it is a member, and after it has ended.
+    /// The node's gossip state; `None` before the node joins and after it stops.
     gossip: Option<Arc<Gossip>>,
     has_ended: bool,
-    /// Its end was a farewell.
+    /// Whether the node stopped by leaving gracefully.
     has_left: bool,
-    /// Who has told it that the exit tasks are done.
+    /// The exiting nodes that have confirmed to this node that their exit tasks are done.
     confirmed: BTreeSet<UniqueAddress>,
 }
 
-/// The whole state at one moment.
+/// The complete state of the model.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct World {
     bounds: Bounds,
     places: [Place; 3],
-    /// From, to and what was known when it was sent.
+    /// The messages in flight: the sender, the receiver, and the sender's state at the time of
+    /// sending.
     under_way: Vec<(UniqueAddress, UniqueAddress, Arc<Gossip>)>,
-    /// A node that left was declared dead by one that had not seen it Exiting.
+    /// Whether a node that left gracefully was downed by a node that had not seen the `Exiting`
+    /// status.
     has_mistaken: bool,
-    /// What should never have happened.
+    /// The first invariant violation, if any.
     pub(crate) fault: Option<String>,
 }
 
 impl World {
-    /// Lets the first node form a cluster and come Up.
+    /// Returns the initial state, in which the first node has formed a cluster and is `Up`.
     pub(crate) fn new(bounds: Bounds) -> Self {
         let mut world = Self {
             bounds,
@@ -104,7 +108,7 @@ impl World {
         world
     }
 
-    /// Lists what may happen next.
+    /// Appends all enabled steps to `steps`.
     pub(crate) fn steps(&self, steps: &mut Vec<Step>) {
         for (at, place) in self.places.iter().enumerate() {
             let others = (0..self.places.len()).filter(|other| *other != at);
@@ -114,7 +118,7 @@ impl World {
             }
         }
         for place in 0..self.under_way.len() {
-            // What is under way between the same two twice arrives in order.
+            // Messages with the same sender and receiver arrive in order.
             let is_first = !self.under_way[..place].iter().any(|(from, to, _)| {
                 (from, to) == (&self.under_way[place].0, &self.under_way[place].1)
             });
@@ -154,7 +158,7 @@ impl World {
         if self.bounds.crashes > 0 {
             steps.push(Step::Crash(at));
         }
-        // A node that goes waits until one that stays has seen it.
+        // An exiting node waits until a remaining member has seen its status.
         let is_exit_known = gossip
             .seen()
             .any(|seer| *seer != own && status(seer).is_some_and(|status| !status.is_ending()));
@@ -190,7 +194,7 @@ impl World {
         }
     }
 
-    /// Lets one thing happen.
+    /// Applies a step.
     pub(crate) fn take(&mut self, step: Step) {
         let before = self.places.clone();
         match step {
@@ -231,7 +235,8 @@ impl World {
         self.fault = self.fault.take().or_else(|| self.backward(&before));
     }
 
-    /// Adds a node to what a member knows, unless another incarnation of it is in the way.
+    /// Adds the node `at` to the state of the member `to`, unless the state still contains another
+    /// incarnation of the node.
     fn join(&mut self, at: usize, to: usize) {
         let place = &mut self.places[at];
         if place.has_ended {
@@ -267,7 +272,7 @@ impl World {
         let sender = usize::from(from.address().port()) - 1;
         let gossip = Box::new(GossipForm::from(gossip.as_ref()));
         let envelope = Envelope { from, to: to.clone(), cluster: CLUSTER, gossip };
-        // Whatever is refused, such as the state of a member that was removed, changes nothing.
+        // Refused gossip, such as the state of a removed member, changes nothing.
         let Ok(Received { gossip, reply, .. }) = receiver.receive(envelope) else { return };
         self.places[at].gossip = Some(Arc::new(gossip));
         if reply == Exchange::SendState {
@@ -281,7 +286,7 @@ impl World {
         place.gossip = None;
     }
 
-    /// Changes what a node knows, and stamps it if that has made a difference.
+    /// Modifies a node's gossip state, and increments the version if the state has changed.
     fn change(&mut self, at: usize, change: impl FnOnce(&Self, &mut Gossip)) {
         let Some(old) = self.places[at].gossip.clone() else { return };
         let mut gossip = old.as_ref().clone();
@@ -292,7 +297,7 @@ impl World {
         self.places[at].gossip = Some(Arc::new(gossip));
     }
 
-    /// Names a member that has gone backwards or come back.
+    /// Describes a member whose status has moved backward, or that has returned after its removal.
     fn backward(&self, before: &[Place; 3]) -> Option<String> {
         self.places.iter().zip(before).find_map(|(place, old)| {
             let (new, old) = (place.gossip.as_ref()?, old.gossip.as_ref()?);
@@ -304,14 +309,15 @@ impl World {
         })
     }
 
-    /// Tells whether nodes with the same clock know the same.
+    /// Returns whether all nodes with equal vector clocks have equal states.
     pub(crate) fn equal_versions_agree(&self) -> bool {
         let states: Vec<_> = self.gossips().collect();
         let mut pairs = states.iter().flat_map(|a| states.iter().map(move |b| (a, b)));
         pairs.all(|(a, b)| a.clock() != b.clock() || a.agrees_with(b))
     }
 
-    /// Tells whether no two nodes lead converged views in which the other takes part.
+    /// Returns whether there are no two leaders of converged views that each regard the other as an
+    /// active member.
     pub(crate) fn leaders_agree(&self) -> bool {
         let leads = |at: &usize| self.leads(*at) && self.perspective(*at, |it| it.is_converged());
         let leaders: Vec<_> = (0..self.places.len()).filter(leads).collect();
@@ -324,12 +330,12 @@ impl World {
         pairs.all(|(a, b)| a == b || !(counts(a, b) && counts(b, a)))
     }
 
-    /// Tells whether in each state the numbers of those that were Up differ.
+    /// Returns whether the up numbers are unique within each node's state.
     ///
-    /// They need not where a leader has left and the next one, which has not heard of its last acts
-    /// from those who saw them, takes it for dead: then both may give out the same number, and the
-    /// order of addresses decides. A node waits longer before it declares anybody dead than gossip
-    /// takes to come round.
+    /// There is one exception. Suppose that a leader leaves, and the next leader downs it without
+    /// having learned of its last actions from other members. Both leaders may then assign the same
+    /// number, and the address order breaks the tie. In practice, the delay before downing is
+    /// longer than gossip takes to spread.
     pub(crate) fn ages_differ(&self) -> bool {
         self.has_mistaken
             || self.gossips().all(|gossip| {
@@ -338,7 +344,7 @@ impl World {
             })
     }
 
-    /// Counts the members that all nodes know as Up.
+    /// Returns the number of members that every node sees as `Up`.
     pub(crate) fn up_everywhere(&self) -> usize {
         let is_up = |node: &UniqueAddress| {
             self.gossips().all(|gossip| {
@@ -348,7 +354,7 @@ impl World {
         (0..self.places.len()).filter(|at| is_up(&self.own(*at))).count()
     }
 
-    /// Tells whether all that are left know somebody to be removed.
+    /// Returns whether every remaining node has a tombstone.
     pub(crate) fn has_tombstone_everywhere(&self) -> bool {
         self.gossips().next().is_some()
             && self.gossips().all(|gossip| gossip.tombstones().next().is_some())
@@ -366,7 +372,8 @@ impl World {
         self.places[at].gossip.is_some()
     }
 
-    /// Withholds the mark of a node that runs its exit tasks.
+    /// Returns whether the node marks states as seen. An `Exiting` node withholds its mark while it
+    /// runs its exit tasks.
     fn mark(&self, at: usize) -> OwnMark {
         let gossip = self.places[at].gossip.as_ref();
         let status = gossip.and_then(|gossip| gossip.member(&self.own(at))).map(Member::status);
@@ -441,7 +448,7 @@ fn node(at: usize, incarnation: u8) -> UniqueAddress {
     UniqueAddress::new(Address::new("mem", "Test", "node", port).unwrap(), uid)
 }
 
-/// When members are removed: the hour does not matter.
+/// The removal time of every member. The value is irrelevant to the model.
 const REMOVED: RemovalTime = RemovalTime::since_1970(Duration::from_secs(1_000));
-/// The only cluster there is.
+/// The id of the model's only cluster.
 const CLUSTER: ClusterId = ClusterId::new(1);
