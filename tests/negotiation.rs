@@ -1,8 +1,8 @@
-//! Tests of different builds: nodes with other formats, versions and schemas talk to each other, or
-//! refuse with a reason.
+//! Version and format negotiation. Nodes with different formats, versions and schemas must either
+//! communicate or refuse messages with a reason.
 //!
-//! Each module stands for one build of an application, with a table of its own; the tests run nodes
-//! of two builds.
+//! Each module represents a build of an application, with its own message table. The tests run
+//! nodes of two different builds.
 
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
@@ -28,7 +28,7 @@ use tellwire_json::Json;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// A build that knows the first version.
+/// A build with version 1 of `Item`.
 mod old {
     use super::*;
 
@@ -43,7 +43,7 @@ mod old {
     }
 }
 
-/// A build that knows the third version, and how to convert the first two.
+/// A build with version 3 of `Item`, and conversions for versions 1 and 2.
 mod new {
     use super::*;
 
@@ -95,7 +95,7 @@ mod new {
     pub(super) const POISON: u64 = 666;
 }
 
-/// Writes the first version as JSON, and reads nothing else.
+/// A build with version 1 of `Item`, which reads and writes only JSON.
 mod scripted {
     use super::*;
 
@@ -110,7 +110,7 @@ mod scripted {
     }
 }
 
-/// Prefers bincode, and reads JSON.
+/// A build that prefers bincode, and also accepts JSON.
 mod bilingual {
     use super::*;
 
@@ -129,7 +129,7 @@ mod bilingual {
     }
 }
 
-/// Has changed the first version without a new manifest.
+/// A build that has changed version 1 of `Item` without a new manifest.
 mod careless {
     use super::*;
 
@@ -148,7 +148,7 @@ mod careless {
     }
 }
 
-/// Writes JSON rather than bincode.
+/// A build that prefers JSON, and also accepts bincode.
 mod wordy {
     use super::*;
 
@@ -161,7 +161,7 @@ mod wordy {
     }
 }
 
-/// Reads nothing but bincode.
+/// A build that accepts only bincode.
 mod terse {
     use super::*;
 
@@ -178,7 +178,7 @@ async fn node(net: &Net, table: &'static [CodecEntry]) -> Node {
     net.builder().codecs(table).start().await.unwrap()
 }
 
-/// Waits until a node knows the other's registry.
+/// Waits until a node has received its peer's registry, and returns the differences.
 async fn difference(events: &mut EventStream) -> RegistryDifference {
     event(events, |event| match event {
         NodeEvent::RegistryDiffers { difference, .. } => Some(difference),
@@ -194,7 +194,7 @@ async fn an_ask_that_is_handed_on_is_answered_in_a_format_of_its_first_asker() {
         let (ada, bob) = (node(&net, bilingual::SHOP).await, node(&net, bilingual::SHOP).await);
         let next = async |item: Item, cx: &mut Context| cx.reply(&Item { seq: item.seq + 1 });
         let mut last = ada.spawn("/user/last", next).unwrap().path().clone();
-        // On the same node, to another one, and back.
+        // Forward the ask to another node, back to the first node, and then within that node.
         for (name, node) in [("/user/a", &ada), ("/user/b", &bob), ("/user/c", &ada)] {
             let forward =
                 async |to: &mut RemoteRef, it: Item, cx: &mut Context| cx.forward(to, &it);
@@ -250,7 +250,8 @@ async fn the_first_messages_to_a_peer_arrive_in_a_format_that_it_takes() {
         let echo = async |picture: terse::Picture, cx: &mut Context| cx.reply(&picture);
         let echo = bob.spawn("/user/echo", echo).unwrap();
 
-        // A large one travels in pieces, and later ones to the same actor stay behind it.
+        // The large message is sent in chunks, and later messages to the same actor must not
+        // overtake it.
         let texts = ["one".to_owned(), "two".repeat(100_000), "three".to_owned()];
         let teller = node(&net, wordy::SHOP).await;
         let to_shop = teller.resolve(shop).unwrap();
@@ -357,7 +358,7 @@ async fn a_type_that_the_peer_does_not_know_is_refused_where_it_is_told() {
         let (mut events, (take, mut taken)) = (ada.events(), collector::<scripted::Item>());
         let to_bob = ada.resolve(bob.register("/user/shop", take).unwrap()).unwrap();
 
-        // Before the peer has said what it accepts, nobody knows better.
+        // The tell succeeds, because the sender has not received the peer's registry yet.
         let mut letters = bob.dead_letters();
         to_bob.tell(&bilingual::Receipt).unwrap();
         assert_eq!(letter(&mut letters).await.reason, Reason::UnknownManifest);
@@ -398,7 +399,7 @@ async fn schema_mismatch_is_reported_while_both_nodes_are_linked() {
     assert_eq!(problems(&ada).await, []);
 }
 
-/// Asks a node what is wrong.
+/// Returns a node's diagnostics through the admin API.
 #[cfg(feature = "admin")]
 async fn problems(node: &Node) -> Vec<Diagnostic> {
     tellwire::admin::Admin::new(node, &node.address()).unwrap().diagnostics().await.unwrap()
@@ -415,7 +416,8 @@ async fn schemas_that_differ_are_refused_by_both_sides_and_told_once() {
         let to_bob =
             ada.resolve(bob.register("/user/shop", |_: careless::Item| {}).unwrap()).unwrap();
 
-        // Told before the schemas are known: the receiver refuses to decode it.
+        // Before the schemas are exchanged, the tell succeeds and the receiver refuses to decode
+        // the message.
         to_ada.tell(&careless::Item { seq: "x".to_owned() }).unwrap();
         let refused = letter(&mut letters).await;
         assert_eq!(refused.reason, Reason::SchemaMismatch);
@@ -430,7 +432,7 @@ async fn schemas_that_differ_are_refused_by_both_sides_and_told_once() {
         let told = difference(&mut at_bob).await;
         assert_eq!((told.mismatches[0].here, told.mismatches[0].there), (0xbad, 0x01));
 
-        // Told later: refused where it is told.
+        // After the schemas are exchanged, the tell fails at the sender.
         let manifest = "shop.v1.Item";
         let (one, other) = (0x01, 0xbad);
         let expected = TellError::SchemaMismatch { manifest, here: one, there: other };
@@ -529,7 +531,8 @@ async fn entities_move_between_builds_that_know_their_state_in_different_version
     }
 }
 
-/// Has an actor of `at` reply, and returns what `from` gets.
+/// Spawns an actor on `at` that replies with `reply`, asks the actor from the node `from`, and
+/// returns the result.
 async fn replied<R, T>(at: &Node, reply: R, from: &Node) -> Result<T, AskError>
 where
     R: RemoteMessage + Sync,
@@ -579,8 +582,8 @@ async fn a_conversion_that_panics_at_the_sender_costs_the_one_tell() {
     assert_eq!(taken.take(2).await, [old::Item { seq: 1 }, old::Item { seq: 2 }]);
 }
 
-/// Both directions are numbered through, whichever build of a node tells; each number is taken once
-/// and in order.
+/// The messages in each direction are numbered consecutively across upgrades. Each number must
+/// arrive exactly once and in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_upgrade_loses_nothing_and_switches_to_the_new_version_by_itself() {
     on_each(async |net| {
@@ -593,8 +596,8 @@ async fn a_rolling_upgrade_loses_nothing_and_switches_to_the_new_version_by_itse
         at_ada.until_more().await;
         at_bob.until_more().await;
 
-        // Ada goes first. Her peer's tells must have arrived before she says goodbye; later ones
-        // wait for her.
+        // Upgrade Ada first. Bob's earlier tells must arrive before Ada shuts down; later tells
+        // wait in Bob's outbox until Ada restarts.
         let next_to_ada = to_ada.stop().await;
         at_ada.until_all(next_to_ada).await;
         let next_to_bob = to_bob.stop().await;
@@ -606,7 +609,7 @@ async fn a_rolling_upgrade_loses_nothing_and_switches_to_the_new_version_by_itse
         at_bob.until_more().await;
         assert_eq!(at_ada.names() + &at_bob.names(), "bincode:shop.v1.Item".repeat(2));
 
-        // Then Bob.
+        // Then upgrade Bob.
         let next_to_bob = to_bob.stop().await;
         at_bob.until_all(next_to_bob).await;
         let next_to_ada = to_ada.stop().await;
@@ -645,7 +648,7 @@ fn new_seq(registry: &CodecRegistry, tell: &InboundTell<'_>) -> Result<u64, Deli
     Ok(registry.decode::<new::Item>(tell.wire_name, tell.payload)?.seq)
 }
 
-/// Where to open a shelf, and with which build.
+/// The network, message table and optional address with which to start a node.
 struct Build {
     net: Net,
     table: &'static [CodecEntry],
@@ -662,8 +665,8 @@ impl Net {
     }
 }
 
-/// Keeps what a node was told over its incarnations: a sink, so that nothing comes too early for a
-/// registration.
+/// Records the messages that a node receives across its incarnations. Uses a sink, so that no
+/// message can arrive before an actor is registered.
 #[derive(Clone, Default)]
 struct Shelf {
     seen: Arc<Mutex<Vec<u64>>>,
@@ -711,7 +714,8 @@ impl Shelf {
         until("more to come", || self.seen.lock().unwrap().len() > before + 50).await;
     }
 
-    /// Waits until every number below `next` has come, each once and in order.
+    /// Waits until every number below `next` has arrived, and asserts that each arrived exactly
+    /// once and in order.
     async fn until_all(&self, next: u64) {
         until("all to come", || self.seen.lock().unwrap().len() as u64 >= next).await;
         let seen = self.seen.lock().unwrap();
@@ -719,7 +723,7 @@ impl Shelf {
     }
 }
 
-/// Tells one number after the other until it is stopped.
+/// A task that sends consecutive numbers until it is stopped.
 struct Pump {
     stop: CancellationToken,
     task: JoinHandle<u64>,
@@ -736,7 +740,7 @@ impl Pump {
         Self { stop, task }
     }
 
-    /// Ends it, and returns the number that would have been next.
+    /// Stops the task, and returns the first number that was not sent.
     async fn stop(self) -> u64 {
         self.stop.cancel();
         within("the pump to stop", self.task).await.unwrap()
@@ -751,13 +755,14 @@ async fn pump<M: RemoteMessage + Sync>(
 ) -> u64 {
     while !stop.is_cancelled() {
         let message = make(next);
-        // Sending is cancel safe: what is dropped half way was not told.
+        // `send` is cancel safe: if the future is dropped before completing, the message was not
+        // sent.
         match stop.run_until_cancelled(target.send(&message)).await {
             None => break,
             Some(sent) => sent.unwrap(),
         }
         next += 1;
-        // Sets the pace, no more.
+        // The sleep only limits the rate; it is not needed for synchronization.
         tokio::time::sleep(Duration::from_micros(100)).await;
     }
     next

@@ -1,7 +1,8 @@
-//! The node that `tests/mixed/run.py` starts. This file must compile against both versions.
+//! The node program for mixed-version tests, started by `tests/mixed/run.py`. This file must
+//! compile against both versions.
 //!
-//! The node prints its address, waits to be told to join a cluster, and runs until its standard
-//! input closes. With `--no-admin SEED`, it joins through `SEED` and refuses admin queries.
+//! The node prints its address, waits for a command to join a cluster, and runs until its standard
+//! input closes. With `--no-admin SEED`, the node joins through `SEED` and refuses admin queries.
 #![expect(clippy::print_stdout, reason = "the script reads the address")]
 
 use std::error::Error;
@@ -21,7 +22,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let builder = Node::builder("Mixed").listen("tcp://127.0.0.1:0").cluster_settings(settings);
     let builder = match std::env::args().nth(1).as_deref() {
-        // Nobody can tell this node to join, so it needs a seed.
+        // This node refuses the `join` command, so it needs a seed.
         Some("--no-admin") => builder.admin(Peers::Nobody).seeds(std::env::args().skip(2)),
         _ => builder.admin(Peers::Trusted).standalone(),
     };

@@ -1,4 +1,4 @@
-//! Tests of actors and mailboxes, with every kind of mailbox.
+//! Tests of actors and of every kind of mailbox.
 
 use std::time::Duration;
 
@@ -111,11 +111,12 @@ async fn a_stopped_actor_ends_after_its_message_and_its_mail_becomes_dead_letter
             let letter = letter(&mut letters).await;
             assert_eq!(letter.reason, Reason::ActorStopped);
             assert_eq!(letter.target.as_ref(), Some(actor.path()));
-            // It was not decoded, and says nonetheless what it was and who told it.
+            // The message was never decoded, but the dead letter still has its manifest and its
+            // sender's address.
             assert!(letter.manifest.is_some_and(|name| name.ends_with(Note::MANIFEST)));
             assert_eq!(letter.peer.as_ref(), Some(&bob.address()));
         }
-        // The path is free again, and the next one there gets what is told from now on.
+        // The path is free again, and a newly registered mailbox receives subsequent tells.
         let (mailbox, mut notes) = collector::<Note>();
         ada.register("/user/slow", mailbox).unwrap();
         target.tell(&note(9)).unwrap();
@@ -149,7 +150,8 @@ async fn a_panic_stops_that_actor_and_no_other() {
         let echo = ada.spawn("/user/echo", echo).unwrap();
         let mut letters = ada.dead_letters();
         let target = bob.resolve(clumsy.path()).unwrap();
-        // One thread: all three are in the mailbox before the actor runs.
+        // The runtime is single-threaded, so all three messages are in the mailbox before the actor
+        // runs.
         (0..3).for_each(|seq| target.tell(&note(seq)).unwrap());
         within("the actor to stop", clumsy.stopped()).await;
         for reason in [Reason::Panicked, Reason::ActorStopped, Reason::ActorStopped] {
@@ -175,7 +177,7 @@ async fn a_tell_names_its_sender_and_a_reply_goes_there() {
         assert_eq!(reply.message, Doubled(8));
         assert_eq!(reply.envelope.sender.as_deref(), Some(doubler.path()));
         assert!(reply.envelope.reply.is_none());
-        // A sender on this node itself.
+        // The sender can also be on the same node as the actor.
         let local = ada.register("/user/local", collector::<Doubled>().0).unwrap();
         ada.resolve(doubler.path()).unwrap().tell_from(&local, &Double(1)).unwrap();
         until("the local reply", || ada.stats().delivered == 3).await;
@@ -183,7 +185,7 @@ async fn a_tell_names_its_sender_and_a_reply_goes_there() {
     .await;
 }
 
-/// Introduces an actor to another node.
+/// A message that passes an actor's path to another node.
 #[derive(Debug, Serialize, Deserialize)]
 struct Introduce {
     guest: ActorPath,
@@ -221,7 +223,7 @@ async fn a_tokio_channel_is_a_mailbox_for_messages_or_deliveries() {
         let bare_target = bob.resolve(path).unwrap();
         bare_target.tell(&note(1)).unwrap();
         assert_eq!(within("the message", bare.recv()).await, Some(note(1)));
-        // A bare channel has no way to carry the answer.
+        // A channel of bare messages has no envelope, so the receiver cannot reply.
         let asked: Result<Note, _> = bare_target.ask(&note(2), LONG).await;
         assert_eq!(asked, Err(AskError::Failed(Reason::NoReply)));
         let (sender, mut full) = tokio::sync::mpsc::channel::<Delivery<Note>>(8);
@@ -264,7 +266,7 @@ async fn an_unregistered_actor_handles_what_waits_and_stops() {
         let actor = ada.spawn("/user/relay", relay).unwrap();
         let target = bob.resolve(actor.path()).unwrap();
         (0..5).for_each(|seq| target.tell(&note(seq)).unwrap());
-        // Not by what was delivered, which counts what the actor passes on as well.
+        // Do not use `delivered`, which also counts the messages that the actor relays.
         let arrived = || ada.associations().iter().map(|it| it.received).sum::<u64>();
         until("the tells to arrive", || arrived() == 5).await;
         ada.unregister(actor.path()).unwrap();
@@ -309,14 +311,14 @@ async fn the_mailbox_of_an_actor_is_bounded_by_its_setting() {
         (1..10).for_each(|seq| target.tell(&note(seq)).unwrap());
         until_accounted(&bob, &ada).await;
         assert!(ada.stats().dead_letters_for(Reason::MailboxFull) >= 5);
-        // A message that never ends does not outlive its node.
+        // A handler that never returns is aborted when its node shuts down.
         ada.shutdown(Duration::from_millis(300)).await;
         within("the actor to stop", actor.stopped()).await;
     })
     .await;
 }
 
-/// In virtual time, of which a busy machine takes nothing away.
+/// Runs in virtual time, so that a busy machine cannot cause the shutdown to miss its deadline.
 #[tokio::test(start_paused = true)]
 async fn a_message_that_never_ends_does_not_keep_its_node_from_ending_in_time() {
     let (ada, bob) = Net::Mem(InProcessNetwork::new()).pair().await;

@@ -1,5 +1,5 @@
-//! Tests of asks: each gets its reply, or at once the reason why there is none, and leaves nothing
-//! behind.
+//! Tests of asks. Each ask either gets its reply or fails promptly with a reason, and leaves no
+//! state behind.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -239,7 +239,8 @@ async fn an_ask_that_waits_in_the_mailbox_of_an_actor_that_stops_fails_at_once()
         let (ada, bob) = net.pair().await;
         let actor = async |_: Double, cx: &mut Context| {
             cx.stop();
-            // The second ask is here before the first is done with.
+            // Wait at the gate, so that the second ask arrives before the handler of the first ask
+            // returns.
             while cx.resolve("/user/gate").unwrap().ask::<_, Doubled>(&Double(0), LONG).await
                 != Ok(Doubled(1))
             {}
@@ -285,7 +286,7 @@ async fn a_cancelled_ask_leaves_nothing_behind() {
         asking.abort();
         assert!(asking.await.unwrap_err().is_cancelled());
         assert_eq!(association(&bob, &ada.address()).waiting_asks, 0);
-        // The late reply finds nobody, and harms nobody.
+        // The late reply has no waiting ask, and is discarded without an error.
         held.envelope.reply.unwrap().reply(&Doubled(2)).unwrap();
         until("the late reply", || bob.stats().replies_received == 1).await;
         let timed_out: Result<Doubled, _> = target.ask(&Double(1), Duration::from_millis(20)).await;
@@ -312,7 +313,7 @@ async fn more_asks_than_allowed_are_refused_and_nothing_is_sent() {
     .await;
 }
 
-/// An actor that forwards every request to another one.
+/// An actor that forwards every request to another actor.
 struct Forwarder(ActorPath);
 
 impl Actor<Double> for Forwarder {
@@ -428,7 +429,7 @@ async fn asks_of_a_node_that_stops_fail_and_later_ones_are_refused() {
         let held = within("the ask", inbox.recv()).await;
         let mut events = ada.events();
         bob.shutdown(LONG).await;
-        // It has arrived: nobody may be told that it was not processed.
+        // The ask has arrived, so the error must not imply that the ask was not processed.
         assert_eq!(asking.await.unwrap(), AskError::Failed(Reason::LinkLost));
         assert_eq!(fails(&target).await, AskError::Tell(TellError::Stopped));
         event(&mut events, |event| {
@@ -471,28 +472,30 @@ async fn take_reply(inbox: &mut Inbox<Double>) -> ReplyTo {
     within("an ask", inbox.recv()).await.unwrap().envelope.reply.unwrap()
 }
 
-/// Registers an actor on `there` that answers nothing by itself, and returns the handle of `here`
-/// to it, with its inbox.
+/// Registers a mailbox on `there` that never replies on its own. Returns a reference for sending
+/// from `here`, and the inbox.
 fn silent_actor(there: &Node, here: &Node) -> (RemoteRef, Inbox<Double>) {
     let (mailbox, inbox) = bounded::<Double>(8);
     let path = there.register("/user/slow", mailbox).unwrap();
     (here.resolve(path).unwrap(), inbox)
 }
 
-/// Starts an actor on `there` that forwards to `next`, and returns the handle of `here` to it.
+/// Spawns an actor on `there` that forwards to `next`, and returns a reference for sending from
+/// `here`.
 fn spawn_forwarder(there: &Node, next: &ActorPath, here: &Node) -> RemoteRef {
     let forwarder = there.spawn("/user/forwarder", Forwarder(next.clone())).unwrap();
     here.resolve(forwarder.path()).unwrap()
 }
 
-/// Starts the actor that doubles on `there`, and returns the handle of `here` to it.
+/// Spawns an actor on `there` that doubles numbers, and returns a reference for sending from
+/// `here`.
 fn spawn_doubler(there: &Node, here: &Node) -> RemoteRef {
     let doubler = async |Double(number): Double, cx: &mut Context| cx.reply(&Doubled(2 * number));
     let actor = there.spawn("/user/doubler", doubler).unwrap();
     here.resolve(actor.path()).unwrap()
 }
 
-/// Asks, and returns the error, which must come long before the deadline.
+/// Sends an ask that must fail well before its timeout, and returns the error.
 async fn fails(target: &RemoteRef) -> AskError {
     let asked: Result<Doubled, _> = within("the ask to end", target.ask(&Double(1), LONG)).await;
     let error = asked.unwrap_err();
@@ -500,7 +503,7 @@ async fn fails(target: &RemoteRef) -> AskError {
     error
 }
 
-/// Checks that no ask of `from` to `to` is left.
+/// Asserts that `from` has no pending asks to `to`, and waits until all messages are accounted for.
 async fn nothing_waits(from: &Node, to: &Node) {
     assert_eq!(association(from, &to.address()).waiting_asks, 0);
     until_accounted(from, to).await;

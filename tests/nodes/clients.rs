@@ -1,4 +1,4 @@
-//! Nodes that only call out.
+//! Tests of clients: nodes that dial out, but never listen or join a cluster.
 
 use std::time::Duration;
 

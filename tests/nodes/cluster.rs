@@ -1,6 +1,7 @@
-//! Tests of clusters of real nodes: they join, leave, crash and restart, and agree on the members.
+//! Cluster tests with real nodes, which join, leave, crash, restart and agree on the members.
 //!
-//! Over memory the time is virtual; over TCP it is real, so the intervals are short.
+//! The in-process transport runs in virtual time. TCP runs in real time, so the tests use short
+//! intervals.
 
 mod quarantine;
 mod traffic;
@@ -31,7 +32,7 @@ use tellwire::node::{GossipSink, NodeBuilder, SeedError, StartError};
 use tellwire::settings::WhenDowned;
 use tellwire::{Address, Node, Settings, UniqueAddress};
 
-/// Runs each test over TCP in real time, and over memory in virtual time.
+/// Runs each test over TCP in real time, and over the in-process transport in virtual time.
 macro_rules! over_both_networks {
     ($($test:ident),* $(,)?) => {
         mod tcp {
@@ -112,7 +113,7 @@ async fn only_the_first_seed_forms_a_cluster(net: Net) {
     let seeds = [nodes[0].address(), nodes[1].address()];
     nodes[1].cluster().join(seeds.clone()).await.unwrap();
     nodes[2].cluster().join(seeds.clone()).await.unwrap();
-    // Far longer than the first seed would wait.
+    // Wait far longer than a first seed would before forming a cluster.
     let patience = 3 * brisk().join.seed_timeout;
     let alone = tokio::time::timeout(patience, nodes[1].cluster().when_up()).await;
     assert!(alone.is_err(), "{alone:?}");
@@ -197,8 +198,8 @@ async fn an_incarnation_is_given_up_as_soon_as_another_one_speaks_from_its_addre
     let (address, before) = (cleo.address(), cleo.unique_address());
     let mut updates = ada.cluster().subscribe();
     drop(cleo);
-    // It only speaks, and joins nothing, though the members ask it whether it is in another
-    // cluster.
+    // The new incarnation sends gossip but does not join, even though the members probe it to
+    // detect another cluster.
     let alone = |builder: NodeBuilder| builder.cluster_settings(brisk()).standalone();
     let cleo = net.restart_with(&address, alone).await;
     cleo.gossip(&ada.address(), b"").unwrap();
@@ -256,7 +257,7 @@ async fn a_node_that_leaves_is_removed_without_any_downing(net: Net) {
     assert_eq!(course, ["Leaving", "Exited", "Removed after Exiting"]);
     all_up(&[&nodes[0], &nodes[1]]).await;
     assert_eq!(nodes[2].cluster().phase(), Phase::Stopped(StopCause::Left));
-    // The node itself goes on.
+    // The node keeps running after leaving the cluster.
     assert!(nodes[2].resolve(nodes[0].path("/user/anyone")).is_ok());
     let again = nodes[2].cluster().join([nodes[0].address()]).await;
     let stopped = machine::JoinError::Stopped(StopCause::Left);
@@ -270,7 +271,8 @@ async fn a_shutdown_leaves_first(net: Net) {
     assert!(report.has_left && report.in_time, "{report:?}");
     let course = events_about(&mut updates, &nodes[1].unique_address()).await;
     assert_eq!(course, ["Leaving", "Exited", "Removed after Exiting"]);
-    // The last of all has nobody to tell, and the first of its kind nothing to leave.
+    // `has_left` is also true for the last member, which has no peer to notify, and for a node that
+    // never joined.
     let (last, alone) = (nodes[2].shutdown(LONG).await, quick(&net).start().await.unwrap());
     assert!(last.has_left && nodes[0].shutdown(LONG).await.has_left);
     assert!(alone.shutdown(LONG).await.has_left);
@@ -456,7 +458,7 @@ async fn a_dropped_node_ends_its_membership(net: Net) {
     assert_eq!(within("the waiter", waiting).await.unwrap(), Err(NoMembership));
     assert_eq!(cluster.explain().await, Err(NoMembership));
     while within("the end of the stream", updates.next()).await.is_some() {}
-    // What was known last is still there to be read.
+    // The last known state remains readable.
     assert_eq!(cluster.members().len(), 2);
     drop(ada);
 }
@@ -471,7 +473,7 @@ async fn seeds_may_be_host_names() {
     all_up(&[&ada, &bob]).await;
 }
 
-/// Begins a node of a quick cluster.
+/// Returns a node builder with the short cluster intervals of `brisk`.
 fn quick(net: &Net) -> NodeBuilder {
     net.builder().cluster_settings(brisk())
 }
@@ -488,8 +490,8 @@ fn of_system(net: &Net, system: &str) -> NodeBuilder {
     }
 }
 
-/// Returns settings with which everything takes moments, but a busy machine is not mistaken for a
-/// dead one.
+/// Returns settings with short intervals, but with enough tolerance that a busy machine does not
+/// trigger the failure detector.
 fn brisk() -> ClusterSettings {
     let ms = Duration::from_millis;
     let mut settings = ClusterSettings::local();
@@ -499,7 +501,7 @@ fn brisk() -> ClusterSettings {
     settings
 }
 
-/// Starts nodes that join nothing by themselves.
+/// Starts standalone nodes, which join a cluster only on request.
 async fn idle_nodes(net: &Net, count: usize) -> Vec<Node> {
     let mut nodes = Vec::new();
     for _ in 0..count {
@@ -508,7 +510,7 @@ async fn idle_nodes(net: &Net, count: usize) -> Vec<Node> {
     nodes
 }
 
-/// Starts a cluster of which the first node is the seed, and waits until all are Up.
+/// Starts a cluster with the first node as the seed, and waits until all members are `Up`.
 async fn cluster(net: &Net, count: usize) -> Vec<Node> {
     let mut nodes = vec![quick(net).start().await.unwrap()];
     for _ in 1..count {
@@ -523,7 +525,7 @@ async fn restart(net: &Net, address: &Address, seeds: &[Address]) -> Node {
     net.restart_with(address, |builder| builder.cluster_settings(brisk()).seeds(seeds)).await
 }
 
-/// Waits until these nodes and nobody else are Up, as each of them sees it.
+/// Waits until each node sees exactly these nodes as members, all `Up`.
 async fn all_up(nodes: &[&Node]) {
     let mut wanted: Vec<UniqueAddress> = nodes.iter().map(|node| node.unique_address()).collect();
     wanted.sort();
@@ -537,7 +539,7 @@ async fn all_up(nodes: &[&Node]) {
     }
 }
 
-/// Waits until the state is as wanted.
+/// Waits until the cluster state satisfies `is_so`.
 async fn when_state(cluster: &Cluster, is_so: impl Fn(&ClusterState) -> bool) {
     let mut updates = cluster.subscribe();
     let reached = async {
@@ -551,7 +553,7 @@ async fn when_state(cluster: &Cluster, is_so: impl Fn(&ClusterState) -> bool) {
     within(&format!("another state of {cluster:?} than {:?}", cluster.state()), reached).await;
 }
 
-/// Waits for the next event that `pick` wants.
+/// Skips cluster events until `pick` returns `Some`, and returns the value.
 async fn next_event<T>(
     updates: &mut ClusterUpdates,
     pick: impl Fn(ClusterEvent) -> Option<T>,
@@ -569,7 +571,7 @@ async fn next_event<T>(
     }
 }
 
-/// Gathers what is told of a node, until it is removed.
+/// Collects the names of the events about `node`, up to and including its removal.
 async fn events_about(updates: &mut ClusterUpdates, node: &UniqueAddress) -> Vec<String> {
     let mut course: Vec<String> = Vec::new();
     while !course.last().is_some_and(|last| last.starts_with("Removed")) {
@@ -592,7 +594,7 @@ async fn events_about(updates: &mut ClusterUpdates, node: &UniqueAddress) -> Vec
     course
 }
 
-/// Applies an update to what a subscriber knows.
+/// Applies an update to a subscriber's copy of the member statuses.
 fn follow(known: &mut BTreeMap<UniqueAddress, MemberStatus>, update: ClusterUpdate) {
     match update {
         ClusterUpdate::Snapshot { state, missed } => {

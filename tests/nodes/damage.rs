@@ -1,4 +1,5 @@
-//! Stores that a disk has damaged: nobody gets what was not written, or misses what was.
+//! Store corruption. A reader must never receive data that was not written, or silently miss data
+//! that was written.
 
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom, Write};
@@ -16,7 +17,8 @@ use crate::store::open;
 
 const RECORDS: TableDefinition<'_, (u32, u64), &[u8]> = TableDefinition::new("records");
 
-/// Makes a store with 100 texts, and so many records of 1 MB in another journal.
+/// Creates a store with 100 records in the journal `texts`, and `large` records of 1 MiB in the
+/// journal `others`.
 async fn fill(node: &Node, path: &Path, large: usize) {
     let store = open(path).await;
     let texts: Vec<_> = (1..=100).map(|number| format!("text {number:<100}")).collect();
@@ -29,7 +31,7 @@ fn place(bytes: &[u8], text: &str) -> usize {
     bytes.windows(text.len()).position(|bytes| bytes == text.as_bytes()).unwrap()
 }
 
-/// Changes one bit of a text, in a file that may be in use.
+/// Flips a bit in the first occurrence of `text` in a file. The file may be open elsewhere.
 fn alter(path: &Path, text: &str) {
     let at = place(&fs::read(path).unwrap(), text);
     let mut file = File::options().write(true).open(path).unwrap();
@@ -41,7 +43,7 @@ fn is_damaged<T>(outcome: &Result<T, StoreError>) -> bool {
     matches!(outcome, Err(StoreError::Damaged { .. }))
 }
 
-/// Reads all records, and returns whether that ends with damage.
+/// Reads the records starting at `from`, and returns whether reading ends with a corruption error.
 async fn is_found_damaged(journal: &Journal<String>, from: u64) -> bool {
     let mut records = journal.records(from);
     loop {
@@ -101,7 +103,8 @@ async fn a_large_file_with_one_wrong_bit_is_refused_and_left_as_it_is() {
     drop(Store::open(&path).unwrap());
     let whole = fs::read(&path).unwrap();
     let text = place(&whole, "text 50 ");
-    // In a record, in the count of those in its page, and in what says that there are tables.
+    // Flip a bit in a record, in the record count of its page, and in the header flag that
+    // indicates whether tables exist.
     let has_tables = 65 + 128 * usize::from(whole[9] & 1);
     for at in [text, text / 4_096 * 4_096 + 2, has_tables] {
         let mut bytes = whole.clone();
@@ -148,7 +151,8 @@ async fn a_store_that_is_written_all_the_time_is_not_taken_for_damaged() {
     tokio::select! { () = appends => {}, () = backups => {} }
 }
 
-/// There it would have checksums that are right.
+/// Compaction must not copy corrupted data, because the data would get valid checksums in the new
+/// file.
 #[tokio::test]
 async fn damage_does_not_move_into_a_smaller_file() {
     let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
@@ -163,7 +167,7 @@ async fn damage_does_not_move_into_a_smaller_file() {
     assert!(is_damaged(&Store::open(&path)));
 }
 
-/// As in a backup that an earlier version has made of a damaged file.
+/// Such gaps can exist in a backup that an earlier version made of a corrupted file.
 #[tokio::test]
 async fn records_that_are_missing_between_others_are_damage_for_each_reader() {
     let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);

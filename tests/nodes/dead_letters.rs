@@ -1,5 +1,5 @@
-//! Tests of dead letters: every tell that is not delivered becomes one, with its reason, and the
-//! link goes on.
+//! Tests of dead letters. Every undelivered tell becomes a dead letter with a reason, and the link
+//! stays up.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use tellwire::node::{
     bounded,
 };
 
-/// Two nodes, an actor that proves that the link still carries, and the receiver's dead letters.
+/// A receiving node (`ada`) with its dead letters, and a sending node (`bob`).
 struct Scene {
     ada: Node,
     bob: Node,
@@ -31,7 +31,7 @@ impl Scene {
         Self::with(net, |builder| builder).await
     }
 
-    /// Starts the receiving node as `ada` says.
+    /// Starts both nodes, and configures the receiver's builder with `ada`.
     async fn with(net: &Net, ada: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Self {
         let (ada, bob) = (ada(net.builder()).start().await.unwrap(), net.node().await);
         Self { letters: ada.dead_letters(), ada, bob }
@@ -41,7 +41,8 @@ impl Scene {
         self.bob.resolve(self.ada.path(local)).unwrap().tell(message).unwrap();
     }
 
-    /// Checks that exactly one tell has ended as `reason`, and that the next good one arrives.
+    /// Asserts that exactly one tell has become a dead letter with `reason`, and that the next
+    /// valid tell arrives over the same link.
     async fn ends(mut self, reason: Reason, local: &str, wire_name: &str) -> DeadLetter {
         let letter = letter(&mut self.letters).await;
         assert_eq!(letter.reason, reason);
@@ -93,7 +94,7 @@ async fn a_tell_of_a_type_that_the_actor_does_not_take_is_one_dead_letter() {
     .await;
 }
 
-/// What another build thinks a note is.
+/// An incompatible definition of `Note` with the same manifest, as another build might have.
 #[derive(Serialize, Deserialize)]
 struct NoteWithoutNumbers;
 
@@ -176,7 +177,7 @@ async fn a_mailbox_that_panics_loses_the_one_tell() {
     .await;
 }
 
-/// Panics before it has taken anything.
+/// A mailbox that panics before accepting any message of a batch.
 struct Broken;
 
 impl Mailbox<Note> for Broken {
@@ -201,7 +202,7 @@ async fn a_mailbox_that_panics_on_every_batch_makes_one_dead_letter_of_each_tell
     .await;
 }
 
-/// Travels in a format that cannot be read.
+/// A message whose codec panics when decoding.
 #[derive(Debug)]
 struct Unreadable;
 
@@ -302,7 +303,8 @@ async fn a_peer_that_appears_after_it_was_given_up_is_talked_to_again() {
         let ada = net.restart(&address).await;
         let (mailbox, mut notes) = collector::<Note>();
         ada.register("/user/notes", mailbox).unwrap();
-        // On a busy machine the short give-up time may be over before the link is up.
+        // Retry, because on a busy machine the short `give_up_after` may expire before the link is
+        // up.
         until("a tell to arrive", || {
             target.tell(&note(1)).unwrap();
             !notes.drain().is_empty()
@@ -382,7 +384,7 @@ async fn a_message_too_large_is_refused_to_the_caller() {
     .await;
 }
 
-/// A build that knows one type only.
+/// The message table of a build that knows only `Text`.
 static ONLY_TEXT: &[CodecEntry] =
     &[CodecEntry::new::<Text>(Origin::new(file!(), line!(), module_path!()))];
 

@@ -1,5 +1,5 @@
-//! Tests of large messages while they are decoded: they arrive in order and once, and delay nobody
-//! else.
+//! Background decoding of large messages. The messages must arrive exactly once and in order,
+//! without delaying other traffic.
 
 use std::collections::HashSet;
 use std::io;
@@ -23,7 +23,7 @@ use tellwire::{AssociationState, Node, RemoteRef, Settings};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
-/// A message that can be decoded once its gate is open.
+/// A message whose decoding blocks until its gate is open.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Slow {
     seq: u64,
@@ -32,7 +32,7 @@ struct Slow {
     gate: u64,
 }
 
-/// A message that counts how often it is encoded.
+/// A message whose serializer counts its calls in `ENCODED`.
 #[derive(Debug, Deserialize)]
 struct Counted(String);
 
@@ -42,13 +42,13 @@ tellwire::remote_messages! {
     "decoding.v1.Counted" => Counted,
 }
 
-/// The gates of all tests: who waits at one, and which are open.
+/// The gates of all tests: the set of gates that a decoder has reached, and the set of open gates.
 struct Gates {
     state: Mutex<(HashSet<u64>, HashSet<u64>)>,
     opened: Condvar,
 }
 
-/// A gate of one test; it opens at the latest when it is dropped.
+/// A test's gate, which opens when dropped if it is still closed.
 struct Gate(u64);
 
 impl Slow {
@@ -92,7 +92,7 @@ impl Gates {
     }
 }
 
-/// Decodes the number of a gate, and waits in front of it.
+/// Decodes a gate number, and blocks until the gate is open.
 fn pass<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let gate = u64::deserialize(deserializer)?;
     if gate == WALL {
@@ -102,26 +102,27 @@ fn pass<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
         let mut gates = GATES.lock();
         gates.0.insert(gate);
         let is_closed = |gates: &mut (_, HashSet<u64>)| !gates.1.contains(&gate);
-        // Not for ever: where a link's own task waits here, the test is to fail and not to hang.
+        // Use a timeout, so that the test fails instead of hanging if the link's own task blocks
+        // here.
         drop(GATES.opened.wait_timeout_while(gates, Duration::from_secs(20), is_closed).unwrap());
     }
     Ok(gate)
 }
 
-/// Registers an actor that doubles, and returns a handle to it.
+/// Spawns an actor on `at` that doubles numbers, and returns a reference for sending from `from`.
 fn doubler(at: &Node, from: &Node) -> RemoteRef {
     let double = async |Double(it): Double, cx: &mut Context| cx.reply(&Doubled(2 * it));
     from.resolve(at.spawn("/user/double", double).unwrap().path().clone()).unwrap()
 }
 
-/// Shows that the link brings and takes other things.
+/// Asserts that the link still carries other traffic in both directions.
 async fn goes_round(double: &RemoteRef) {
     let asked = double.ask::<_, Doubled>(&Double(21), Duration::from_secs(10)).await;
     assert_eq!(asked, Ok(Doubled(42)));
 }
 
-/// Breaks the link of `dialler`, and waits until it knows. It dials again at once only if the peer
-/// has not confirmed everything by then.
+/// Breaks the link of `dialler`, and waits until `dialler` notices. The node redials immediately
+/// only if the peer has not acknowledged every message.
 async fn cut(wires: &Wires, dialler: &Node, peer: &Node) {
     wires.break_links();
     let knows = || {
@@ -171,7 +172,7 @@ async fn what_is_decoded_slowly_holds_its_own_senders_back() {
                 slow.send(&Slow::new(seq, number, LARGE)).await.unwrap();
             }
         });
-        // A window of 16 MiB has room for 16, and one may overshoot it.
+        // A window of 16 MiB holds 16 messages, and one more message may exceed the window.
         until("a window full", || ada.stats().tells_received >= 16).await;
         goes_round(&double).await;
         assert!(ada.stats().tells_received <= 19, "{} came", ada.stats().tells_received);
@@ -327,7 +328,7 @@ async fn a_sender_that_waits_for_room_encodes_its_message_once() {
     assert_eq!(ENCODED.load(Ordering::SeqCst), 50);
 }
 
-/// On a single thread, so that whatever the writer does without a pause delays everybody else.
+/// Runs on a single thread, so that a writer that does not yield delays all other tasks.
 #[tokio::test]
 async fn a_link_that_takes_whatever_it_is_given_leaves_others_their_turn() {
     let (transport, taken) = greedy();
@@ -346,8 +347,8 @@ async fn a_link_that_takes_whatever_it_is_given_leaves_others_their_turn() {
     assert!(at_a_stretch < LARGE / 2, "{at_a_stretch} bytes at a stretch");
 }
 
-/// Returns a transport of TCP links that never make their writer wait, and the count of the bytes
-/// that they were given.
+/// Returns a TCP transport whose dialled links never block their writer, and a counter of the bytes
+/// written.
 fn greedy() -> (Wrapped, Arc<AtomicUsize>) {
     let taken = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&taken);
@@ -366,7 +367,7 @@ fn greedy() -> (Wrapped, Arc<AtomicUsize>) {
     (transport, taken)
 }
 
-/// A writer that takes everything at once and passes it on in its own time.
+/// A writer that accepts all bytes immediately, and passes them to a background task.
 struct Gulp {
     on: mpsc::UnboundedSender<Vec<u8>>,
     taken: Arc<AtomicUsize>,
@@ -397,7 +398,7 @@ static GATES: LazyLock<Gates> =
 static ENCODED: AtomicUsize = AtomicUsize::new(0);
 /// The gate that is always open.
 const OPEN: u64 = 0;
-/// A gate that is none.
+/// A gate number that makes decoding fail.
 const WALL: u64 = u64::MAX;
-/// Far above what the task that reads a link decodes itself.
+/// A message size far above the limit for decoding inline on the link's reader task.
 const LARGE: usize = 1 << 20;

@@ -1,4 +1,4 @@
-//! Seeds from SRV records, which a small name server of the test has.
+//! Seed discovery through DNS SRV records, tested against a minimal name server.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -16,7 +16,8 @@ use crate::common::{Net, until, within};
 
 const NAME: &str = "_cluster._tcp.shop.test.";
 
-/// The ports of the nodes at `localhost`, each with its priority; none if the name is unknown.
+/// The SRV records for `localhost`, as pairs of priority and port. An empty list means that the
+/// name does not exist.
 type Records = Arc<Mutex<Vec<(u16, u16)>>>;
 
 /// Binds the same port for UDP and TCP.
@@ -30,7 +31,8 @@ async fn bind() -> (UdpSocket, TcpListener) {
     }
 }
 
-/// Starts a name server that knows one name, by UDP and for long answers by TCP.
+/// Starts a name server for a single name. The server answers over UDP, and over TCP for long
+/// responses.
 async fn server() -> (SocketAddr, Records) {
     let records = Records::default();
     let (udp, tcp) = bind().await;
@@ -41,7 +43,7 @@ async fn server() -> (SocketAddr, Records) {
         while let Ok((count, from)) = udp.recv_from(&mut asked).await {
             let mut answer = answer(&asked[..count], &of_udp.lock().unwrap());
             if answer.len() > 512 {
-                // What is cut off comes by TCP.
+                // Set the truncation flag, so that the client retries over TCP.
                 answer.truncate(12);
                 answer[2] |= 2;
                 answer[4..12].fill(0);
@@ -62,7 +64,7 @@ async fn server() -> (SocketAddr, Records) {
     (at, records)
 }
 
-/// Answers a question as RFC 1035 and RFC 2782 say.
+/// Builds the response to a query, according to RFC 1035 and RFC 2782.
 fn answer(asked: &[u8], records: &[(u16, u16)]) -> Vec<u8> {
     let end = 12 + asked[12..].iter().position(|byte| *byte == 0).unwrap() + 5;
     let count = u16::try_from(records.len()).unwrap().to_be_bytes();
@@ -113,13 +115,13 @@ async fn srv_records_are_limited_by_priority_and_a_failed_lookup_is_reported() {
     let found = srv.find().await.unwrap();
     assert_eq!((found.len(), found[0].as_str()), (64, "localhost:1000"));
 
-    // Nobody is there.
+    // No name server listens at this address.
     let nobody = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let node = node(nobody).await;
     wait_for_lookup_failure(&node).await;
 }
 
-/// Waits until the node reports that the lookup of [`NAME`] keeps it from joining.
+/// Waits until the node reports being unable to join because the lookup of [`NAME`] failed.
 async fn wait_for_lookup_failure(node: &Node) {
     wait_for(node, Code::NodeNotJoined, |problem| {
         problem.cause == Some(Code::SeedLookupFailed) && problem.message.contains(NAME)
@@ -140,7 +142,8 @@ type Reply = (u8, Vec<&'static [u8]>);
 
 const LOCALHOST: &[u8] = b"\x09localhost\0";
 
-/// Starts a name server that never sets the truncation flag. Without a reply, it stays silent.
+/// Starts a name server that never sets the truncation flag. If `reply` returns `None`, the server
+/// does not respond.
 async fn scripted(reply: impl Fn(Via) -> Option<Reply> + Send + Sync + 'static) -> SocketAddr {
     let respond = Arc::new(move |query: &[u8], via| {
         let (code, targets) = reply(via)?;

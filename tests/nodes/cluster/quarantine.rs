@@ -1,4 +1,5 @@
-//! Tests of quarantine: a removed node gets no more messages, and is told so.
+//! Tests of quarantine. A removed node can no longer exchange messages with the members, and is
+//! notified of the quarantine.
 
 use tellwire::node::EventStream;
 
@@ -22,7 +23,7 @@ pub(crate) async fn a_removed_incarnation_delivers_nothing_any_more(net: Net) {
     let is_down = |event| matches!(event, NodeEvent::AssociationDown { .. }).then_some(());
     event(&mut at_bob, is_down).await;
     bob.resolve(ada.path("/user/ear")).unwrap().tell(&Text("late".into())).unwrap();
-    // Lost with a link, if one was welcomed just before the quarantine.
+    // The reason is `LinkLost` if a handshake was accepted just before the quarantine.
     let reason = letter(&mut letters).await.reason;
     assert!(matches!(reason, Reason::HandshakeRefused | Reason::LinkLost), "{reason}");
     assert_eq!(quarantined_by(&mut at_bob).await, ada.address());
@@ -30,7 +31,7 @@ pub(crate) async fn a_removed_incarnation_delivers_nothing_any_more(net: Net) {
 }
 
 pub(crate) async fn a_member_that_another_has_quarantined_gives_itself_up(net: Net) {
-    // So that it does not join the two again.
+    // Prevent the quarantined node from rejoining the other two members.
     let mut settings = Settings::local();
     settings.cluster.when_downed = WhenDowned::GoOn;
     let mut nodes = cluster(&net, 2).await;
@@ -55,7 +56,7 @@ pub(crate) async fn who_has_left_is_quarantined_after_a_grace(net: Net) {
     let mut events = ada.events();
     assert_eq!(bob.cluster().leave().await, Ok(StopCause::Left));
     is_quarantined(&mut events, &bob).await;
-    // The next incarnation is welcome.
+    // A new incarnation at the same address is admitted.
     let address = bob.address();
     drop(bob);
     let bob = restart(&net, &address, &[ada.address()]).await;
@@ -63,7 +64,8 @@ pub(crate) async fn who_has_left_is_quarantined_after_a_grace(net: Net) {
     all_up(&[&ada, &bob]).await;
 }
 
-/// Its members dial a seed again and again, as another incarnation may be there.
+/// The remaining members keep dialling the seed, because a new incarnation may appear at its
+/// address.
 #[tokio::test(start_paused = true)]
 async fn a_seed_that_has_left_and_runs_on_fills_no_log() {
     let net = Net::Mem(InProcessNetwork::new());
@@ -79,7 +81,7 @@ async fn a_seed_that_has_left_and_runs_on_fills_no_log() {
     assert!(!log.text().contains("the association"), "{}", log.text());
 }
 
-/// Waits until a node is quarantined.
+/// Waits for the next `Quarantined` event, and asserts that the event names `node`.
 async fn is_quarantined(events: &mut EventStream, node: &Node) {
     let quarantined = |event| match event {
         NodeEvent::Quarantined { peer } => Some(peer),
@@ -88,7 +90,7 @@ async fn is_quarantined(events: &mut EventStream, node: &Node) {
     assert_eq!(event(events, quarantined).await, node.unique_address());
 }
 
-/// Waits until somebody says that it has quarantined the node.
+/// Waits until a peer reports that it has quarantined this node, and returns the peer's address.
 async fn quarantined_by(events: &mut EventStream) -> Address {
     let by = |event| match event {
         NodeEvent::QuarantinedBy { peer } => Some(peer),

@@ -1,4 +1,4 @@
-//! Tests that anything a member sends counts as a sign of life.
+//! Failure detection: any traffic from a member counts as a sign of life.
 
 use std::time::Instant;
 
@@ -22,7 +22,7 @@ async fn tells_count_as_heartbeats() {
     let mut puppet = Puppet::start(&net).await;
     puppet.join(&ada).await;
     let mut updates = ada.cluster().subscribe();
-    // Its membership has nothing more to say; it only talks.
+    // The test no longer drives the puppet's state machine, so the puppet sends only tells.
     let ear = puppet.node.resolve(ada.path("/user/ear")).unwrap();
     let talking = tokio::spawn(async move {
         loop {
@@ -40,7 +40,8 @@ async fn tells_count_as_heartbeats() {
     next_event(&mut updates, unreachable).await;
 }
 
-/// A node whose membership is kept by the test, which may stop it.
+/// A node whose membership state machine is driven by the test, so that the test can stop the
+/// heartbeats.
 struct Puppet {
     node: Node,
     machine: Membership,
@@ -63,14 +64,14 @@ impl Puppet {
         Self { node, machine, gossip }
     }
 
-    /// Joins, and plays its part until both nodes are Up.
+    /// Joins through `seed`, and drives the state machine until both nodes are `Up`.
     async fn join(&mut self, seed: &Node) {
         self.machine.handle_join(Self::now(), vec![seed.address()]).unwrap();
         let is_up = |state: &ClusterState| {
             let up = state.members().iter().filter(|it| it.status() == MemberStatus::Up);
             up.count() == 2
         };
-        // Heartbeats have been answered by then.
+        // Run for at least 10 s, so that some heartbeats have been answered.
         let (begun, settled) = (Self::now(), Duration::from_secs(10));
         while !is_up(&self.machine.state()) || Self::now() < begun + settled {
             self.turn().await;
@@ -106,5 +107,6 @@ impl GossipSink for Ear {
     }
 }
 
-/// Far longer than it takes to notice a silence.
+/// How long the puppet sends only tells. Far longer than the failure detector needs to detect
+/// silence.
 const TALKING: Duration = Duration::from_secs(20);
