@@ -1,4 +1,5 @@
-//! What a node knows of one group: the members of its members, and who of them is asked next.
+//! Group routing state: this node's cached views of a group's members, and the selection of a
+//! member by round-robin, load or key.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -17,57 +18,58 @@ use crate::node::{RemoteRef, ResolveError};
 use crate::path::ActorPath;
 use crate::service::routing::pending::PendingQueue;
 
-/// One group, as long as somebody on this node has to do with it.
+/// The local state of a group, kept while the group is in use on this node.
 #[derive(Debug)]
 pub(super) struct Topic {
     pub(super) name: Box<str>,
-    /// Counts the changes of the group and of the cluster.
+    /// The change counter, incremented whenever the group or the cluster changes.
     number: AtomicU64,
-    /// Wakes who waits for the next one.
+    /// Notifies the tasks that wait for the next change.
     pub(super) changes: watch::Sender<()>,
-    /// The members that some handle has seen, so that all count the same open asks.
+    /// The members seen by any handle. The members are shared so that all handles count the same
+    /// pending asks.
     members: Mutex<HashMap<ActorPath, Arc<GroupMember>>>,
-    /// The members as they were last seen, by what the group was narrowed to.
+    /// The most recent view for each selector.
     views: Mutex<HashMap<Selector, Arc<View>>>,
-    /// Whether somebody has asked for the group lately.
+    /// Whether the group was looked up recently.
     pub(super) is_used: AtomicBool,
-    /// What waits for the first member of a singleton's group.
+    /// The tells that are buffered until a singleton's group has a member.
     pub(super) pending: PendingQueue<()>,
 }
 
-/// A member of a group, as this node reaches it.
+/// A group member, with this node's reference to the actor and its load.
 #[derive(Debug)]
 pub(super) struct GroupMember {
     pub(super) path: ActorPath,
-    /// Which incarnation of its node, and which registration there.
+    /// The UID of the member's node, and the actor's registration number on that node.
     life: (Uid, u64),
-    /// Places the member among the others of its group for each key.
+    /// The member's input to rendezvous hashing.
     hash: u64,
     actor: OnceLock<RemoteRef>,
-    /// Asks of this node that wait for a reply.
+    /// The number of pending asks from this node.
     asks: AtomicUsize,
 }
 
-/// The members that a handle sees, as of one number of changes.
+/// A snapshot of the members that a handle sees, valid for one value of the change counter.
 #[derive(Debug, Default)]
 pub(super) struct View {
     pub(super) number: u64,
-    /// In the order of their paths.
+    /// The members, sorted by path.
     pub(super) members: Vec<Arc<GroupMember>>,
-    /// Whether some node would run the singleton of this name.
+    /// Whether any node is on standby for a singleton with the group's name.
     pub(super) has_stand_ins: bool,
-    /// Made with the first look for the member of a key.
+    /// The mapping from keys to members, built at the first lookup by key.
     keys: OnceLock<Keys>,
 }
 
-/// Which members of a group are meant.
+/// A filter that selects group members by the roles and the data centre of their nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Selector {
     pub(crate) roles: Vec<String>,
     pub(crate) data_centre: Option<String>,
 }
 
-/// An ask that waits for its reply, which counts until it is dropped.
+/// A guard that counts as a pending ask until it is dropped.
 pub(super) struct Asking<'a>(&'a GroupMember);
 
 impl Topic {
@@ -83,19 +85,20 @@ impl Topic {
         }
     }
 
-    /// Notes that the members may be others.
+    /// Invalidates the cached views and notifies waiting tasks, because the members may have
+    /// changed.
     pub(super) fn change(&self) {
         self.number.fetch_add(1, Ordering::Release);
         self.changes.send_replace(());
     }
 
-    /// Returns how many changes there were.
+    /// Returns the current value of the change counter.
     pub(super) fn number(&self) -> u64 {
         self.number.load(Ordering::Acquire)
     }
 
-    /// Returns the members that `selector` includes, which all handles have in common; `look` finds
-    /// them after a change.
+    /// Returns the view for `selector`, which all handles share. Calls `look` to build the view if
+    /// no current view is cached.
     pub(super) fn view(&self, selector: &Selector, look: impl FnOnce() -> View) -> Arc<View> {
         let (number, views) = (self.number(), || self.views.lock());
         if let Some(view) = views().get(selector).filter(|view| view.number == number) {
@@ -110,8 +113,8 @@ impl Topic {
         view
     }
 
-    /// Returns the members with these paths and lives, those that are known already with what is
-    /// known of them.
+    /// Returns a `GroupMember` for each path and incarnation in `present`. Known members are
+    /// reused, so they keep their state.
     pub(super) fn members(&self, present: Vec<(ActorPath, (Uid, u64))>) -> Vec<Arc<GroupMember>> {
         let known = &mut *self.members.lock();
         let mut member = |(path, life): (ActorPath, (Uid, u64))| {
@@ -131,8 +134,8 @@ impl Topic {
 }
 
 impl GroupMember {
-    /// Returns the path with the incarnation of the actor: one that was started again is another
-    /// one.
+    /// Returns the path, the node's UID and the registration number, which together distinguish a
+    /// restarted actor from its predecessor.
     pub(super) fn incarnation(&self) -> (ActorPath, u64, u64) {
         (self.path.clone(), self.life.0.get(), self.life.1)
     }
@@ -142,7 +145,7 @@ impl GroupMember {
         Self { path, life, hash, actor: OnceLock::new(), asks: AtomicUsize::new(0) }
     }
 
-    /// Returns the way to the actor, which is looked up once.
+    /// Returns a reference to the actor. The path is resolved at the first call and then cached.
     pub(super) fn actor(&self, core: &Arc<Core>) -> Result<&RemoteRef, ResolveError> {
         if let Some(actor) = self.actor.get() {
             return Ok(actor);
@@ -151,18 +154,18 @@ impl GroupMember {
         Ok(self.actor.get_or_init(|| RemoteRef::new(Arc::clone(core), peer, path)))
     }
 
-    /// Returns how busy the actor is, as far as this node can tell: with asks, or because its node
-    /// is away.
+    /// Returns the number of pending asks from this node, or `usize::MAX` if the member's node is
+    /// unreachable.
     fn load(&self) -> usize {
         if self.is_away() { usize::MAX } else { self.asks.load(Ordering::Relaxed) }
     }
 
-    /// Returns whether the link to its node is broken.
+    /// Returns whether the link to the member's node is broken.
     pub(super) fn is_away(&self) -> bool {
         self.actor.get().is_some_and(RemoteRef::is_away)
     }
 
-    /// Counts an ask until what is returned is dropped.
+    /// Counts a pending ask until the returned guard is dropped.
     pub(super) fn asking(&self) -> Asking<'_> {
         self.asks.fetch_add(1, Ordering::Relaxed);
         Asking(self)
@@ -180,7 +183,8 @@ impl View {
         Self { number, members, has_stand_ins, keys: OnceLock::new() }
     }
 
-    /// Returns the member whose turn it is, or the least busy of the next ones.
+    /// Returns the index of the least loaded member among the few that start at the round-robin
+    /// position `turn`. The earliest member wins a tie.
     pub(super) fn next(&self, turn: usize) -> Option<usize> {
         let first = turn.checked_rem(self.members.len())?;
         let mut best = (usize::MAX, first);
@@ -196,14 +200,14 @@ impl View {
         Some(best.1)
     }
 
-    /// Returns the places of some members, from this one on.
+    /// Returns the indices of up to `COMPARED` members, starting at `first` and wrapping around.
     pub(super) fn following(&self, first: usize) -> impl Iterator<Item = usize> + use<> {
         let count = self.members.len();
         (first..first + count.min(COMPARED)).map(move |place| place % count.max(1))
     }
 
-    /// Returns the member that a key belongs to: the one that comes first for it. When another one
-    /// goes, the key stays where it is.
+    /// Returns the member that owns `key`, by rendezvous hashing. The key keeps its owner when any
+    /// other member leaves.
     pub(super) fn by_key(&self, key: &str) -> Option<&Arc<GroupMember>> {
         let keys =
             self.keys.get_or_init(|| Keys::new(self.members.iter().map(|member| member.hash)));
@@ -212,7 +216,7 @@ impl View {
 }
 
 impl Selector {
-    /// Returns whether members on a node with this profile are meant.
+    /// Returns whether the selector includes the members on a node with this profile.
     pub(crate) fn includes(&self, profile: &Profile) -> bool {
         let is_there =
             self.data_centre.as_ref().is_none_or(|it| profile.data_centre().as_str() == it);
@@ -220,7 +224,7 @@ impl Selector {
     }
 }
 
-/// The role `backend` in the data centre `north`.
+/// Formats the selector as, for example, "the role `backend` and the data centre `north`".
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let roles = self.roles.iter().map(|role| format!("the role `{role}`"));
@@ -229,9 +233,10 @@ impl fmt::Display for Selector {
     }
 }
 
-/// Ways to narrow a group whose members are remembered.
+/// The maximum number of cached views per group. Each selector has its own view.
 const MOST_VIEWS: usize = 64;
-/// Members that are compared to find the least busy one; all, in most groups.
+/// The maximum number of members that are compared to find the least loaded member. Most groups
+/// have no more members than this.
 const COMPARED: usize = 8;
 
 #[cfg(test)]
@@ -287,7 +292,7 @@ mod tests {
             (1_000, [414, 319, 200, 508, 792, 372]),
         ] {
             let view = view(count);
-            // The second time they are remembered.
+            // The second pass is served from the cache.
             for (key, port) in keys.into_iter().zip(ports).chain(keys.into_iter().zip(ports)) {
                 let path = format!("tcp://Test@127.0.0.1:{port}/user/a");
                 assert_eq!(view.by_key(key).unwrap().path.to_string(), path, "{key}");

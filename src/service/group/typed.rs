@@ -1,4 +1,4 @@
-//! Groups that know what their actors take: a wrong message is a compile error.
+//! Typed group handles, which reject unsupported message types at compile time.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -7,16 +7,16 @@ use super::{AnyError, AskAnyError, Group, NotAllTold};
 use crate::codec::RemoteMessage;
 use crate::node::{Takes, TypedRef};
 
-/// Reaches a group whose actors are of kind `A`: as [`Group`], with the messages that they
-/// [take](Takes) alone.
+/// A handle to a group whose actors are of kind `A`. Works like [`Group`], but accepts only the
+/// messages that `A` [takes](Takes).
 pub struct TypedGroup<A> {
     untyped: Group,
     kind: PhantomData<fn(A)>,
 }
 
 impl Group {
-    /// Returns a handle that knows what the actors of the group take, and the replies. What the
-    /// group is narrowed to stays.
+    /// Converts this handle into a typed handle, which checks message and reply types at compile
+    /// time. Any restriction to roles or a data centre is preserved.
     ///
     /// ```standalone_crate
     /// use std::time::Duration;
@@ -44,16 +44,18 @@ impl Group {
 }
 
 impl<A> TypedGroup<A> {
-    /// Returns the handle that takes anything, by which actors join and leave.
+    /// Returns the untyped handle, which accepts any message and lets actors join and leave the
+    /// group.
     #[must_use]
     pub fn untyped(&self) -> &Group {
         &self.untyped
     }
 
-    /// Tells one member, and never waits.
+    /// Sends a message to one member, without waiting.
     ///
     /// # Errors
-    /// As for [`Group::tell_any`].
+    ///
+    /// Returns the same errors as [`Group::tell_any`].
     pub fn tell_any<M: RemoteMessage>(&self, message: &M) -> Result<(), AnyError>
     where
         A: Takes<M>,
@@ -61,10 +63,11 @@ impl<A> TypedGroup<A> {
         self.untyped.tell_any(message)
     }
 
-    /// Tells one member, waiting for room.
+    /// Sends a message to one member, waiting for capacity if necessary.
     ///
     /// # Errors
-    /// As for [`Group::send_any`].
+    ///
+    /// Returns the same errors as [`Group::send_any`].
     pub async fn send_any<M: RemoteMessage + Sync>(&self, message: &M) -> Result<(), AnyError>
     where
         A: Takes<M>,
@@ -72,10 +75,11 @@ impl<A> TypedGroup<A> {
         self.untyped.send_any(message).await
     }
 
-    /// Asks one member, and waits for its reply.
+    /// Sends a message to one member and waits for the reply, with the timeout `wait`.
     ///
     /// # Errors
-    /// As for [`Group::ask_any`].
+    ///
+    /// Returns the same errors as [`Group::ask_any`].
     pub async fn ask_any<M: RemoteMessage>(
         &self,
         message: &M,
@@ -87,10 +91,11 @@ impl<A> TypedGroup<A> {
         self.untyped.ask_any(message, wait).await
     }
 
-    /// Tells the member that a key belongs to.
+    /// Sends a message to the member that owns `key`, without waiting.
     ///
     /// # Errors
-    /// As for [`Group::tell_by`].
+    ///
+    /// Returns the same errors as [`Group::tell_by`].
     pub fn tell_by<M: RemoteMessage>(&self, key: &str, message: &M) -> Result<(), AnyError>
     where
         A: Takes<M>,
@@ -98,16 +103,17 @@ impl<A> TypedGroup<A> {
         self.untyped.tell_by(key, message)
     }
 
-    /// Returns the member that a key belongs to at the moment.
+    /// Returns the member that currently owns `key`, or `None` if the group is empty.
     #[must_use]
     pub fn member_for(&self, key: &str) -> Option<TypedRef<A>> {
         self.untyped.member_for(key).map(TypedRef::new)
     }
 
-    /// Tells all members, and returns how many there are.
+    /// Broadcasts a message to all members, and returns the number of members.
     ///
     /// # Errors
-    /// As for [`Group::tell_all`].
+    ///
+    /// Returns the same errors as [`Group::tell_all`].
     pub fn tell_all<M: RemoteMessage>(&self, message: &M) -> Result<usize, NotAllTold>
     where
         A: Takes<M>,

@@ -1,5 +1,5 @@
-//! What the group of a singleton has beside its member: nodes that stand by to run it, and tells
-//! that wait until one does.
+//! Singleton support for groups: standby nodes, handover markers, and tells that are buffered until
+//! the singleton runs.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
@@ -18,8 +18,10 @@ use crate::service::group::topic::{Selector, Topic};
 use crate::service::state::pdu::Entry;
 
 impl Groups {
-    /// Returns whether a node stands by to run the singleton of this name. Looks at the nodes
-    /// alone: a group may have far more members.
+    /// Returns whether any node is on standby for the singleton `name`.
+    ///
+    /// Only the entries of nodes are looked up, because a group may have far more members than the
+    /// cluster has nodes.
     pub(super) fn is_of_singleton(&self, name: &str) -> bool {
         let present = Arc::clone(&self.present.read());
         let state = state_of(name);
@@ -30,8 +32,8 @@ impl Groups {
         })
     }
 
-    /// Says that this node would run the singleton of this name, on members that `selector`
-    /// includes.
+    /// Announces that this node is on standby for the singleton `name`. If `selector` excludes this
+    /// node, the entry marks the node as unable to run the singleton.
     pub(crate) fn stand_by(&self, core: &Arc<Core>, name: &str, selector: &Selector) {
         let registration = (!selector.includes(self.cluster.profile())).then_some(0);
         let place = (state_of(name), core.address().to_string());
@@ -43,22 +45,24 @@ impl Groups {
         }
     }
 
-    /// Takes that back.
+    /// Withdraws this node's standby entry for the singleton `name`.
     pub(crate) fn stand_down(&self, core: &Arc<Core>, name: &str) {
         self.take_away(core, &(state_of(name), core.address().to_string()));
     }
 
-    /// Says that the singleton of this name finishes here what it was told, and takes no more.
+    /// Announces that the singleton `name` is draining its mailbox on this node and accepts no new
+    /// messages.
     pub(crate) fn begin_hand_over(&self, core: &Arc<Core>, name: &str) {
         self.stand_by(core, &format!("{HANDED_OVER}{name}"), &Selector::default());
     }
 
-    /// Takes that back.
+    /// Withdraws the announcement made by `begin_hand_over`.
     pub(crate) fn end_hand_over(&self, core: &Arc<Core>, name: &str) {
         self.stand_down(core, &format!("{HANDED_OVER}{name}"));
     }
 
-    /// Returns the member that has said so, if this node has a link with it, or is that one.
+    /// Returns the member that is handing over the singleton `name`, provided that the member is
+    /// this node or has a link to this node.
     pub(crate) fn handing_over(&self, core: &Core, name: &str) -> Option<UniqueAddress> {
         let present = Arc::clone(&self.present.read());
         self.standing_by(&format!("{HANDED_OVER}{name}")).into_iter().find(|node| {
@@ -68,7 +72,7 @@ impl Groups {
         })
     }
 
-    /// Returns the nodes that can run the singleton of this name.
+    /// Returns the standby nodes that can run the singleton `name`.
     pub(crate) fn standing_by(&self, name: &str) -> HashSet<UniqueAddress> {
         let node = |entry: &Arc<Entry>| {
             let (path, seated) = Seated::read(entry)?;
@@ -79,8 +83,8 @@ impl Groups {
         self.states.of_state(&state_of(name)).iter().filter_map(node).collect()
     }
 
-    /// Waits until no singleton that another node can run is still to be told something. One that
-    /// goes too will not run it.
+    /// Waits until no tells are buffered for any singleton that another member can run. Members
+    /// that are leaving too are ignored, because they will not run the singleton.
     pub(super) async fn when_told(&self) {
         let runs_elsewhere = |name: &str| {
             let (state, standing) = (self.cluster.state(), self.standing_by(name));
@@ -98,7 +102,8 @@ impl Groups {
         }
     }
 
-    /// Waits for the first member of a group, and tells it what has waited.
+    /// Spawns a task that waits for the group's first member and then flushes the buffered tells.
+    /// Tells that wait for too long become dead letters.
     pub(in crate::service::group) fn serve_waiting(
         self: &Arc<Self>,
         core: &Arc<Core>,
@@ -123,19 +128,21 @@ impl Groups {
                     sleep(AGAIN_AFTER).await;
                     continue;
                 }
-                // Else they would keep later ones waiting behind them. A shutdown counts its own.
+                // This node will not rejoin, so expire the tells now instead of letting them delay
+                // later tells. A shutdown accounts for its own undelivered tells.
                 if groups.cluster.stays_out() && !core.is_stopping() {
                     let why = format!("`{}` {OUT_OF_REACH}", topic.name);
                     topic.pending.expire(core, None, Reason::Unreachable, &why);
                     return;
                 }
-                // It takes as long as it takes: the next run is sure to come.
+                // The timeout is suspended during a handover, because the next run is certain to
+                // start.
                 let is_handed_over = groups.handing_over(core, &topic.name).is_some();
                 handed_over = is_handed_over.then(now).or(handed_over);
                 let since = handed_over.map_or(since, |until| since.max(until));
                 tokio::select! {
                     _ = changes.changed() => {}
-                    // Its link may be there again.
+                    // The link to the member may have been restored.
                     () = sleep(LINK_POLL_INTERVAL) => {}
                     () = sleep_until((since + patience).into()), if !is_handed_over => {
                         let until = now().checked_sub(patience);
@@ -154,7 +161,7 @@ impl Groups {
     }
 }
 
-/// Ends what waits if the node ends first.
+/// A guard that turns the buffered tells into dead letters if the node stops first.
 struct Serving {
     core: Arc<Core>,
     topic: Arc<Topic>,
@@ -169,11 +176,11 @@ impl Drop for Serving {
     }
 }
 
-/// What the name of a group begins with for which a node stands by while it hands over the
-/// singleton of the rest of the name. Such a group has no members, so nobody lists it.
+/// The name prefix of the marker group for which a node is on standby during a handover. The rest
+/// of the name is the singleton's name. A marker group has no members, so it is never listed.
 const HANDED_OVER: &str = "\0handed-over/";
 const OUT_OF_REACH: &str = "is out of reach: this node is in no cluster";
 /// How often a broken link to the singleton is checked while tells are pending.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The time before a member without room is told again.
+/// The delay before retrying a member that has no capacity, and the poll interval of `when_told`.
 const AGAIN_AFTER: Duration = Duration::from_millis(5);

@@ -1,4 +1,5 @@
-//! The task that looks who the members are, and has the shared table say the truth.
+//! Group maintenance: a background task that tracks cluster membership and reconciles the group
+//! entries in the shared state table.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -14,12 +15,12 @@ use crate::membership::{MemberStatus, Phase};
 use crate::node::clock::now;
 use crate::node::core::Core;
 
-/// Entries of nodes that are no members, by state, key and version, and since when this node has
-/// seen that.
+/// Orphaned entries, whose nodes are not members. Maps the state, key and version of each entry to
+/// the time at which this node first found the entry orphaned.
 type Stray = HashMap<(String, String, u64), Instant>;
 
 impl Groups {
-    /// Starts the task that looks at the cluster, if it does not run yet.
+    /// Starts the maintenance task, unless the task is already running.
     pub(crate) fn wake(self: &Arc<Self>, core: &Arc<Core>) {
         if !self.is_awake.swap(true, Ordering::AcqRel) {
             self.states.wake(core);
@@ -53,25 +54,27 @@ impl Groups {
         }
     }
 
-    /// Looks who the members of the cluster are.
+    /// Refreshes the cached cluster membership, and invalidates the views of all groups if the
+    /// membership has changed.
     pub(super) fn look(&self, core: &Core) {
         let (state, own) = (self.cluster.state(), core.local());
         let open = |status| !matches!(status, MemberStatus::Leaving | MemberStatus::Exiting);
-        // What others cannot reach may well have a link with this node.
+        // A node that other members cannot reach may still have a link to this node.
         let has_link = |node: &UniqueAddress| {
             core.live_incarnation(node.address()).is_some_and(|live| live == *node)
         };
         let is_lost = |node: &UniqueAddress| {
             state.unreachable().contains(node) && (state.has_lost(node) || !has_link(node))
         };
-        // A node whose membership has ended knows only who was there.
+        // Once this node's membership has ended, its member list is stale.
         let is_out = matches!(self.cluster.phase(), Phase::Stopped(_));
         let is_joining = state.self_member().is_some_and(|it| it.status() == MemberStatus::Joining);
         let before = Arc::clone(&self.present.read());
         let as_before = |node: &UniqueAddress| {
             before.0.get(node.address()).is_some_and(|it| it.uid == node.uid() && it.has_heard)
         };
-        // Who has seen an earlier state of this membership has not forgotten it.
+        // A node that has seen an earlier state of this node's current membership still knows about
+        // this node.
         let has_heard = |node: &UniqueAddress| {
             !is_joining
                 || *node == own
@@ -111,11 +114,13 @@ impl Groups {
         }
     }
 
-    /// Says again what others have changed about this node's actors, and all if it has begun anew.
+    /// Rewrites this node's entries that other nodes have changed. After a rejoin, rewrites all of
+    /// this node's entries with the new UID.
     fn set_right(&self, core: &Arc<Core>) {
         let mut dirty = std::mem::take(&mut *self.dirty.lock());
         if dirty.len() >= MOST_DIRTY {
-            // There may have been more.
+            // The dirty set is full and may have missed changes, so check all of this node's
+            // entries.
             let entries = self.states.of_prefix(PREFIX).into_iter();
             let own = entries.filter(|entry| is_about(core.address(), entry));
             dirty.extend(own.map(|entry| (entry.state.clone(), entry.key.clone())));
@@ -138,7 +143,7 @@ impl Groups {
         }
     }
 
-    /// Removes the entries of nodes that are gone, if this node leads.
+    /// Removes the entries of nodes that are no longer members. Only the leader sweeps.
     fn sweep(&self, core: &Arc<Core>, stray: &mut Stray) {
         let (state, known) = (self.cluster.state(), std::mem::take(stray));
         if state.leader() != Some(state.own()) {
@@ -154,7 +159,7 @@ impl Groups {
             if is_there {
                 continue;
             }
-            // One that joins at the moment may be known here sooner than its node.
+            // The entry of a joining node may arrive before the gossip about the node.
             let place = (entry.state.clone(), entry.key.clone(), entry.version);
             let since = known.get(&place).copied().unwrap_or(now);
             if now.saturating_duration_since(since) >= GRACE {
@@ -170,5 +175,5 @@ impl Groups {
 pub(super) const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of ticks between two sweeps. A sweep reads the entries of all groups.
 const SWEEP_EVERY: u64 = 10;
-/// How long an entry stands whose node is no member yet.
+/// The grace period before an entry whose node is not a member is removed.
 const GRACE: Duration = Duration::from_secs(30);
