@@ -1,4 +1,5 @@
-//! Records as they travel: as many as fit, packed where both sides can.
+//! Sync deltas: selects as many records as fit into a byte budget, and encodes them, with LZ4
+//! compression if available.
 
 use std::collections::HashMap;
 
@@ -12,29 +13,29 @@ use crate::service::journal::records::Formats;
 use crate::service::journal::versions::remove_hashes;
 use crate::store::{Passed, Store, StoreError, begin_of};
 
-/// Records of some parts, and the names of the formats that they refer to by their place here.
+/// Records from one or more parts, and the names of their formats. Each record refers to its format
+/// by an index into `formats`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Delta {
     pub(super) formats: Vec<String>,
     pub(super) passed: Vec<Passed>,
 }
 
-/// What is sent at a time.
+/// An encoded delta for one exchange, with statistics about its records.
 #[derive(Default)]
 pub(super) struct Packed {
     pub(super) encoded: EncodedDelta,
-    /// The last number of each part in it.
+    /// The number of the last included record of each part.
     pub(super) reached: HashMap<u128, u64>,
     pub(super) records: u64,
-    /// Records before and between them that are gone.
+    /// The number of deleted records before and between the included records.
     pub(super) missed: u64,
-    /// The bytes that the next record needs, if it was left out for want of room; 0 if there is
-    /// none.
+    /// The number of bytes that the next record needs, if not even one record fit. Otherwise 0.
     pub(super) next: u64,
 }
 
-/// Takes from a store what lies behind some numbers, and up to others: as many records as fit into
-/// `room` bytes.
+/// Reads and encodes as many records as fit into `room` bytes. For each part, the records start
+/// after the number in `have` and end at the number in `until`. `packs` enables compression.
 pub(super) fn pack(
     (store, journal): (&Store, &str),
     (have, until): (&HashMap<u128, u64>, &HashMap<u128, u64>),
@@ -42,7 +43,7 @@ pub(super) fn pack(
     packs: bool,
 ) -> Result<Packed, StoreError> {
     let room = usize::try_from(room).unwrap_or(usize::MAX);
-    // Packed, they often need a quarter.
+    // Compression often reduces the records to a quarter of their size.
     let most = room.saturating_mul(if packs { 4 } else { 1 }).min(MOST);
     let mut delta =
         Delta { formats: Vec::new(), passed: store.tables().lacking(journal, have, until, most)? };
@@ -60,7 +61,8 @@ pub(super) fn pack(
             return Ok(Packed { encoded, reached, records, missed, next: 0 });
         }
         next = size as u64;
-        // The share that fits, and somewhat less, so that it takes few tries.
+        // Keep slightly less than the estimated fraction that fits, so that few iterations are
+        // needed.
         let fitting = records as u128 * room as u128 / size as u128 * 9 / 10;
         delta.shorten(
             u64::try_from(fitting).unwrap_or(0).min(records - 1).max(u64::from(records > 1)),
@@ -69,7 +71,7 @@ pub(super) fn pack(
 }
 
 impl Delta {
-    /// Replaces the numbers that formats have in the store.
+    /// Replaces the store's format numbers with indices into `formats`.
     fn name_formats(&mut self, store: &Store) -> Result<(), StoreError> {
         let (mut names, mut places) = (Formats::default(), HashMap::<u16, u16>::new());
         for record in self.passed.iter_mut().flat_map(|passed| &mut passed.records) {
@@ -87,7 +89,8 @@ impl Delta {
         Ok(())
     }
 
-    /// Returns a format in it that is known here as one of another type than the journal has.
+    /// Returns a format in the delta that is registered on this node for a different type than the
+    /// journal's.
     pub(super) fn foreign(
         &self,
         registry: &CodecRegistry,
@@ -101,7 +104,7 @@ impl Delta {
         self.passed.iter().map(|passed| passed.records.len() as u64).sum()
     }
 
-    /// Leaves the first ones alone.
+    /// Truncates the delta to its first `records` records.
     fn shorten(&mut self, mut records: u64) {
         for passed in &mut self.passed {
             passed.records.truncate(usize::try_from(records).unwrap_or(usize::MAX));
@@ -110,7 +113,7 @@ impl Delta {
         self.passed.retain(|passed| !passed.records.is_empty());
     }
 
-    /// Returns the last number of each part.
+    /// Returns the number of the last included record of each part.
     pub(super) fn reached(&self) -> HashMap<u128, u64> {
         let last = |passed: &Passed| {
             let skipped: u64 = passed.records.iter().map(|record| record.skipped).sum();
@@ -119,7 +122,7 @@ impl Delta {
         self.passed.iter().map(last).collect()
     }
 
-    /// Counts the records before and between these that their sender no longer keeps.
+    /// Counts the records before and between the included records that the sender has deleted.
     pub(super) fn missed(&self) -> u64 {
         let mut missed = 0_u64;
         for Passed { part, before, records } in &self.passed {
@@ -147,14 +150,14 @@ impl Delta {
     }
 }
 
-/// Counts the records of a part behind one number and up to another. A part that was split from
-/// another one does not begin with 1.
+/// Counts the records of a part after `after` and up to `until`. A part that was split from another
+/// part does not start at 1.
 pub(super) fn between(part: u128, after: u64, until: u64) -> u64 {
     let before = begin_of(part).saturating_sub(1);
     until.saturating_sub(if before <= until { after.max(before) } else { after })
 }
 
-/// Returns whether a format is known here as one of another type than a journal has.
+/// Returns whether `format` is registered on this node for a different type than the journal's.
 pub(super) fn is_foreign(
     registry: &CodecRegistry,
     is_of_type: fn(&CodecEntry) -> bool,
@@ -173,10 +176,11 @@ impl EncodedDelta {
         Ok(())
     }
 
-    /// Returns the records.
+    /// Decompresses, decodes and validates the delta.
     ///
     /// # Errors
-    /// [`CodecFault`] for bytes that are none, or claim more than may be sent at a time.
+    ///
+    /// Returns [`CodecFault`] if the bytes are malformed or exceed the limits for a delta.
     pub(super) fn open(&self) -> Result<Delta, CodecFault> {
         if self.bytes.0.is_empty() {
             return Ok(Delta::default());
@@ -191,7 +195,7 @@ impl EncodedDelta {
             if ends.into_iter().any(|end| end.is_none()) {
                 return Err(CodecFault::decode("numbers without end"));
             }
-            // The store keeps each of them for ever.
+            // Formats are limited because the store keeps every format forever.
             let is_long = |format: &String| {
                 format::wire_name(format).len() > LONGEST_WIRE_NAME || format.len() > LONGEST_FORMAT
             };
@@ -221,7 +225,7 @@ fn compress(_: &[u8]) -> Option<Vec<u8>> {
 
 #[cfg(feature = "lz4")]
 fn unpack(bytes: &[u8], size: u64) -> Result<Vec<u8>, CodecFault> {
-    // No block becomes longer than that.
+    // An LZ4 block cannot expand by more than this factor.
     let most = Bincode::MAX_BYTES.min(256 * bytes.len());
     let size = usize::try_from(size).ok().filter(|size| *size <= most);
     let size = size.ok_or(CodecFault::TooLarge { limit: Bincode::MAX_BYTES })?;
@@ -233,12 +237,13 @@ fn unpack(_: &[u8], _: u64) -> Result<Vec<u8>, CodecFault> {
     Err(CodecFault::decode("packed for a node that cannot unpack"))
 }
 
-/// Formats that the records of one delta may have, and the bytes of the name of one.
+/// The maximum number of formats in a delta, and the maximum length of a wire name in bytes.
 const MOST_FORMATS: usize = 64;
 const LONGEST_WIRE_NAME: usize = 256;
-/// Bytes of a format with its schema hashes.
+/// The maximum length in bytes of a format, including its schema hashes.
 const LONGEST_FORMAT: usize = 2_048;
-/// Bytes of records that are sent at a time, before they are packed; one record may have more.
+/// The maximum uncompressed size of a delta's records in bytes. A single record may exceed the
+/// limit.
 pub(super) const MOST: usize = 4 << 20;
 
 #[cfg(test)]

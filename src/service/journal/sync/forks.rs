@@ -1,16 +1,18 @@
-//! Two stores that have gone on with copies of one file, as after a backup was restored.
+//! Fork detection: handles two stores that have diverged from copies of the same file, for example
+//! after a backup was restored.
 //!
-//! Both then have a part of one id, whose records differ from some number on. The later ones get a
-//! part of their own. Its id follows from the first of them, so all stores come to the same one,
-//! and see by the id alone that they know its records under another one.
+//! Both stores then have a part with the same ID, whose records differ from some number onward. The
+//! branch that was written later is split off into a new part. The new ID is derived from the first
+//! record of the branch, so all stores compute the same ID. From the ID alone, a store can also
+//! tell that it has the same records under the old ID.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use crate::store::{Progress, Step, Store, StoreError, begin_of, part_of};
 
-/// Returns the parts that go as far here as there, or further, and differ at the end of those
-/// there.
+/// Returns the forked parts that this side can detect: the parts for which the local store has the
+/// peer's last record number, but with a different timestamp.
 pub(super) fn differing(
     store: &Store,
     journal: &str,
@@ -31,7 +33,8 @@ pub(super) fn differing(
     Ok(differing)
 }
 
-/// Returns what gives records here to the parts that they have there.
+/// Returns the steps that repeat the peer's splits locally, so that both stores assign the same
+/// records to the same parts.
 pub(super) fn splits(
     store: &Store,
     journal: &Arc<str>,

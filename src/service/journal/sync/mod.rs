@@ -1,5 +1,8 @@
-//! Sync: two stores exchange what the other one lacks of a journal, also after weeks apart, or by
-//! way of a third one.
+//! Offline sync (anti-entropy): two stores exchange the records of a journal that the other store
+//! lacks. Stores can sync after weeks without contact, or indirectly through a third store.
+//!
+//! Each writer appends to its own *part* of the journal, and a version vector lists the last record
+//! that a store has of each part.
 //!
 //! ```text
 //! caller                                         node there
@@ -8,7 +11,9 @@
 //!   │ ── Exchange: records it lacks ──────────────► │  stores them, and then
 //!   │ ◄────────── records that I lack ───────────── │  answers; again, until neither lacks any
 //! ```
-//! The node there remembers nothing of a session, so whatever ends one, the next one goes on there.
+//!
+//! The serving node keeps no session state, so the next sync resumes wherever an interrupted sync
+//! ended.
 
 mod delta;
 mod forks;
@@ -34,71 +39,73 @@ use crate::node::Peers;
 use crate::node::door::ServicePlan;
 use crate::store::StoreError;
 
-/// A sync that is to begin: await it.
+/// A sync that has not started yet. Await this value to run the sync.
 #[must_use = "it begins when it is awaited"]
 pub struct Syncing {
     session: Session,
 }
 
-/// What a sync has brought.
+/// The statistics of a successful sync.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Synced {
-    /// Records that the other store lacked.
+    /// The number of records sent to the other store.
     pub sent: u64,
-    /// Records that this store lacked.
+    /// The number of new records received from the other store.
     pub received: u64,
-    /// Bytes that went there, with all that frames them; what the transport adds is not counted.
+    /// The number of bytes sent, including framing but excluding transport overhead.
     pub bytes_sent: u64,
-    /// Bytes that came from there, counted in the same way.
+    /// The number of bytes received, including framing but excluding transport overhead.
     pub bytes_received: u64,
-    /// The time that it took.
+    /// The duration of the sync.
     pub took: Duration,
-    /// Whether the bound on the bytes ended it, and more is to be exchanged.
+    /// Whether the sync ended at the byte limit, with records left to exchange.
     pub is_exhausted: bool,
 }
 
-/// Why a sync has failed. What was exchanged before that stays, and the next one goes on there.
+/// An error from a sync. Records that were exchanged before the error are kept, and the next sync
+/// resumes from there.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SyncError {
-    /// The node there has not [opened](Journal::open_to) the journal to this one.
+    /// The peer has not [opened](Journal::open_to) the journal to this node.
     #[error("{peer} has not opened its journal `{}` to this node (`open_to`)", OneLine(journal))]
     Closed {
-        /// The node.
+        /// The address of the peer.
         peer: Address,
-        /// The journal.
+        /// The name of the journal.
         journal: String,
     },
-    /// The journal has messages of another type there.
+    /// The journal has different message types on the two nodes.
     #[error(
         "the journal `{journal}` has messages of one type here and of another one at {peer}: one of \
          the two takes no `{}`",
         OneLine(.message)
     )]
     OtherType {
-        /// The node.
+        /// The address of the peer.
         peer: Address,
-        /// The journal.
+        /// The name of the journal.
         journal: String,
-        /// The format that one of them does not take.
+        /// The format that one of the nodes does not accept.
         message: String,
     },
-    /// The bound on the bytes is too small for anything to pass, now or in a later sync.
+    /// The byte limit is too small to transfer any record. Later syncs with the same limit will
+    /// fail too.
     #[error("a sync of at most {max} bytes brings nothing: the next record needs some {needed}")]
     Budget {
-        /// The bound.
+        /// The limit in bytes.
         max: u64,
-        /// What it has to be: exact once the size of the next record is known, and else an
-        /// estimate.
+        /// The required limit in bytes. The value is exact if the size of the next record is known,
+        /// and an estimate otherwise.
         needed: u64,
     },
-    /// The other node was not reached, was lost, or cannot go on.
+    /// The peer was unreachable, the link was lost, or the peer could not continue.
     #[error("the sync with {peer} has failed: {}", OneLine(.why))]
     Failed {
-        /// The node.
+        /// The address of the peer.
         peer: Address,
-        /// What has happened.
+        /// A description of the failure.
         why: String,
     },
     /// The store of this node has failed.
@@ -109,14 +116,16 @@ pub enum SyncError {
 debug_in_words!(SyncError);
 
 impl<M: RemoteMessage> Journal<M> {
-    /// Lets other nodes sync with this journal, for as long as this node runs. Nobody may before.
+    /// Allows `peers` to sync with this journal for as long as this node runs. By default, no peer
+    /// may sync.
     pub fn open_to(&self, peers: Peers) {
         if let Some(opened) = self.core.slots.get::<Opened>() {
             opened.open(&self.open, &self.store, peers, CodecEntry::decodes::<M>);
         }
     }
 
-    /// Exchanges with another node what either lacks of the journal of this name.
+    /// Syncs this journal with the journal of the same name on `peer`. Each side receives the
+    /// records that it lacks.
     ///
     /// ```standalone_crate
     /// # use tellwire::Node;
@@ -142,8 +151,10 @@ impl<M: RemoteMessage> Journal<M> {
 }
 
 impl Syncing {
-    /// Ends the sync before more than so many bytes pass, in both directions together. Then
-    /// [`Synced::is_exhausted`] is true, and the next sync goes on there.
+    /// Limits the total number of bytes transferred in both directions.
+    ///
+    /// If the limit ends the sync, [`Synced::is_exhausted`] is `true`, and the next sync resumes
+    /// from there.
     pub fn max_bytes(mut self, bytes: u64) -> Self {
         self.session.max = Some(bytes);
         self
@@ -154,7 +165,7 @@ impl IntoFuture for Syncing {
     type Output = Result<Synced, SyncError>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    /// Cancel safe: what has arrived by then stays.
+    /// Runs the sync. The future is cancel safe: records that were already stored are kept.
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.session.run())
     }
@@ -162,7 +173,8 @@ impl IntoFuture for Syncing {
 
 debug_by!(Syncing, |it| with: it.session.peer);
 
-/// The service, as nodes start it. Each journal says to whom it is [open](Journal::open_to).
+/// The service definition. Any peer may send requests, because each journal checks to which peers
+/// it is [open](Journal::open_to).
 pub(crate) const SERVICE: ServicePlan =
     ServicePlan { path: None, codecs: CODECS, from: Peers::Any, start: serve::start };
 

@@ -1,5 +1,4 @@
-//! How syncs end, for the operator of the node: with whom they fail, and how many records wait for
-//! that.
+//! Sync status reporting: records which syncs fail, and how many records are waiting for each peer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +9,8 @@ use crate::node::core::Core;
 use crate::service::journal::outflows::{LASTING, ObstacleKind, Outflow, Outflows};
 use crate::store::{Step, Store};
 
-/// Says in the log how many records a sync could not bring to the other node, and how many not to
-/// this one.
+/// Logs how many records were deleted before a sync could transfer them. `missed` contains the
+/// count for the peer, followed by the count for this node.
 pub(super) fn warn_of_missed(core: &Core, journal: &str, peer: &Address, missed: (u64, u64)) {
     if let Some(held_back) = (missed != (0, 0)).then(|| core.log.admit()).flatten() {
         let (missed_there, missed_here) = missed;
@@ -26,15 +25,15 @@ pub(super) fn warn_of_missed(core: &Core, journal: &str, peer: &Address, missed:
     }
 }
 
-/// A sync whose end will be noted.
+/// Tracks a running sync, in order to report its result.
 pub(super) struct Noted {
     core: Arc<Core>,
     store: Store,
     journal: Arc<str>,
-    /// By this name, the store knows how many records the other one has.
+    /// The name under which the store keeps the number of records that the peer has.
     receiver: Arc<str>,
     outflow: Arc<Outflow>,
-    /// The last record at the begin.
+    /// The number of the journal's last record when the sync started.
     last: u64,
 }
 
@@ -45,7 +44,7 @@ impl Noted {
         let receiver = Arc::from(format!("sync {peer}"));
         let (of, name) = (store.clone(), Arc::clone(&journal));
         let last = store.block(core, move || of.newest(&name)).await;
-        // If the store does not answer, the sync says so.
+        // If the store fails, the sync itself reports the error.
         let last = last.and_then(Result::ok).unwrap_or(0);
         let noted = Self { core: Arc::clone(core), store, journal, receiver, outflow, last };
         if noted.outflow.passed() == 0 && last > 0 {
@@ -62,17 +61,18 @@ impl Noted {
         let outflow = &self.outflow;
         match ended {
             Ok(done) => {
-                // Both have what has come. Of what was here before, a bound may have left some out.
+                // Both sides have the received records. The byte limit may have left some older
+                // local records unsent.
                 let had = if done.is_exhausted { outflow.passed() + done.sent } else { self.last };
                 outflow.pass(had.min(self.last) + done.received);
                 outflow.clear(|_| true);
                 let (journal, receiver) = (self.journal, self.receiver);
                 let done = Some((outflow.passed(), Vec::new()));
-                // If there is no room for it, more seem to wait after a restart.
+                // If this write is dropped, the only effect is an overstated lag after a restart.
                 self.store.write_later(Step::Done { journal, receiver, done, time: 0 });
             }
             Err(error) => {
-                // What the next try may mend is not worth a line yet.
+                // Do not log a transient error immediately, because the next attempt may succeed.
                 let is_passing =
                     matches!(error, SyncError::Failed { .. } | SyncError::Budget { .. });
                 let lasting = if is_passing { LASTING } else { Duration::ZERO };

@@ -1,4 +1,4 @@
-//! What the two nodes of a sync tell each other, to `/system/journal`.
+//! Wire messages of the sync protocol, which uses the path `/system/journal`.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use crate::service::journal::pdu::Bytes;
 use crate::service::journal::versions::{V1, Versioned};
 use crate::store::Progress;
 
-/// What the caller asks of the node there.
+/// A request from the caller to the serving node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SyncPdu {
     pub(super) journal: String,
@@ -16,21 +16,21 @@ pub(super) struct SyncPdu {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// How far the caller has each part. The answer says the same, and in which the two differ.
-    /// In `room` bytes at most.
+    /// Sends the caller's version vector. The answer contains the serving node's version vector and
+    /// the forked parts, in at most `room` bytes.
     Greet { have: Vec<Progress>, room: u64 },
-    /// Records for the node there, which answers with those that the caller lacks, in `room` bytes
-    /// at most.
+    /// Sends records to the serving node. The answer contains at most `room` bytes of the records
+    /// that the caller lacks.
     Exchange { encoded: EncodedDelta, lacks: Vec<Lack>, room: u64, unpacks: bool },
-    /// Asks for the time of a record of a part; 0 if it is gone.
+    /// Queries the timestamp of a record in a part. The answer is 0 if the record was deleted.
     TimeOf { part: u128, number: u64 },
-    /// Asks to give the records of a part behind one to a part of their own; the first of them has
-    /// this time.
+    /// Moves the records of `part` that follow the record `after` into a new part. `time` is the
+    /// timestamp of the first moved record.
     Split { part: u128, after: u64, time: u64 },
 }
 
-/// What the caller lacks of a part: what is behind one record, up to the last one that there was
-/// when the two began.
+/// A range of records that the caller lacks in a part. The range starts after `after` and ends at
+/// `until`, the part's last record at the time of the greeting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lack {
     pub(super) part: u128,
@@ -38,7 +38,7 @@ pub(super) struct Lack {
     pub(super) until: u64,
 }
 
-/// What the node there answers.
+/// The serving node's answer to a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum SyncAnswer {
     Greeted { have: Vec<Progress>, differing: Vec<u128> },
@@ -48,18 +48,19 @@ pub(super) enum SyncAnswer {
     Refused(Refusal),
 }
 
-/// Why the node there does not go on.
+/// The reason why the serving node refuses a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Refusal {
     Closed,
-    /// The journal has no messages of this format.
+    /// The journal's message type does not match this format.
     OtherType(String),
-    /// The answer has so many bytes.
+    /// The answer needs this many bytes, which is more than the request allows.
     Room(u64),
     Failed(String),
 }
 
-/// Records, packed if `size` is not 0: then it is their length before.
+/// An encoded delta. If `size` is not 0, the bytes are compressed and `size` is their uncompressed
+/// length.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct EncodedDelta {
     pub(super) size: u64,
@@ -67,7 +68,7 @@ pub(super) struct EncodedDelta {
 }
 
 impl Request {
-    /// Returns the bytes that it takes in memory, roughly.
+    /// Returns the approximate memory use of the request in bytes.
     pub(super) fn size(&self) -> usize {
         let (encoded, parts) = match self {
             Self::Greet { have, .. } => (0, have.len()),
@@ -77,11 +78,11 @@ impl Request {
         TASK + encoded + parts * size_of::<Progress>()
     }
 
-    /// Returns the bytes that its answer has at most.
+    /// Returns the maximum size of the answer in bytes.
     pub(super) fn largest_answer(&self) -> u64 {
         match self {
             Self::Greet { room, .. } => *room,
-            // Its fields beside the records are numbers of up to 4 GiB.
+            // Apart from the records, the answer contains only numbers of up to 4 GiB.
             Self::Exchange { room, .. } => room.saturating_add(17),
             Self::TimeOf { .. } => 10,
             Self::Split { .. } => 1,
@@ -90,7 +91,7 @@ impl Request {
 }
 
 impl EncodedDelta {
-    /// Returns the bytes that it takes.
+    /// Returns the encoded size in bytes.
     pub(super) fn size(&self) -> u64 {
         self.bytes.0.len() as u64
     }
@@ -136,5 +137,5 @@ impl Versioned for SyncAnswer {
     }
 }
 
-/// Bytes that any request takes while it waits, roughly.
+/// The approximate memory overhead of a waiting request in bytes.
 const TASK: usize = 1_024;

@@ -1,4 +1,5 @@
-//! The side that is asked: answers from its store, and remembers nothing of who asks.
+//! The server side of a sync: answers each request from the store, and keeps no state about
+//! callers.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,13 +23,13 @@ use crate::node::{Peers, ReplyTo};
 use crate::service::journal::MAX_NAME;
 use crate::store::{OpenJournal, Outcome, Progress, Step, Store, StoreError, part_of};
 
-/// The journals of a node that others may sync with.
+/// The journals of a node that are open to syncs.
 pub(super) struct Opened {
     core: Weak<Core>,
     by_name: Mutex<HashMap<Arc<str>, Journal>>,
-    /// Lets some be answered at a time, in the order in which they came.
+    /// Limits the number of concurrent requests. Waiting requests are served in FIFO order.
     turns: Semaphore,
-    /// Bytes of the requests that wait for their turn.
+    /// The size in bytes of the requests that are waiting for a permit.
     waiting: AtomicUsize,
 }
 
@@ -41,7 +42,7 @@ struct Journal {
     is_of_type: fn(&CodecEntry) -> bool,
 }
 
-/// Starts the service with its node.
+/// Starts the service when the node starts.
 pub(super) fn start(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
     let opened = Arc::new(Opened {
         core: Arc::downgrade(core),
@@ -106,7 +107,7 @@ impl Opened {
     }
 }
 
-/// Returns what has happened and why, if the log is to have it.
+/// Returns the log message and the reason for a refusal, or `None` if the refusal is not logged.
 fn words(refusal: &Refusal) -> Option<(&str, &str)> {
     match refusal {
         Refusal::Closed => Some((REFUSED, NOT_OPEN)),
@@ -114,7 +115,7 @@ fn words(refusal: &Refusal) -> Option<(&str, &str)> {
             Some((REFUSED, "the two journals have messages of different types"))
         }
         Refusal::Failed(why) => Some(("a sync has failed here", why)),
-        // The caller has set that bound, and may ask again with another.
+        // The caller chose the limit, and can retry with a higher limit.
         Refusal::Room(_) => None,
     }
 }
@@ -129,7 +130,7 @@ fn log_refusal(core: &Core, key: &str, journal: &str, asker: &ReplyTo, (what, wh
 }
 
 fn reply(asker: ReplyTo, answer: SyncAnswer) {
-    // Asked again if it does not arrive.
+    // If the answer is lost, the caller's next sync repeats the request.
     asker.answer(&answer);
 }
 
@@ -148,7 +149,7 @@ impl Journal {
                 let differs = self.merge(core, delta).await?;
                 let packs = unpacks && cfg!(feature = "lz4");
                 let packed = self.read(core, move |it| it.pack(&lacks, room, packs)).await?;
-                // What was left out comes again.
+                // If the parts have diverged, the rejected records are sent again and counted then.
                 let missed = (packed.missed, if differs { 0 } else { missed });
                 warn_of_missed(core, &self.name, from, missed);
                 Ok(SyncAnswer::Exchanged { encoded: packed.encoded, next: packed.next, differs })
@@ -167,15 +168,14 @@ impl Journal {
         }
     }
 
-    /// Says how far this store has each part, once its records are in the parts that they have
-    /// there.
+    /// Applies the caller's splits, and then answers with this store's version vector.
     async fn greet(
         &self,
         core: &Core,
         theirs: Vec<Progress>,
         room: u64,
     ) -> Result<SyncAnswer, Refusal> {
-        // Where nodes share the store, nobody has looked before.
+        // With a shared store, the message type may not have been checked yet.
         let first = self.read(core, |it| Ok(it.store.first_format(&it.name)?)).await?;
         if let Some(format) = first.filter(|it| is_foreign(&core.registry, self.is_of_type, it)) {
             return Err(Refusal::OtherType(format.to_string()));
@@ -204,7 +204,8 @@ impl Journal {
         }
     }
 
-    /// Appends records that the caller has sent; returns whether some do not follow on those here.
+    /// Appends the records sent by the caller. Returns whether any of them do not continue the
+    /// local records of their part.
     async fn merge(&self, core: &Core, delta: Delta) -> Result<bool, Refusal> {
         if let Some(message) = delta.foreign(&core.registry, self.is_of_type) {
             return Err(Refusal::OtherType(message.to_owned()));
@@ -222,14 +223,14 @@ impl Journal {
         }
     }
 
-    /// Takes what the caller lacks.
+    /// Reads and encodes the records that the caller lacks.
     fn pack(&self, lacks: &[Lack], room: u64, packs: bool) -> Result<Packed, Refusal> {
         let after = lacks.iter().map(|it| (it.part, it.after)).collect();
         let until = lacks.iter().map(|it| (it.part, it.until)).collect();
         Ok(pack((&self.store, &self.name), (&after, &until), room, packs)?)
     }
 
-    /// Reads from the store on a thread that may block.
+    /// Runs `read` on a blocking thread.
     async fn read<T: Send + 'static>(
         &self,
         core: &Core,
@@ -241,7 +242,7 @@ impl Journal {
     }
 }
 
-/// Appends records of other stores.
+/// Appends the records of a delta that was received from another store.
 pub(super) async fn merge(
     store: &Store,
     journal: &Arc<str>,
@@ -263,9 +264,10 @@ impl From<StoreError> for Refusal {
 const REFUSED: &str = "a sync was refused";
 const NONE_OPEN: &str = "no journal of that name is open to any node (`open_to`)";
 const NOT_OPEN: &str = "no journal of that name is open to that node (`open_to`)";
-/// Requests that are answered at a time.
+/// The maximum number of requests that are served concurrently.
 const AT_A_TIME: usize = 16;
-/// Bytes of requests that may wait before no more are taken.
+/// The size in bytes of waiting requests at which further requests are refused.
 const MOST_WAITING: usize = 64 << 20;
-/// Parts of a journal; what arrives at a time may exceed it.
+/// The maximum number of parts in a journal. The limit is checked before a merge, so a single delta
+/// may exceed it.
 const MOST_WRITERS: usize = 65_536;

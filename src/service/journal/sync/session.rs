@@ -1,4 +1,5 @@
-//! The side that asks: finds out what either lacks, and passes it on until the bytes are used up.
+//! The client side of a sync: compares version vectors, and exchanges the missing records until
+//! both sides are complete or the byte limit is reached.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -21,7 +22,7 @@ use crate::service::journal::follow::{SERVICE_PATH, why_unanswered};
 use crate::service::journal::outflows::Outflows;
 use crate::store::{Outcome, Progress, Step, Store, StoreError, part_of};
 
-/// A sync from the side of its caller.
+/// The caller's state of a sync.
 pub(super) struct Session {
     core: Arc<Core>,
     store: Store,
@@ -30,30 +31,31 @@ pub(super) struct Session {
     pub(super) max: Option<u64>,
     is_of_type: fn(&CodecEntry) -> bool,
     done: Synced,
-    /// The bytes that pass at a time in each direction.
+    /// The current size limit of an exchange, in bytes per direction.
     pace: u64,
 }
 
-/// How far one of the two has each part.
+/// A version vector: the number of the last record that a store has of each part.
 type Reached = HashMap<u128, u64>;
 
-/// What passes from one store to the other.
+/// The progress of the transfer in one direction.
 struct Direction {
-    /// How far the one that gets it has come.
+    /// The receiver's current version vector.
     reached: Reached,
-    /// How far the one that gives it had come at the greeting.
+    /// The sender's version vector at the time of the greeting.
     goal: Reached,
-    /// The bytes of the next record, if there was no room for it.
+    /// The size in bytes of the next record if that record did not fit, and 0 otherwise.
     next: u64,
-    /// The last records of parts that were to pass, and are gone.
+    /// The number of records at the ends of their parts that were deleted before they could be
+    /// transferred.
     gone: u64,
 }
 
-/// How a round of exchanges has ended.
+/// The result of a round of exchanges.
 enum End {
     Whole,
     Exhausted,
-    /// Somebody else has changed the same part meanwhile.
+    /// A part was changed concurrently, so the round must be repeated.
     Differs,
 }
 
@@ -68,7 +70,7 @@ impl Session {
         Self { core, store, journal, peer, max: None, is_of_type, done, pace }
     }
 
-    /// Runs the sync, and notes for the operator of the node how it ends.
+    /// Runs the sync, and reports its result to the node's delivery status.
     pub(super) async fn run(self) -> Result<Synced, SyncError> {
         let noted = Noted::begin(&self.core, (&self.store, &self.journal), &self.peer).await;
         let ended = self.exchange_all().await;
@@ -78,7 +80,7 @@ impl Session {
 
     async fn exchange_all(mut self) -> Result<Synced, SyncError> {
         let began = Instant::now();
-        // Where nodes share the store, nobody has looked before.
+        // With a shared store, the message type may not have been checked yet.
         let first = self.read(|store, journal| store.first_format(journal)).await?;
         if let Some(format) =
             first.filter(|it| is_foreign(&self.core.registry, self.is_of_type, it))
@@ -106,7 +108,8 @@ impl Session {
         self.exchange(there, here).await
     }
 
-    /// Learns what either side lacks, once the two agree on what they have.
+    /// Exchanges version vectors and resolves any forks. Returns the outgoing and the incoming
+    /// direction.
     async fn greet(&mut self) -> Result<(Direction, Direction), SyncError> {
         for _ in 0..MOST_FORKS {
             let mine = self.read(|store, journal| store.tables().progress(journal)).await?;
@@ -117,7 +120,7 @@ impl Session {
                 continue;
             }
             forked.extend(differing);
-            // Both sides see it if they have come equally far.
+            // Both sides detect a fork if their parts have the same length.
             forked.sort_unstable();
             forked.dedup();
             let (mine, theirs) = (reached(&mine), reached(&theirs));
@@ -133,8 +136,8 @@ impl Session {
         Err(self.failed("the copies of the journal differ too often"))
     }
 
-    /// Says how far this side has each part; returns the same of the other one, and the parts that
-    /// differ there.
+    /// Sends the local version vector. Returns the peer's version vector, and the forked parts that
+    /// the peer has detected.
     async fn ask_progress(
         &mut self,
         mine: &[Progress],
@@ -148,8 +151,8 @@ impl Session {
         }
     }
 
-    /// Returns what gives records here to the parts that they have there, and the parts that differ
-    /// here.
+    /// Returns the steps that repeat the peer's splits locally, and the forked parts that this side
+    /// detects.
     async fn compare(
         &self,
         mine: &[Progress],
@@ -163,8 +166,10 @@ impl Session {
         self.read(compare).await
     }
 
-    /// Gives the later ones of two different ends of a part to a part of their own. The two differ
-    /// at one number; records that are gone on either side count as the same.
+    /// Resolves a fork by moving the branch that was written later into a new part.
+    ///
+    /// The two stores are known to differ at the record `differs`. A binary search finds the first
+    /// differing record. Records that either side has deleted count as equal.
     async fn split(&mut self, part: u128, mut differs: u64) -> Result<(), SyncError> {
         let mut last = 0;
         while differs - last > 1 {
@@ -183,7 +188,7 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the times of a record here and there.
+    /// Returns the timestamps of a record in the local store and in the peer's store.
     async fn times(&mut self, part: u128, number: u64) -> Result<(u64, u64), SyncError> {
         let time =
             move |store: &Store, journal: &Arc<str>| store.tables().time_of(journal, part, number);
@@ -194,7 +199,7 @@ impl Session {
         }
     }
 
-    /// Exchanges what was there on either side at the greeting, in both directions at a time.
+    /// Transfers the records that existed at the time of the greeting, in both directions at once.
     async fn exchange(
         &mut self,
         mut there: Direction,
@@ -218,7 +223,7 @@ impl Session {
                 }
                 return Ok(end);
             }
-            // What is larger than the others passes alone.
+            // A record that exceeds the current exchange size is transferred alone.
             let room = room.min(self.pace.max(here.next));
             let (encoded, unpacks) = (packed.encoded, cfg!(feature = "lz4"));
             let request = Request::Exchange { encoded, lacks, room, unpacks };
@@ -229,7 +234,7 @@ impl Session {
             self.done.sent += packed.records;
             arrived = self.open(&encoded)?;
             if here.next > 0 && packed.records == 0 && arrived.passed.is_empty() {
-                // There was room for it.
+                // The peer did not send its next record, although the request allowed enough bytes.
                 return Err(self.failed(UNEXPECTED));
             }
             let missed = (if differs { 0 } else { packed.missed }, arrived.missed());
@@ -237,15 +242,17 @@ impl Session {
             there.note(packed.reached, packed.next);
             here.note(arrived.reached(), next);
             if differs || differs_here {
-                // What has arrived now may follow on what was left out here.
+                // Discard the new records if the previous delta was rejected, because they may
+                // depend on the rejected records.
                 let rest = if differs_here { Delta::default() } else { arrived };
                 return self.take(rest).await.map(|_| End::Differs);
             }
         }
     }
 
-    /// Says how many of the last records of writers are gone, unless that was said. Each sync finds
-    /// that again, until a later one of them passes.
+    /// Logs how many records at the ends of their parts were deleted, if the count has changed.
+    /// Every sync finds the same records missing until a later record of the same writer is
+    /// transferred.
     fn warn_of_gone(&self, gone: (u64, u64)) {
         let (at, peer) = ((&self.store, &self.journal), self.peer.to_string().into());
         if Outflows::of(&self.core).sync(at, &peer).note_gone(gone.0.saturating_add(gone.1)) {
@@ -253,15 +260,16 @@ impl Session {
         }
     }
 
-    /// Returns the bytes that frame an exchange, and those that are left for its records.
+    /// Returns the framing overhead of an exchange, and the remaining budget for records, both in
+    /// bytes.
     fn room(&self, lacks: usize) -> (u64, u64) {
         let frames = 2 * FRAME + FIELDS + (self.journal.len() + lacks * LACK) as u64;
         let max = self.max.unwrap_or(u64::MAX);
         (frames, max.saturating_sub(self.done.bytes() + frames))
     }
 
-    /// Asks, and stores meanwhile what has arrived before; returns the answer, and whether some of
-    /// what was stored does not follow on what is here.
+    /// Sends a request while storing the previously received records. Returns the answer, and
+    /// whether any of those records do not continue the local records of their part.
     async fn ask_and_store(
         &mut self,
         request: Request,
@@ -275,7 +283,7 @@ impl Session {
         Ok((answer?, differs))
     }
 
-    /// Returns the records that have come.
+    /// Decodes a received delta and checks its message type.
     fn open(&self, encoded: &EncodedDelta) -> Result<Delta, SyncError> {
         let delta = encoded.open().map_err(|fault| self.failed(&fault.to_string()))?;
         let Some(message) = delta.foreign(&self.core.registry, self.is_of_type) else {
@@ -289,8 +297,8 @@ impl Session {
         SyncError::OtherType { peer, journal, message: message.to_owned() }
     }
 
-    /// Takes records for the other side: in half of what is left, if that has some for this one
-    /// too.
+    /// Reads and encodes records for the peer. If the peer has records to send too, uses only half
+    /// of the remaining budget.
     async fn pack(
         &self,
         there: &Direction,
@@ -301,7 +309,7 @@ impl Session {
             return Ok(Packed::default());
         }
         let share = if has_more_there { left / 2 } else { left };
-        // A record that is larger than that has its turn at the begin of a sync.
+        // At the start of a sync, a large record may use the whole budget.
         let most = if self.done.sent + self.done.received > 0 { share } else { left };
         let (reached, goal, pace) = (there.reached.clone(), there.goal.clone(), self.pace);
         let pack = move |store: &Store, journal: &Arc<str>| {
@@ -314,7 +322,8 @@ impl Session {
         self.read(pack).await
     }
 
-    /// Notes how long an exchange has taken, so that a slow network gets small ones.
+    /// Adapts the exchange size to the duration of the last exchange, so that slow networks get
+    /// small exchanges.
     fn keep_pace(&mut self, took: Duration) {
         if took < PACE.start {
             self.pace = (2 * self.pace).min(MOST as u64);
@@ -323,20 +332,22 @@ impl Session {
         }
     }
 
-    /// Stores what has arrived last.
+    /// Stores the last received delta of a round.
     async fn take(&mut self, arrived: Delta) -> Result<End, SyncError> {
         let stored = merge(&self.store, &self.journal, arrived).await?;
         Ok(if self.stored(stored) { End::Differs } else { End::Whole })
     }
 
-    /// Counts what is stored; returns whether some of it does not follow on what is here.
+    /// Counts the newly stored records. Returns whether any received records do not continue the
+    /// local records of their part.
     fn stored(&mut self, stored: Outcome) -> bool {
         let Outcome::Merged { new, differs } = stored else { return false };
         self.done.received += new;
         differs
     }
 
-    /// Ends the session, unless it has brought nothing and no later one would.
+    /// Ends the session at the byte limit. Fails with `SyncError::Budget` if no record was
+    /// transferred, because later syncs would make no progress either.
     fn exhausted(&self, needed: u64) -> Result<End, SyncError> {
         match self.max {
             Some(max) if self.done.sent + self.done.received == 0 => {
@@ -346,7 +357,8 @@ impl Session {
         }
     }
 
-    /// Returns how many bytes may still pass, once `needed` have.
+    /// Returns the budget that remains after a total of `needed` bytes, or fails if `needed`
+    /// exceeds the limit.
     fn left(&self, needed: u64) -> Result<u64, SyncError> {
         let Some(max) = self.max else { return Ok(u64::MAX) };
         max.checked_sub(needed).ok_or(SyncError::Budget { max, needed: needed + LITTLE })
@@ -358,7 +370,7 @@ impl Session {
             let why = self.core.peer(&self.peer).err().map(|error| error.to_string());
             return Err(self.failed(&why.unwrap_or_default()));
         };
-        // Also if the answer is as large as it may be.
+        // The budget must cover the largest possible answer too.
         let needed = self.done.bytes() + size(&pdu) + FRAME;
         self.left(needed.saturating_add(pdu.request.largest_answer()))?;
         self.done.bytes_sent += size(&pdu);
@@ -393,7 +405,7 @@ impl Session {
         size(&SyncPdu { journal: self.journal.to_string(), request })
     }
 
-    /// Reads from the store on a thread that may block.
+    /// Runs `read` on a blocking thread.
     async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Store, &Arc<str>) -> Result<T, StoreError> + Send + 'static,
@@ -419,7 +431,7 @@ impl Direction {
         Self { reached, goal, next: 0, gone: 0 }
     }
 
-    /// Returns the parts of which something is still to pass, and between which numbers.
+    /// Returns the range of records that remains to be transferred for each incomplete part.
     fn lacks(&self) -> Vec<Lack> {
         let lack = |(part, until): (&u128, &u64)| {
             let after = self.reached.get(part).copied().unwrap_or(0);
@@ -428,16 +440,17 @@ impl Direction {
         self.goal.iter().filter_map(lack).collect()
     }
 
-    /// Counts the records that are still to pass.
+    /// Counts the records that remain to be transferred.
     fn left(&self) -> u64 {
         let left = |lack: &Lack| between(lack.part, lack.after, lack.until);
         self.lacks().iter().map(left).fold(0, u64::saturating_add)
     }
 
-    /// Notes what has passed, and the bytes of the next record, if there was no room for it.
+    /// Advances the receiver's version vector. `next` is the size in bytes of the next record if
+    /// that record did not fit.
     fn note(&mut self, passed: Reached, next: u64) {
         if passed.is_empty() && next == 0 {
-            // The rest is gone there.
+            // The sender has deleted the remaining records.
             self.gone = self.gone.max(self.left());
             self.goal.clear();
         }
@@ -450,32 +463,35 @@ fn reached(progress: &[Progress]) -> Reached {
     progress.iter().map(|it| (it.part, it.last)).collect()
 }
 
-/// Returns the bytes of a message with its frame.
+/// Returns the encoded size of a message in bytes, including framing.
 fn size<M: RemoteMessage>(message: &M) -> u64 {
     let mut bytes = Vec::new();
-    // What cannot be encoded is not sent.
+    // The error can be ignored, because a message that cannot be encoded is never sent.
     drop(encode(message, &mut bytes));
     bytes.len() as u64 + FRAME
 }
 
-/// How long the node there may take for an answer.
+/// The timeout for each request.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// An exchange that takes less is followed by a larger one, and one that takes more by a smaller
-/// one.
+/// The target duration of an exchange. The exchange size doubles after a faster exchange, and
+/// halves after a slower exchange.
 const PACE: Range<Duration> = Duration::from_millis(250)..Duration::from_secs(2);
-/// The bytes of the first exchange, and of the smallest.
+/// The initial and minimum exchange size in bytes.
 const LEAST: u64 = 64 << 10;
-/// How often a sync begins anew since others have changed the same records.
+/// The maximum number of rounds. A new round starts when a part was changed concurrently.
 const MOST_ROUNDS: u32 = 8;
-/// How often the two may differ: by one copy of the file each time.
+/// The maximum number of greetings per round. Each diverged copy of a store file can require
+/// another greeting.
 const MOST_FORKS: u32 = 64;
-/// Bytes that frame a message, at most: paths, names, numbers, and what confirms it.
+/// The maximum framing overhead of a message in bytes: paths, names, numbers and the
+/// acknowledgement.
 const FRAME: u64 = 160;
-/// What an exchange of a small record takes, as long as nobody knows how large the next one is.
+/// The estimated size in bytes of an exchange with a small record, used while the size of the next
+/// record is unknown.
 const LITTLE: u64 = 1_024;
-/// What a request for records and its answer have beside records, names and what is lacking, at
-/// most.
+/// The maximum size in bytes of the fields of an exchange request and its answer, excluding
+/// records, names and `Lack` entries.
 const FIELDS: u64 = 48;
-/// Bytes that tell what is lacking of a part, at most.
+/// The maximum encoded size of a `Lack` in bytes.
 const LACK: usize = 37;
 const UNEXPECTED: &str = "it gives an answer to another question";
