@@ -1,5 +1,7 @@
-//! Records that followers have failed with too often: they stay in the store until somebody has
-//! them tried again.
+//! Parked records: listing, retrying and discarding the records that have exhausted their delivery
+//! attempts.
+//!
+//! A parked record stays in the store until a retry succeeds or the record is discarded.
 
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
@@ -19,7 +21,8 @@ use crate::node::core::Core;
 use crate::store::is_snapshot_follower;
 use crate::store::{Aside, Outcome, Step, Store, StoreError};
 
-/// A record that a follower has failed with too often.
+/// A parked record: a record that is excluded from delivery to a follower after too many failed
+/// attempts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SetAside<M> {
@@ -27,24 +30,24 @@ pub struct SetAside<M> {
     pub follower: String,
     /// The number of the record.
     pub number: u64,
-    /// When it was set aside.
+    /// The time at which the record was parked.
     pub time: SystemTime,
-    /// What was wrong at last.
+    /// The reason for the last failure.
     pub why: String,
-    /// The message; none if this program cannot read it.
+    /// The message, or `None` if this program cannot decode the record.
     pub message: Option<M>,
 }
 
-/// The same as the operator of the node sees it.
+/// A summary of a parked record for the admin interface.
 #[cfg(feature = "admin")]
 pub(crate) struct AsideLine {
     pub(crate) number: u64,
-    /// Microseconds from 1970 to when it was set aside.
+    /// The time at which the record was parked, in microseconds since the Unix epoch.
     pub(crate) at: u64,
     pub(crate) why: String,
 }
 
-/// Where a store has what was set aside for one follower of a journal, for the operator.
+/// The admin interface's handle to the parked records of one follower of a journal.
 #[cfg(feature = "admin")]
 #[derive(Clone)]
 pub(crate) struct Shelf {
@@ -54,11 +57,12 @@ pub(crate) struct Shelf {
 }
 
 impl<M: RemoteMessage> Journal<M> {
-    /// Returns the records that were set aside, by their followers: the first thousand, or less if
-    /// they are large.
+    /// Returns the parked records of all followers. Only the first 1,000 records are returned, or
+    /// fewer if the records are large.
     ///
     /// # Errors
-    /// [`JournalError::Store`].
+    ///
+    /// Returns [`JournalError::Store`] if the store cannot be read.
     pub async fn set_aside(&self) -> Result<Vec<SetAside<M>>, JournalError> {
         let (store, name) = (self.store.clone(), Arc::clone(&self.name));
         let read = self
@@ -78,10 +82,11 @@ impl<M: RemoteMessage> Journal<M> {
 }
 
 impl<M> Journal<M> {
-    /// Has a follower get records once more that were set aside for it, between the next ones;
-    /// returns how many. What fails again is set aside again.
+    /// Schedules a follower's parked records in the range `numbers` for another attempt, and
+    /// returns the number of scheduled records.
     ///
-    /// After a crash in the middle, it may get such a record another time.
+    /// The retries are interleaved with new records. A record that fails again is parked again.
+    /// After a crash during a retry, the follower may receive the record once more.
     ///
     /// ```no_run
     /// # async fn start(photos: tellwire::service::journal::Journal<String>) -> Result<(), Box<dyn std::error::Error>> {
@@ -93,7 +98,8 @@ impl<M> Journal<M> {
     /// ```
     ///
     /// # Errors
-    /// [`StoreError`].
+    ///
+    /// Returns [`StoreError`] if the store cannot be written.
     pub async fn try_again(
         &self,
         follower: &str,
@@ -103,10 +109,12 @@ impl<M> Journal<M> {
         count(&self.store, Step::TryAgain { journal, follower, numbers: bounds(&numbers) }).await
     }
 
-    /// Removes records that were set aside for a follower, and returns how many.
+    /// Deletes a follower's parked records in the range `numbers`, and returns the number of
+    /// deleted records.
     ///
     /// # Errors
-    /// [`StoreError`].
+    ///
+    /// Returns [`StoreError`] if the store cannot be written.
     pub async fn discard(
         &self,
         follower: &str,
@@ -119,7 +127,8 @@ impl<M> Journal<M> {
 
 #[cfg(feature = "admin")]
 impl Shelf {
-    /// Returns those of the journals that a node has opened, whoever feeds their followers.
+    /// Returns a handle for each follower of the node's open journals, regardless of which node
+    /// delivers to the follower. Folds are excluded.
     pub(crate) fn all(core: &Core) -> Vec<Self> {
         let mut all = Vec::new();
         for store in Outflows::of(core).open_stores() {
@@ -131,7 +140,7 @@ impl Shelf {
         all
     }
 
-    /// Returns what was set aside.
+    /// Returns the follower's parked records, up to the limits of `AT_A_TIME`.
     pub(crate) async fn records(&self, core: &Core) -> Result<Vec<AsideLine>, StoreError> {
         let Self { store, journal, follower } = self.clone();
         let read = move || store.tables().aside(&journal, Some(&follower), AT_A_TIME);
@@ -140,12 +149,12 @@ impl Shelf {
         Ok(aside.into_iter().map(report).collect())
     }
 
-    /// Says that something was set aside, and how much: in the same words on all nodes that share
-    /// the store.
+    /// Returns a diagnostic with the number of parked records, or `None` if no records are parked.
+    /// The message is identical on all nodes that share the store.
     pub(crate) async fn problem(&self, core: &Core) -> Option<Diagnostic> {
         let Self { store, journal, follower } = self.clone();
         let count = move || store.tables().count_aside(&journal, &follower, AT_A_TIME.0);
-        // A store that cannot be read has a line of its own.
+        // An unreadable store has its own diagnostic.
         let count = core.tasks.block(count).await?.ok().filter(|count| *count > 0)?;
         let (Self { store, journal, follower }, node) = (self, core.address());
         let records = match count {
@@ -163,7 +172,8 @@ impl Shelf {
         Some(Diagnostic::new(Code::JournalRecordsParked, subject, message).with_detail(detail))
     }
 
-    /// Has the follower get what was set aside for it, or one record of that; returns how many.
+    /// Schedules the parked record `number` for another attempt, or all parked records if `number`
+    /// is `None`. Returns the number of scheduled records.
     pub(crate) async fn try_again(&self, number: Option<u64>) -> Result<u64, StoreError> {
         let Self { store, journal, follower } = self.clone();
         let numbers = number.map_or(0..=u64::MAX, |number| number..=number);
@@ -191,9 +201,9 @@ fn bounds(numbers: &impl RangeBounds<u64>) -> RangeInclusive<u64> {
         Bound::Excluded(end) => end.saturating_sub(1),
         Bound::Unbounded => u64::MAX,
     };
-    // No record has the number 0.
+    // No record has the number 0, so `0..=0` selects nothing.
     if first <= last { first..=last } else { 0..=0 }
 }
 
-/// Records and bytes that are read at a time.
+/// The maximum number of records and bytes in a single read.
 const AT_A_TIME: (usize, usize) = (1_000, 16 << 20);

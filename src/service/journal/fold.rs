@@ -1,4 +1,5 @@
-//! State from records: a snapshot of it from time to time, and what was appended since.
+//! Event sourcing: a state that is built from a periodic snapshot and the records appended since
+//! the snapshot.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,8 +10,8 @@ use crate::codec::{Codec, CodecEntry, DecodeError, RemoteMessage, encode};
 use crate::format;
 use crate::store::{Hold, Snapshot, Step, StoreError, snapshot_follower};
 
-/// A state that comes of the records of a journal. Its store keeps it, so that after a restart only
-/// the last records are read again.
+/// A state that is built from the records of a journal. The store keeps a snapshot of the state, so
+/// a restart replays only the most recent records.
 ///
 /// A snapshot that was written with another schema hash, of the state or of the records, is neither
 /// read nor overwritten. The fold rebuilds its state from the records and appends a suffix to its
@@ -21,19 +22,21 @@ pub struct Fold<M, S, F> {
     name: Arc<str>,
     state: S,
     step: F,
-    /// None before the snapshot is read.
+    /// The record reader, or `None` until the snapshot has been loaded.
     records: Option<Records<M>>,
-    /// The last record that the state has.
+    /// The number of the last record that was applied to the state.
     through: u64,
-    /// The bytes that were read when the last snapshot was written, and those that it has; none
-    /// without one.
+    /// The number of record bytes that had been read when the last snapshot was written, and the
+    /// size of that snapshot. `None` if there is no snapshot.
     kept: Option<(u64, u64)>,
-    /// None once there is a snapshot, by which the store knows it.
+    /// Protects the records from retention until the first snapshot registers the fold in the
+    /// store. `None` afterwards.
     hold: Option<Hold>,
 }
 
 impl<M: RemoteMessage> Journal<M> {
-    /// Folds the records into a state, the first one into `state`.
+    /// Creates a fold, which builds a state by applying `step` to each record in order. `state` is
+    /// the initial state.
     ///
     /// ```standalone_crate
     /// # use tellwire::Node;
@@ -64,19 +67,26 @@ where
     S: RemoteMessage,
     F: FnMut(&mut S, Record<M>),
 {
-    /// Sets the name by which the store knows the state. By default it is the name of its type:
-    /// name those of one type apart, and give a new name when `step` is to do something else.
+    /// Sets the name under which snapshots are stored. The default is derived from the state's
+    /// type.
+    ///
+    /// Give distinct names to folds with the same state type. Change the name when the behavior of
+    /// `step` changes, so that the state is rebuilt.
     #[must_use]
     pub fn named(mut self, name: &str) -> Self {
         self.rename(name.into());
         self
     }
 
-    /// Brings the state up to the last record, and returns it. Cancel safe.
+    /// Applies all records that the state does not yet include, and returns the state.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// [`JournalError`]. After an unreadable record, or some that are [gone](JournalError::Gone),
-    /// the next call goes on behind them.
+    ///
+    /// Returns [`JournalError`] if the store fails, if a record or the snapshot is unreadable, or
+    /// if records are [gone](JournalError::Gone). After an unreadable record or deleted records,
+    /// the next call continues with the following record.
     pub async fn state(&mut self) -> Result<&S, JournalError> {
         if self.records.is_none() {
             self.begin().await?;
@@ -99,7 +109,7 @@ where
         Ok(&self.state)
     }
 
-    /// Reads the snapshot.
+    /// Loads the snapshot, if there is one, and opens the reader at the next record.
     async fn begin(&mut self) -> Result<(), JournalError> {
         let (snapshot, first) = self.find_snapshot().await?;
         if let Some(Snapshot { number: through, format, state }) = snapshot {
@@ -109,7 +119,7 @@ where
             };
             match decoded {
                 Ok(state) => (self.state, self.through) = (state, through),
-                // All can be read again.
+                // The journal still has its first record, so the state can be rebuilt.
                 Err(why) if first == 1 => {
                     tracing::warn!(name = &*self.name, %why, "a state is folded anew");
                 }
@@ -123,10 +133,11 @@ where
         Ok(())
     }
 
-    /// Returns the snapshot that has this program's schemas, and the journal's first record.
+    /// Returns the snapshot that matches this program's schemas, and the number of the journal's
+    /// first record.
     ///
-    /// A snapshot with another schema stays for a rollback to its writer. This program keeps its
-    /// own beside it, with its hash appended to the name.
+    /// A snapshot with another schema is preserved, in case its writer's version is deployed again.
+    /// This program stores a separate snapshot, with the schema hash appended to the name.
     async fn find_snapshot(&mut self) -> Result<(Option<Snapshot>, u64), JournalError> {
         let mut name = Arc::clone(&self.name);
         let mut mismatch = None;
@@ -152,7 +163,8 @@ where
         Ok((snapshot, first))
     }
 
-    /// Fails if a snapshot of this format would be decoded with another schema than its own.
+    /// Fails if a snapshot with the format `stored` would be decoded with a different schema than
+    /// it was written with.
     fn check(&self, stored: &str) -> Result<(), DecodeError> {
         let own = Self::format();
         // Without a converter, the state is decoded as an `S` whatever its wire name is.
@@ -168,7 +180,7 @@ where
         entry.filter(|entry| entry.decodes::<S>())
     }
 
-    /// Returns the snapshot of this name, and the number of the journal's first record.
+    /// Returns the snapshot stored under `name`, and the number of the journal's first record.
     fn read_snapshot(
         &self,
         name: &Arc<str>,
@@ -184,8 +196,8 @@ where
         async move { store.block(&core, read).await.unwrap_or(Ok((None, 1))) }
     }
 
-    /// Returns the format of a snapshot. It includes that of the records, because a program with
-    /// another schema for them skips records that this one reads.
+    /// Returns the format of a snapshot. The format of the records is included, because a program
+    /// with another record schema skips records that this program reads.
     fn format() -> String {
         format!("{} {}", format::of::<S>(), format::of::<M>())
     }
@@ -195,8 +207,11 @@ where
         self.hold = Some(self.journal.store.journals().hold(&self.journal.name, &self.follower()));
     }
 
-    /// Returns whether there is a snapshot to write: the first one, or since so many times its size
-    /// was read.
+    /// Returns whether a snapshot is due.
+    ///
+    /// A snapshot is due once `least` bytes of records, and at least twice the size of the previous
+    /// snapshot, have been read since that snapshot. The first snapshot is also due as soon as the
+    /// fold has caught up.
     fn is_due(&self, least: u64) -> bool {
         let read = self.records.as_ref().map_or(0, Records::bytes);
         match self.kept {
@@ -222,8 +237,8 @@ where
 }
 
 impl<M, S, F> Fold<M, S, F> {
-    /// Returns the name of the follower as which the journal [keeps](super::Keep::UntilConfirmed)
-    /// records for it; to [forget](Journal::forget) it.
+    /// Returns the follower name under which the journal [retains](super::Keep::UntilConfirmed)
+    /// records for this fold. Pass the name to [`forget`](Journal::forget) to release the records.
     #[must_use]
     pub fn follower(&self) -> String {
         snapshot_follower(&self.name)
@@ -239,7 +254,7 @@ impl<M, S: fmt::Debug, F> fmt::Debug for Fold<M, S, F> {
     }
 }
 
-/// Bytes of records between two snapshots at least, once all are read, and at most on the way
-/// there; more if the state is large.
+/// The record bytes between two snapshots: `LEAST_BETWEEN` applies once the fold has caught up, and
+/// `MOST_BETWEEN` while the fold is catching up. Both intervals grow if the state is large.
 const LEAST_BETWEEN: u64 = 64 << 10;
 const MOST_BETWEEN: u64 = 64 << 20;

@@ -1,5 +1,5 @@
-//! An actor that follows a journal: it gets what it has not handled, and goes on after whatever
-//! happens.
+//! Journal followers: ordered, at-least-once delivery of records to a single actor, which resumes
+//! from the confirmed offset after any failure.
 //!
 //! ```text
 //! read behind the last confirmed one ─▶ Batch ─▶ Handled ─┬─ through the last one: the next batch
@@ -7,9 +7,11 @@
 //!        │                                                ├─ it lacks some before: back to these
 //!        └────────────────────────────────────────────────┴─ the same one failed too often: set aside
 //! ```
-//! One batch is under way at a time. It grows while the actor is fast, so that a long way costs
-//! little. If nothing is said of it for some seconds, it is asked how far the actor is: then the
-//! record that the actor has is the next one.
+//!
+//! One batch is in flight at a time. Batches grow while the actor is fast, which amortizes the
+//! round trip on a slow network. If a batch is unanswered for several seconds while other records
+//! wait, the batch is sent again to query the actor's progress. The answer identifies the record
+//! that the actor is processing.
 
 use std::fmt;
 use std::iter;
@@ -37,7 +39,7 @@ use crate::node::{AskError, RemoteRef, TellError};
 use crate::service::group::Group;
 use crate::store::{OpenJournal, Record, Store, StoreError};
 
-/// Gathers how an actor, or a group of them, follows a journal.
+/// A builder for a follower, which is either a single actor or a group of workers.
 #[must_use = "it begins with `start`"]
 pub struct Follow {
     pub(super) core: Arc<Core>,
@@ -47,15 +49,16 @@ pub struct Follow {
     pub(super) tries: u32,
 }
 
-/// Who follows.
+/// The receiver of a follower's records.
 pub(super) enum Who {
-    /// Gets each record.
+    /// A single actor, which receives every record.
     Actor(RemoteRef),
-    /// Has one of its members get each record.
+    /// A group, in which each record goes to one member.
     Group(Group),
 }
 
-/// An actor, or a group of them, that follows a journal. Dropping this changes nothing.
+/// A handle to a consumer of a journal: a single actor or a group of workers. Dropping the handle
+/// does not stop delivery.
 #[derive(Clone)]
 pub struct Follower {
     confirmed: watch::Receiver<u64>,
@@ -63,17 +66,17 @@ pub struct Follower {
     stop: CancellationToken,
 }
 
-/// Why nobody follows a journal. Nothing was begun.
+/// An error from starting a follower. Nothing was started.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FollowError {
-    /// It follows the journal already; the caller's fault.
+    /// The actor or group already follows the journal. This is a programming error.
     #[error("{follower} follows the journal already")]
     Twice {
         /// The [name](Follower::name) of the follower.
         follower: String,
     },
-    /// The store cannot say how far the follower has come.
+    /// The follower's offset could not be read from the store.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// This node has stopped.
@@ -83,41 +86,46 @@ pub enum FollowError {
 
 debug_in_words!(FollowError);
 
-/// Gives one actor each record.
+/// Delivers every record to a single actor.
 struct Single {
     actor: RemoteRef,
     service: RemoteRef,
-    /// Records in a batch at most.
+    /// The maximum number of records in the next batch.
     size: usize,
-    /// The last record that the actor has got, unless it has failed since.
+    /// The number of the last record that was sent to the actor. Reset to 0 after a failure.
     given: u64,
-    /// The record that has failed, and how often.
+    /// The number of the failing record, and the count of its failed attempts.
     failed: (u64, u32),
-    /// How often it has said in a row that it lacks records before those that it gets.
+    /// The number of consecutive answers which reported that the actor lacks records before the
+    /// batch.
     doubts: u32,
-    /// That it has said so, until it is known which ones: it does not say that for ever.
+    /// An answer that reported missing records, kept until the missing range is known. The actor's
+    /// node repeats such a report only a few times.
     lack: Option<Handled>,
     /// The last record of the batch that the actor's process has crashed with, and the crash count.
     crashes: (u64, Crashes),
-    /// The last [beginning](Source::begun) after which it has got records.
+    /// The value of `Source::begun` for which `begin` last completed.
     begun: Option<u64>,
     backoff: Backoff,
 }
 
 impl Follow {
-    /// Sets how often a record is tried: one that fails each time is [set
-    /// aside](super::Journal::set_aside), and the next one has its turn. Default 370, which take an
-    /// hour: longer than a database is away without anybody noticing. At least 1; 10 take half a
-    /// minute.
+    /// Sets the maximum number of attempts per record. A record that fails every attempt is
+    /// [parked](super::Journal::set_aside), and delivery continues with the next record.
+    ///
+    /// The default is 370 attempts, which take about an hour, so that a database outage is noticed
+    /// before records are parked. Ten attempts take about half a minute. The minimum is 1.
     pub fn tries(mut self, tries: u32) -> Self {
         self.tries = tries.max(1);
         self
     }
 
-    /// Has it get all records that it has not handled, and each later one.
+    /// Starts delivering all records that the follower has not handled, and every later record.
     ///
     /// # Errors
-    /// [`FollowError`]: nothing was begun.
+    ///
+    /// Returns `FollowError` if the follower is already running or this node has stopped. Nothing
+    /// was started.
     pub fn start(self) -> Result<Follower, FollowError> {
         let Self { core, store, journal, who, tries } = self;
         let actor = match who {
@@ -156,32 +164,38 @@ impl Follower {
         Self { confirmed, outflow, stop }
     }
 
-    /// Returns the whole path of the actor, or the word `group` and the name of the group.
+    /// Returns the follower's name: the full path of the actor, or the word `group` followed by the
+    /// name of the group.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.outflow.to
     }
 
-    /// Returns the number of the last record that is handled, as all before it; 0 if none. It falls
-    /// when the store of the follower was put back from a backup.
+    /// Returns the follower's offset: the highest record number up to which all records are
+    /// handled, or 0 if no record is handled.
+    ///
+    /// The offset decreases if the follower's store is restored from a backup.
     #[must_use]
     pub fn confirmed(&self) -> u64 {
         *self.confirmed.borrow()
     }
 
-    /// Waits until a record is handled, and all before it. Returns false if the following ends
-    /// before. Cancel safe.
+    /// Waits until all records up to and including `number` are handled. Returns `false` if the
+    /// follower stops first.
+    ///
+    /// This method is cancel safe.
     pub async fn when_confirmed(&self, number: u64) -> bool {
         self.confirmed.clone().wait_for(|confirmed| *confirmed >= number).await.is_ok()
     }
 
-    /// Returns what keeps it from the next record, if something does.
+    /// Returns the reason why the follower is stalled, or `None` if the follower is not stalled.
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
         self.outflow.trouble()
     }
 
-    /// Sends it no more records, until it is told to follow again: then it goes on where it was.
+    /// Stops delivering records. If the follower is started again, delivery resumes from its
+    /// offset.
     pub fn stop(&self) {
         self.stop.cancel();
     }
@@ -219,7 +233,8 @@ impl Feed for Single {
                     }
                 }
                 Ok(records) => {
-                    // After a wait, others may be next.
+                    // If `reaches` had to wait, these records may be stale, so the loop reads
+                    // again.
                     if self.reaches(source, source.confirmed() + 1).await {
                         self.give(source, &records).await;
                     }
@@ -233,8 +248,8 @@ impl Feed for Single {
 }
 
 impl Single {
-    /// Waits until a slow actor is done with the record that it has: a shorter batch takes the
-    /// others back.
+    /// Waits until a slow actor has finished its current record. Sends a batch of a single record,
+    /// which cancels the rest of the previous batch.
     async fn finish(&mut self, source: &mut Source) {
         let next = source.read(source.confirmed(), 1).await.unwrap_or_default();
         if next.first().is_none_or(|record| record.number > self.given) {
@@ -242,14 +257,16 @@ impl Single {
         }
         let Ok(batch) = source.pack(self.actor.path(), next.iter(), false) else { return };
         let Handled { through, .. } = outcome(self.ask(source, &batch).await);
-        // It may have come further meanwhile.
+        // The actor may have handled further records in the meantime.
         if (source.confirmed()..=self.given).contains(&through) {
             source.confirm(through);
         }
     }
 
-    /// Returns whether the actor's node is there. If not, waits with a record until it is, or this
-    /// one is about to stop.
+    /// Returns `true` if the link to the actor's node is up.
+    ///
+    /// Otherwise, waits until the link is up or this node begins to stop, and returns `false`.
+    /// During the wait, the follower is reported as stalled at the record `number`.
     async fn reaches(&self, source: &mut Source, number: u64) -> bool {
         let is_up = is_up(&self.service);
         source.outflow.reaches_nobody.store(!is_up, Ordering::Relaxed);
@@ -266,10 +283,10 @@ impl Single {
         false
     }
 
-    /// Asks what becomes of a batch, as long as the actor's node is there.
+    /// Sends a batch and waits for the result. Fails if the link to the actor's node goes down.
     async fn ask(&self, source: &Source, batch: &Batch) -> Result<Handled, AskError> {
         let first = batch.records.first().map_or(source.confirmed() + 1, |record| record.number);
-        // Of one that is tried again it is known which record takes so long.
+        // A retried parked record is sent alone, so no query is needed to identify the slow record.
         let (began, mut has_asked_again) = (now(), batch.is_shared);
         let mut answer = pin!(self.service.ask(batch, PATIENCE));
         loop {
@@ -292,17 +309,18 @@ impl Single {
         }
     }
 
-    /// Has the node of an actor that is new to the journal forget what that did before, or it would
-    /// take the records for handled if the journal was told to forget the actor. Returns false if
-    /// that is still to be done.
+    /// Resets the actor's position on its node if the actor is new to the journal. Returns `false`
+    /// if the reset must be retried.
+    ///
+    /// Without the reset, the node of a follower that the journal has forgotten would treat the
+    /// records as already handled.
     async fn begin(&mut self, source: &mut Source) -> bool {
         if self.begun != Some(source.begun) && source.is_new().await {
             let answer = match source.pack(self.actor.path(), iter::empty(), false) {
                 Ok(none) => outcome(self.ask(source, &none).await),
                 Err(error) => Trouble::in_words(error.to_string()).into(),
             };
-            // All else that it may say means that it knows no such actor, or is of an older
-            // version.
+            // Any other failure means that the node has no such actor or runs an older version.
             let why = match answer.trouble.filter(|it| it.is_busy() || it.is_unreached()) {
                 Some(trouble) => Some(trouble.to_string()),
                 None => source.note_begun().await.err().map(|error| error.to_string()),
@@ -316,8 +334,8 @@ impl Single {
         true
     }
 
-    /// Gives the actor a record that was set aside. It comes as one of a group's does: later ones
-    /// are handled.
+    /// Retries a parked record. The record is sent as a shared batch, because the actor's position
+    /// is already past the record.
     async fn give_again(&mut self, source: &mut Source, record: Record) {
         let handled = loop {
             let batch = match source.pack(self.actor.path(), iter::once(&record), true) {
@@ -327,7 +345,8 @@ impl Single {
             let answer = self.ask(source, &batch).await;
             let is_late = matches!(answer, Err(AskError::Timeout(_)));
             let handled = outcome(answer);
-            // The next record would wait behind it, and be named in its place.
+            // Keep retrying while the actor is busy. Otherwise, the next record would wait behind
+            // this record and be reported as the cause of the stall.
             match handled.trouble.as_ref().filter(|it| is_late || it.is_busy()) {
                 Some(trouble) if !source.core.directory.is_closing() => {
                     self.rest(source, record.number, trouble.to_string()).await;
@@ -355,7 +374,7 @@ impl Single {
         let node = self.service.peer().view().peer.clone();
         let answer = self.ask(source, &batch).await;
         if records.len() > 1 && answer.as_ref().is_err_and(is_too_large) {
-            // Some that the peer takes one by one.
+            // The batch is too large, but the peer may accept the records in smaller batches.
             self.size = records.len() / 2;
             return;
         }
@@ -363,7 +382,7 @@ impl Single {
         if !answer.lacks_before(first) {
             self.doubts = 0;
         } else if self.go_back(source, &answer).await || self.doubts < MOST_DOUBTS {
-            // It takes the same records when it has said so a few times.
+            // After a few such reports, the actor's node accepts the same records.
             self.doubts += 1;
             return;
         }
@@ -381,7 +400,7 @@ impl Single {
                 self.link_lost(source, next, node).await;
             }
             (Some(trouble), Some(next)) => self.failed(source, next, &trouble).await,
-            // It is still busy with the rest.
+            // The actor is still processing the rest of the batch.
             (None, Some(_)) if through > 0 => {
                 self.failed = (0, 0);
                 self.size = paced(self.size, took);
@@ -390,8 +409,8 @@ impl Single {
         }
     }
 
-    /// Has an actor get the records that it lacks, as it has answered. Returns false if there are
-    /// none.
+    /// Rewinds the offset to redeliver the records that `answer` reports as missing. Returns
+    /// `false` if no records are missing.
     async fn go_back(&mut self, source: &mut Source, answer: &Handled) -> bool {
         let (single, asking) = (&*self, &*source);
         let ask = |batch| async move { outcome(single.ask(asking, &batch).await) };
@@ -405,8 +424,11 @@ impl Single {
         }
     }
 
-    /// Waits until the node is back that had some records from `first` on. If it is another
-    /// incarnation again and again, one of them may be what ends it.
+    /// Handles a link that was lost during a batch, in which `first` is the first unhandled record,
+    /// and waits for the node to return.
+    ///
+    /// If the node repeatedly returns as a new incarnation, a record of the batch may be crashing
+    /// the process.
     async fn link_lost(
         &mut self,
         source: &mut Source,
@@ -445,7 +467,7 @@ impl Single {
         }
     }
 
-    /// Says what is wrong with a record, and waits longer each time.
+    /// Reports why the record `number` was not handled, and sleeps with exponential backoff.
     async fn rest(&mut self, source: &mut Source, number: u64, why: String) {
         source.note(number, why);
         self.given = 0;
@@ -458,7 +480,7 @@ impl Single {
 }
 
 impl Trouble {
-    /// Says why a batch has no answer.
+    /// Converts the error of an unanswered batch into a failure reason.
     pub(super) fn unanswered(error: &AskError) -> Self {
         let why = match (error, why_unanswered(error)) {
             (_, Some(why)) => why.to_owned(),
@@ -479,7 +501,7 @@ impl Trouble {
     }
 }
 
-/// Returns what has become of a batch, also if there is no answer.
+/// Returns the result of a batch. A failed ask becomes a result in which no record is handled.
 pub(super) fn outcome(answer: Result<Handled, AskError>) -> Handled {
     answer.unwrap_or_else(|error| Handled {
         through: 0,
@@ -488,7 +510,7 @@ pub(super) fn outcome(answer: Result<Handled, AskError>) -> Handled {
     })
 }
 
-/// Says why a node does not know the service.
+/// Returns an explanation if `error` means that the peer does not have the journal service.
 pub(super) fn why_unanswered(error: &AskError) -> Option<&'static str> {
     let is_unknown = matches!(
         error,
@@ -498,7 +520,7 @@ pub(super) fn why_unanswered(error: &AskError) -> Option<&'static str> {
     is_unknown.then_some("it is of an older version, or lacks the feature `store`")
 }
 
-/// Returns how many records the next batch may have, if one of `size` has taken so many
+/// Returns the size of the next batch, given that a batch of `size` records took `took`
 /// milliseconds.
 pub(super) fn paced(size: usize, took: u32) -> usize {
     match took {
@@ -527,21 +549,24 @@ debug_by!(Follow, |it| journal: it.journal.name);
 /// The path of this service on each node.
 pub(super) const SERVICE_PATH: &str = "/system/journal";
 const LINK_LOST: &str = "the link to its node has ended";
-/// How often a follower may say in a row that it lacks records, before it is given a pause.
+/// The number of consecutive reports of missing records after which a report counts as a failure
+/// and causes a backoff.
 const MOST_DOUBTS: u32 = 8;
-/// Records in the first batch, and in the largest one.
+/// The number of records in the first batch (`FIRST`) and in the largest batch (`MOST`).
 const FIRST: usize = 16;
 const MOST: usize = 16_384;
-/// How long an actor may take for a batch before it is given the same one again.
+/// The timeout for a batch, after which the batch is sent again.
 pub(super) const PATIENCE: Duration = Duration::from_secs(600);
-/// How long it may take for one before it is asked how far it is, if other records wait.
+/// The time after which an unanswered batch is sent again to query the actor's progress, if other
+/// records are waiting.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
-/// How long it may have one record before that is said, if others wait.
+/// The time that an actor may spend on one record before a stall is reported, if other records are
+/// waiting.
 pub(super) const SLOW: Duration = Duration::from_secs(10);
-/// The time between two looks whether the node that has a batch is still there.
+/// The interval at which the link is checked while a batch is in flight.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// The delays between the attempts to deliver a record.
 pub(super) const BACKOFF: Backoff = Backoff::new(SHORTEST_PAUSE, LONGEST_PAUSE);
-/// The pause after a failure, which is doubled after each further one.
+/// The initial backoff delay, which doubles after each further failure.
 pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(10);

@@ -1,30 +1,33 @@
-//! Records that were removed before a follower has had them, for the log.
+//! Missed records: counts the records that retention deleted before a follower received them, for
+//! the log.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// Counts them until the follower goes on behind them.
+/// Accumulates the number of missed records until the follower's offset advances.
 #[derive(Default)]
 pub(super) struct Missed {
-    /// What was handled before this began: all up to a record, but for some.
+    /// The progress before this delivery started: all records up to a number were handled, except
+    /// for the listed records.
     done: (u64, Vec<u64>),
-    /// The record behind which was read last, and how many are missing there.
+    /// The record after which the latest read started, and the number of records missing after that
+    /// record.
     latest: (u64, u64),
-    /// How many are missing before that.
+    /// The number of missing records found by earlier reads.
     before: u64,
-    /// When they were taken last.
+    /// The time at which `take` last returned a count.
     taken: Option<Instant>,
 }
 
 impl Missed {
-    /// Notes the record up to which all were handled before this began, and those that were not all
-    /// the same.
+    /// Excludes the records that were handled before this delivery started: all records up to
+    /// `done.0`, except for those in `done.1`.
     pub(super) fn leave_out(&mut self, done: (u64, Vec<u64>)) {
         self.done = done;
     }
 
-    /// Takes in what is there behind a record: nothing before `next`. The same place may be looked
-    /// at again.
+    /// Notes that `next` is the first remaining record after `after`. Repeated reads at the same
+    /// position are counted only once.
     pub(super) fn look(&mut self, after: u64, next: u64) {
         if self.latest.0 != after {
             self.before += self.latest.1;
@@ -32,8 +35,8 @@ impl Missed {
         self.latest = (after, self.lost(after + 1..next));
     }
 
-    /// Returns how many there are, each once; none if there are none, or some were told of a moment
-    /// ago.
+    /// Returns and resets the number of missed records. Returns `None` if no records were missed,
+    /// or if a count was returned within the last `TELL_EVERY`.
     pub(super) fn take(&mut self, now: Instant) -> Option<u64> {
         let count = self.before + self.latest.1;
         if count == 0 || self.taken.is_some_and(|taken| now < taken + TELL_EVERY) {
@@ -50,7 +53,7 @@ impl Missed {
     }
 }
 
-/// The time between two lines in the log: a slow follower may miss some all the time.
+/// The minimum interval between two log messages. A slow follower may miss records continuously.
 const TELL_EVERY: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
@@ -66,11 +69,11 @@ mod tests {
         };
         missed.look(0, 1);
         assert_eq!(take(&mut missed), None);
-        // It fails with the record there, and others are removed meanwhile.
+        // The follower fails on the next record, and more records are deleted in the meantime.
         missed.look(5, 8);
         missed.look(5, 11);
         assert_eq!((take(&mut missed), take(&mut missed)), (Some(5), None));
-        // A group reads on before the first ones are handled.
+        // A group reads ahead before the first records are handled.
         missed.look(20, 23);
         missed.look(30, 31);
         missed.look(40, 42);
@@ -78,7 +81,7 @@ mod tests {
         missed.leave_out((60, vec![52, 57]));
         missed.look(50, 63);
         assert_eq!(take(&mut missed), Some(4));
-        // What comes at once after a line in the log is in the next one.
+        // Records that are missed right after a log message are included in the next message.
         missed.look(70, 72);
         assert_eq!(missed.take(Instant::now()), None);
         missed.look(80, 83);

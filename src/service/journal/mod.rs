@@ -1,13 +1,14 @@
-//! Journals: append-only records of messages that must not be lost, on disk or in memory, and
-//! actors anywhere that follow them.
+//! Journals: append-only logs of messages, on disk or in memory, with delivery to actors on any
+//! node.
 //!
 //! ```text
 //! append ─▶ store ─▶ Batch ─▶ actor of another node, one record after the other
 //!             ▲                        │
 //!             └── how far it has come ◀┘
 //! ```
-//! A follower gets each record at least once and in order, whatever crashes. It is done exactly
-//! once where the effect and the position are one [`Transaction`].
+//!
+//! A follower receives each record at least once and in order, even across crashes. Processing is
+//! exactly once if the handler commits its effect and its offset in a single [`Transaction`].
 
 mod aside;
 mod fold;
@@ -124,63 +125,65 @@ pub struct Journal<M> {
     message: PhantomData<fn() -> M>,
 }
 
-/// Why a journal could not be opened, written or read.
+/// An error from opening, writing or reading a journal.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JournalError {
-    /// A name that is empty, or longer than 1 024 bytes; the caller's fault.
+    /// The name is empty or longer than 1,024 bytes. This is a programming error.
     #[error("the name of the journal has {length} bytes, and may have 1 to 1024")]
     Name {
-        /// Its length in bytes.
+        /// The length of the name in bytes.
         length: usize,
     },
-    /// A journal of that name has messages of another type; the caller's fault.
+    /// A journal with this name contains messages of another type. This is a programming error.
     #[error("the journal `{name}` has messages of another type than `{asked}`")]
     OtherType {
-        /// The name.
+        /// The name of the journal.
         name: String,
-        /// The manifest of the type that was asked for.
+        /// The manifest of the requested type.
         asked: &'static str,
     },
-    /// The journal is in another store than the transaction; the caller's fault.
+    /// The journal and the transaction belong to different stores. This is a programming error.
     #[error("the journal `{name}` is in another store than the transaction")]
     OtherStore {
-        /// The name.
+        /// The name of the journal.
         name: String,
     },
-    /// A message that cannot be encoded.
+    /// The message could not be encoded.
     #[error(transparent)]
     Message(#[from] CodecError),
-    /// A message that is too large to be sent to a follower (`inbound.max_message`).
+    /// The message is too large to be sent to a follower. The limit derives from the setting
+    /// `inbound.max_message`.
     #[error("the message has {size} bytes, and may have {limit} (`inbound.max_message`)")]
     TooLarge {
-        /// Its size.
+        /// The size of the encoded message in bytes.
         size: usize,
-        /// The bound.
+        /// The maximum size in bytes.
         limit: usize,
     },
-    /// A record that this program cannot read. It stays for others.
+    /// This program cannot decode a record. The record remains in the journal for other programs.
     #[error("record {number} is unreadable: {why}")]
     Unreadable {
-        /// Its number.
+        /// The number of the record.
         number: u64,
-        /// What is wrong with it.
+        /// The decoding error.
         why: DecodeError,
     },
-    /// Records that were removed before a [`Fold`] has had them.
+    /// Records were deleted before a [`Fold`] had applied them.
     #[error("records {first} to {last} were removed before the state had them")]
     Gone {
-        /// The first one.
+        /// The number of the first deleted record.
         first: u64,
-        /// The last one.
+        /// The number of the last deleted record.
         last: u64,
     },
-    /// The kept state of a [`Fold`] cannot be read, and the first records are gone.
+    /// The snapshot of a [`Fold`] cannot be decoded, and the state cannot be rebuilt because the
+    /// first records are gone.
     #[error("the state `{name}` cannot be read, nor be folded anew: {why}")]
     Snapshot {
-        /// Its name.
+        /// The name of the fold.
         name: String,
-        /// What is wrong with it.
+        /// The decoding error.
         why: CodecFault,
     },
     /// The snapshot of a [`Fold`] was written with another schema hash, and the state cannot be
@@ -192,7 +195,7 @@ pub enum JournalError {
         /// The type and both hashes.
         why: DecodeError,
     },
-    /// What the store says.
+    /// The store returned an error.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
@@ -200,10 +203,12 @@ pub enum JournalError {
 debug_in_words!(JournalError);
 
 impl Node {
-    /// Opens a journal of a store; the first record makes it.
+    /// Opens the journal `name` in `store`. A new journal is created by its first append.
     ///
     /// # Errors
-    /// [`JournalError`]; nothing was opened.
+    ///
+    /// Returns [`JournalError`] if the name is empty or too long, or if the journal has messages of
+    /// another type.
     pub fn journal<M: RemoteMessage>(
         &self,
         name: &str,
@@ -224,9 +229,12 @@ impl Node {
 }
 
 impl NodeBuilder {
-    /// Keeps in a store how far the actors of this node have come in the journals that they
-    /// [follow](Journal::follow), so that they do not get the same records again when both nodes
-    /// have crashed, and do get again what the store lacks after it was put back from a backup.
+    /// Persists the positions of this node's actors in the journals that they
+    /// [follow](Journal::follow).
+    ///
+    /// The stored positions prevent redelivery after both the journal's node and this node have
+    /// crashed. If `store` is restored from a backup, the actors receive the records again that
+    /// they handled since the backup.
     pub fn positions(self, store: &Store) -> Self {
         let store = store.clone();
         self.before_opening(move |node| {
@@ -239,19 +247,26 @@ impl NodeBuilder {
 }
 
 impl<M: RemoteMessage> Journal<M> {
-    /// Appends a message, and returns its number once it is durable. Appends of many tasks at a
-    /// time share the wait for the disk. Not cancel safe: it may be written all the same.
+    /// Appends a message, and returns its record number once the record is durable. Concurrent
+    /// appends share an fsync.
+    ///
+    /// This method is not cancel safe: the record may be written even if the future is dropped.
     ///
     /// # Errors
-    /// [`JournalError`]; after one of the store, it may be written all the same.
+    ///
+    /// Returns [`JournalError`] if the message cannot be encoded or is too large, if the journal
+    /// has messages of another type, or if the store fails. After a store error, the record may
+    /// still have been written.
     pub async fn append(&self, message: &M) -> Result<u64, JournalError> {
         self.write(vec![self.step(message)?]).await
     }
 
-    /// Appends messages, all or none, and returns the number of the last one; 0 if there are none.
+    /// Appends several messages atomically. Returns the number of the last appended record, or 0 if
+    /// `messages` is empty.
     ///
     /// # Errors
-    /// As for [`append`](Self::append).
+    ///
+    /// Returns the same errors as [`append`](Self::append).
     pub async fn append_all<'a>(
         &self,
         messages: impl IntoIterator<Item = &'a M>,
@@ -263,37 +278,44 @@ impl<M: RemoteMessage> Journal<M> {
         self.write(steps?).await
     }
 
-    /// Appends a message if the next record has this number: for who folds a state from the
-    /// records, and decides by that what to append. `number` is one higher than that of the last
-    /// record in the state.
+    /// Appends a message only if the new record receives the number `number` (optimistic
+    /// concurrency).
+    ///
+    /// Use this method when the message depends on a state that was folded from the records. Pass
+    /// the number of the last record in the state, plus one.
     ///
     /// # Errors
-    /// As for [`append`](Self::append); [`StoreError::Refused`] if others have appended meanwhile:
-    /// then nothing was written.
+    ///
+    /// Returns [`StoreError::Refused`] if another writer has appended in the meantime, in which
+    /// case nothing was written. Otherwise, returns the same errors as [`append`](Self::append).
     pub async fn append_at(&self, number: u64, message: &M) -> Result<u64, JournalError> {
         let journal = Arc::clone(&self.name);
         self.write(vec![Step::Expect { journal, number }, self.step(message)?]).await
     }
 
-    /// Returns the records from this number on.
+    /// Returns a reader that starts at the record number `from`.
     pub fn records(&self, from: u64) -> Records<M> {
         Records::new(self.clone(), from.saturating_sub(1))
     }
 
-    /// Begins to have an actor get each record, on whatever node it is.
+    /// Returns a builder for a follower that delivers every record, in order, to an actor on any
+    /// node.
     ///
-    /// A record is handled when the actor has returned, without an error, or has [taken and
-    /// confirmed](crate::node::ReplyTo::confirm) it. It gets the next one then, and the same one
-    /// again after a failure.
+    /// A record is handled when the actor returns without an error, or when the actor has [taken
+    /// and confirmed](crate::node::ReplyTo::confirm) the reply. The actor then receives the next
+    /// record. After a failure, the actor receives the same record again.
     pub fn follow(&self, actor: &RemoteRef) -> Follow {
         self.followed_by(Who::Actor(actor.clone()))
     }
 
-    /// Begins to have each record handled by one member of a group: whoever has done its part gets
-    /// the next ones, and what a member has not handled when it ends goes to another one.
+    /// Returns a builder for a follower that distributes the records over a group of competing
+    /// consumers.
     ///
-    /// The order is kept as far as several members at a time allow. After a crash, more records may
-    /// come again than with a single [follower](Self::follow).
+    /// Each record goes to one member. An idle member receives the next records, and the unhandled
+    /// records of a member that stops are reassigned.
+    ///
+    /// Order is preserved only as far as concurrent processing allows. After a crash, more records
+    /// may be redelivered than with a single [follower](Self::follow).
     pub fn share(&self, group: &Group) -> Follow {
         self.followed_by(Who::Group(group.clone()))
     }
@@ -314,8 +336,8 @@ impl<M: RemoteMessage> Journal<M> {
         Ok(Step::Append { journal: Arc::clone(&self.name), format, message: bytes })
     }
 
-    /// Refuses the journal if its records are of another type; where nodes share a store, that is
-    /// not known before the first one is read or written.
+    /// Fails if the journal's records are of another type. With a shared store, the type is not
+    /// known until the first read or write.
     async fn check(&self) -> Result<(), JournalError> {
         let tables = self.store.tables();
         if tables.shared().is_none() {
@@ -327,7 +349,7 @@ impl<M: RemoteMessage> Journal<M> {
             let read = self.store.block(&self.core, move || store.first_format(&name)).await;
             format = read.transpose()?.flatten();
         }
-        // It must not keep out the right one.
+        // Close the journal, so that this handle does not prevent opening it with the correct type.
         check_type::<M>(&self.core, &self.name, format.as_ref()).inspect_err(|_| self.open.close())
     }
 
@@ -335,7 +357,7 @@ impl<M: RemoteMessage> Journal<M> {
         self.check().await?;
         match self.store.write(steps).await? {
             Outcome::Written(last) => Ok(last),
-            // Only a transaction handles records, and only a sync merges.
+            // These outcomes occur only for other kinds of writes, such as transactions and syncs.
             Outcome::WasHandled
             | Outcome::Refused { .. }
             | Outcome::Stale
@@ -345,46 +367,54 @@ impl<M: RemoteMessage> Journal<M> {
 }
 
 impl<M> Journal<M> {
-    /// Returns the number of the last record; 0 if there is none. In a store that nodes share, it
-    /// is the last one that this node has seen: others may have appended [newer](Self::newest)
-    /// ones.
+    /// Returns the number of the last record, or 0 if the journal is empty.
+    ///
+    /// With a shared store, the result is the last record that this node has seen. Other nodes may
+    /// have appended [newer](Self::newest) records.
     ///
     /// # Errors
-    /// [`StoreError`].
+    ///
+    /// The signature allows a [`StoreError`], but the number comes from a cache, so this method
+    /// currently does not fail.
     pub fn last(&self) -> Result<u64, StoreError> {
         Ok(self.store.tables().last(&self.name))
     }
 
-    /// Returns the number of the last record, whoever has appended it; 0 if there is none.
+    /// Returns the number of the last record appended by any node, or 0 if the journal is empty.
     ///
     /// # Errors
-    /// [`StoreError`].
+    ///
+    /// Returns [`StoreError`] if the store cannot be read.
     pub async fn newest(&self) -> Result<u64, StoreError> {
         let (store, name) = (self.store.clone(), Arc::clone(&self.name));
         self.store.block(&self.core, move || store.newest(&name)).await.unwrap_or(Ok(0))
     }
 
-    /// Sets which records are kept from now on, until the store is closed: call it at each start.
-    /// Others are removed within a minute or so.
+    /// Sets the retention policy. Records that the policy does not retain are deleted within about
+    /// a minute.
     ///
-    /// The policy outlives the handles of the journal. In PostgreSQL, closed journals are checked
-    /// in turns, 16 every 10 s, so removal takes longer if hundreds of them have a policy.
+    /// The policy lasts until the store is closed, so call this method at every start. The policy
+    /// outlives the handles of the journal. In PostgreSQL, closed journals are checked in turns, 16
+    /// every 10 s, so deletion takes longer if hundreds of them have a policy.
     ///
     /// # Errors
-    /// [`StoreError`].
+    ///
+    /// Returns [`StoreError`] if the store fails.
     pub async fn keep(&self, keep: Keep) -> Result<(), StoreError> {
         let journal = Arc::clone(&self.name);
         self.store.write(vec![Step::Keep { journal, keep }]).await.map(drop)
     }
 
-    /// Forgets how far a follower has come, by its [name](Follower::name), and ends its following:
-    /// so nothing is [kept](Keep::UntilConfirmed) for it, and if it is told to follow again, it
-    /// gets all records, but for those that the [store](NodeBuilder::positions) of its node says it
-    /// has handled. Returns whether the journal knew it. What was [set aside](Self::set_aside) for
-    /// it is removed.
+    /// Stops the follower with the given [name](Follower::name), and deletes its offset and its
+    /// [parked records](Self::set_aside). Returns whether the journal knew the follower.
+    ///
+    /// Records are no longer [retained](Keep::UntilConfirmed) for the follower. If the follower is
+    /// started again, it receives all records, except for those that its node's [position
+    /// store](NodeBuilder::positions) marks as handled.
     ///
     /// # Errors
-    /// [`StoreError`].
+    ///
+    /// Returns [`StoreError`] if the store cannot be written.
     pub async fn forget(&self, follower: &str) -> Result<bool, StoreError> {
         self.store.forget(&self.name, follower).await
     }
@@ -405,7 +435,8 @@ fn other_type<M: RemoteMessage>(journal: &str) -> JournalError {
     JournalError::OtherType { name: journal.to_owned(), asked: M::MANIFEST }
 }
 
-/// Says which actors of a node have had a record of a journal for long, while others wait.
+/// Returns a diagnostic for each local actor that has spent a long time on a record while other
+/// records wait.
 #[cfg(feature = "admin")]
 pub(crate) fn slow_actors(core: &Core) -> Vec<crate::diagnostic::Diagnostic> {
     let followed: Option<Arc<Followed>> = core.slots.get();
@@ -422,7 +453,8 @@ impl<M> Clone for Journal<M> {
 
 debug_by!(Journal<M>, |it| it.name);
 
-/// The service, as nodes start it. Each actor says whose records it takes.
+/// The service definition. Any peer may send batches, because each actor enforces its own
+/// restriction on senders.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(follow::SERVICE_PATH),
     codecs: CODECS,
@@ -436,11 +468,11 @@ static CODECS: &[CodecEntry] = &[
     CodecEntry::new::<Handled>(Origin::new(file!(), line!(), module_path!())),
 ];
 
-/// Bytes in the name of a journal.
+/// The maximum length of a journal name in bytes.
 const MAX_NAME: usize = 1_024;
-/// How often a record is tried by default: an hour long.
+/// The default number of attempts per record. With backoff, the attempts take about an hour.
 const TRIES: u32 = 370;
-/// Bytes that a record needs beside its message on its way.
+/// The number of bytes reserved for framing when a record is sent.
 const MARGIN: usize = 8 * 1_024;
 
 #[cfg(all(test, feature = "tcp"))]

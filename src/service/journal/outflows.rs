@@ -1,5 +1,5 @@
-//! What the journals of a node pass on, to whom, and whether that gets on: for the operator of the
-//! node.
+//! Delivery status: the progress and the stalls of a node's followers and syncs, for logs, metrics
+//! and diagnostics.
 
 #[cfg(feature = "admin")]
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use crate::node::core::Core;
 use crate::path::ActorPath;
 use crate::store::{Store, WeakStore};
 
-/// All that the journals of a node pass on.
+/// The registry of a node's deliveries.
 #[derive(Default)]
 pub(crate) struct Outflows {
     all: Mutex<Vec<Arc<Outflow>>>,
@@ -24,33 +24,33 @@ pub(crate) struct Outflows {
     stores: Mutex<Vec<WeakStore>>,
 }
 
-/// One journal on its way to one receiver.
+/// The status of the delivery from one journal to one follower or sync peer.
 pub(crate) struct Outflow {
     pub(crate) by: Passing,
     store: WeakStore,
     pub(crate) journal: Arc<str>,
-    /// The name of the follower, or the address of the node.
+    /// The name of the follower, or the address of the sync peer.
     pub(crate) to: Arc<str>,
-    /// How many records it has.
+    /// The number of records that the receiver already has.
     passed: AtomicU64,
-    /// How many of those were set aside, and are to be tried again.
+    /// The number of parked records that are scheduled for a retry.
     pub(super) asked: AtomicU64,
-    /// How many the last sync has found to be gone at the ends of their parts.
+    /// The number of records at the ends of their parts that the last sync found to be deleted.
     gone: AtomicU64,
     obstacle: Mutex<Option<Obstacle>>,
-    /// Whether records wait, and this node reaches nobody who would take them.
+    /// Whether records are waiting and this node cannot reach any receiver.
     pub(super) reaches_nobody: AtomicBool,
-    /// The members of the group that fail with all records, while the others get on.
+    /// The group members that fail on every record while other members make progress.
     failing: Mutex<Vec<Failing>>,
 }
 
-/// A member of a group that fails with all records.
+/// A group member that fails on every record.
 struct Failing {
     member: ActorPath,
     condition: Condition,
 }
 
-/// How records are passed on.
+/// The mode of delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Passing {
     Follow,
@@ -58,7 +58,7 @@ pub(crate) enum Passing {
     Sync,
 }
 
-/// What keeps a receiver from the next records.
+/// The cause of a receiver's stall.
 #[derive(Debug)]
 struct Obstacle {
     /// The record that the receiver is stalled at, or 0.
@@ -89,21 +89,22 @@ impl Outflows {
         core.slots.get_or(Arc::default)
     }
 
-    /// Notes a store that the node uses.
+    /// Registers a store that the node uses.
     pub(crate) fn add_store(&self, store: &Store) {
         let mut stores = self.stores.lock();
         stores.retain(|it| it.is_other(store));
         stores.push(store.downgrade());
     }
 
-    /// Says what keeps stores from being written.
+    /// Returns the error of each store that cannot be written.
     #[cfg(feature = "admin")]
     pub(crate) fn troubles(&self) -> Vec<String> {
         let trouble = |store: Store| Some(store.tables().health().trouble()?.to_string());
         self.open_stores().into_iter().filter_map(trouble).collect()
     }
 
-    /// Has the journals of a name forget a follower, or says in words whom they know.
+    /// Removes a follower from the journal named `journal` in every store. If the follower is
+    /// unknown, the error message lists the known followers.
     #[cfg(feature = "admin")]
     pub(crate) async fn forget(&self, journal: &str, follower: &str) -> Result<(), String> {
         let (mut is_known, mut others) = (false, BTreeSet::new());
@@ -125,7 +126,8 @@ impl Outflows {
         }
     }
 
-    /// Refuses the name of a journal that no store of the node has, with those that it uses.
+    /// Fails if none of the node's stores has the journal. The error message lists the open
+    /// journals.
     #[cfg(feature = "admin")]
     fn check(&self, journal: &str) -> Result<(), String> {
         let stores = self.open_stores();
@@ -141,14 +143,15 @@ impl Outflows {
         self.stores.lock().iter().filter_map(WeakStore::upgrade).collect()
     }
 
-    /// Adds one that begins.
+    /// Registers a new delivery.
     pub(super) fn add(&self, by: Passing, at: (&Store, &Arc<str>), to: &Arc<str>) -> Arc<Outflow> {
         let outflow = Arc::new(Outflow::new(by, at, to));
         self.all.lock().push(Arc::clone(&outflow));
         outflow
     }
 
-    /// Returns that of the syncs with a node, which is remembered between them.
+    /// Returns the status of the syncs with the peer `to`, and creates the status if necessary. The
+    /// status is kept between syncs.
     pub(super) fn sync(&self, at: (&Store, &Arc<str>), to: &Arc<str>) -> Arc<Outflow> {
         let mut all = self.all.lock();
         all.retain(|it| it.by != Passing::Sync || it.store.upgrade().is_some());
@@ -165,13 +168,13 @@ impl Outflows {
         known.unwrap_or_else(|| self.add(Passing::Sync, at, to))
     }
 
-    /// Removes one that has ended. Nothing is in its way any more.
+    /// Unregisters a delivery that has ended, and clears its stall.
     pub(super) fn remove(&self, outflow: &Arc<Outflow>) {
         outflow.clear(|_| true);
         self.all.lock().retain(|it| !Arc::ptr_eq(it, outflow));
     }
 
-    /// Returns all that there are.
+    /// Returns all registered deliveries.
     #[cfg(feature = "admin")]
     pub(crate) fn list(&self) -> Vec<Arc<Outflow>> {
         self.all.lock().clone()
@@ -179,7 +182,7 @@ impl Outflows {
 }
 
 impl Passing {
-    /// Returns how a follower of this name gets records.
+    /// Derives the mode of delivery from a follower's name.
     pub(super) fn to(follower: &str) -> Self {
         if follower.starts_with("group ") { Self::Share } else { Self::Follow }
     }
@@ -201,11 +204,11 @@ impl Outflow {
         }
     }
 
-    /// Returns how many records wait for the receiver.
+    /// Returns the consumer lag: the number of records that are waiting for the receiver.
     pub(crate) fn waiting(&self) -> u64 {
         let Some(store) = self.store.upgrade() else { return 0 };
         let there = store.tables().there(&self.journal);
-        // Some may be gone that it has not had.
+        // Retention may have deleted records that the receiver never got.
         let new = there.end().saturating_sub(self.passed()).min(there.end() + 1 - there.start());
         new + self.asked.load(Ordering::Relaxed)
     }
@@ -218,7 +221,8 @@ impl Outflow {
         self.passed.store(records, Ordering::Relaxed);
     }
 
-    /// Notes how many records a sync has found to be gone; returns whether that is news.
+    /// Stores the number of records that a sync found to be deleted. Returns whether the number has
+    /// changed.
     pub(super) fn note_gone(&self, records: u64) -> bool {
         self.gone.swap(records, Ordering::Relaxed) != records
     }
@@ -282,7 +286,7 @@ impl Outflow {
         }
     }
 
-    /// Forgets the failing members, except those that `is_kept` selects and that failed recently.
+    /// Keeps only the failing members that `is_kept` selects and whose last failure is recent.
     pub(super) fn keep_failing(&self, is_kept: impl Fn(&ActorPath) -> bool) {
         self.failing.lock().retain(|failing| {
             let stays = is_kept(&failing.member) && failing.is_recent();
@@ -298,12 +302,13 @@ impl Outflow {
         !self.failing.lock().is_empty()
     }
 
-    /// Returns what keeps a follower from the next record.
+    /// Returns a description of the current stall, if any.
     pub(super) fn trouble(&self) -> Option<String> {
         self.obstacle.lock().as_ref().map(|it| format!("record {}: {}", it.number, it.why))
     }
 
-    /// Records what keeps the receiver from a record, and logs it once it has lasted for `lasting`.
+    /// Notes why the receiver is stalled at the record `number`, and logs the stall once it has
+    /// lasted for `lasting`.
     pub(super) fn note(
         &self,
         core: &Core,
@@ -345,31 +350,31 @@ impl Failing {
     }
 }
 
-/// Names the first ones of these.
+/// Formats the first `MOST_NAMED` names as a comma-separated list.
 #[cfg(feature = "admin")]
 fn listed(names: BTreeSet<impl std::fmt::Display>) -> String {
     let names: Vec<_> = names.iter().take(MOST_NAMED).map(|it| format!("`{it}`")).collect();
     names.join(", ")
 }
 
-/// Reports that a follower does not get past a record.
+/// Returns the diagnostic for a follower that is stalled at the record `number`.
 pub(super) fn stalled(journal: &str, follower: &str, number: u64, why: &str) -> Diagnostic {
     let message = format!("{follower} is stalled");
     Diagnostic::new(Code::JournalFollowerStalled, Subject::journal(journal), message)
         .with_detail(format_args!("record {number}: {why}"))
 }
 
-/// How long something is in the way before anybody is told.
+/// The minimum duration of a stall before the stall is reported.
 pub(super) const LASTING: Duration = Duration::from_secs(1);
-/// How long it is said that a sync has failed, if nobody begins another one.
+/// How long a failed sync is reported if no further sync is started.
 #[cfg(feature = "admin")]
 const FORGOTTEN: Duration = Duration::from_secs(86_400);
-/// How long it is said that a member fails with all records, if it gets no more.
+/// How long a member is reported as failing if the member receives no further records.
 const LATELY: Duration = Duration::from_secs(60);
-/// Such members of one group that are named.
+/// The maximum number of failing members that are reported per group.
 const MOST_FAILING: usize = 8;
-/// Followers or journals that are named to who has asked for another one.
+/// The maximum number of followers or journals that the error for an unknown name lists.
 #[cfg(feature = "admin")]
 const MOST_NAMED: usize = 100;
-/// Nodes that journals are synced with and which are remembered.
+/// The maximum number of sync statuses that a node keeps.
 const MOST_SYNCS: usize = 1_000;

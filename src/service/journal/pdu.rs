@@ -1,4 +1,4 @@
-//! What the nodes at both ends of a journal that is followed tell each other, to `/system/journal`.
+//! Wire messages of the journal delivery protocol, which uses the path `/system/journal`.
 
 use std::fmt;
 
@@ -10,39 +10,48 @@ use crate::codec::{Bincode, CodecFault, Encoding, RemoteMessage};
 use crate::event::{OneLine, Reason};
 use crate::store::Record;
 
-/// Records for an actor, in their order. Who asks is told [`Handled`].
+/// A request that delivers records to an actor, in order. The reply is a [`Handled`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Batch {
-    /// What the records are known by: the term in which one store has appended them, or that store
-    /// if they are shared; and the name of the journal there.
+    /// The ID of the term in which the records were appended, or the ID of the store if the batch
+    /// is shared. Together with the journal's name, the ID identifies the origin of the records.
     pub(super) source: u128,
     pub(super) journal: String,
     /// The local path of the actor.
     pub(super) follower: String,
-    /// Whether other actors get records of the same journal, so that their times say nothing of
-    /// what this one has handled.
+    /// Whether other actors receive records of the same journal. If so, the timestamps of the
+    /// records do not show which records this actor has handled.
     pub(super) is_shared: bool,
-    /// The [formats](crate::format) that the records refer to by their place here.
+    /// The [formats](crate::format) of the records. Each record refers to its format by an index
+    /// into this list.
     pub(super) formats: Vec<String>,
-    /// None if the actor is new to the journal: its node is to forget what it has handled before.
-    /// None, and shared: it is to [say](Handled::in_term) how far the actor has come in that term.
-    /// Older versions refuse that as malformed.
+    /// The records. An empty list turns the batch into a control request:
+    ///
+    /// - If the batch is not shared, the actor is new to the journal, and its node must reset the
+    ///   actor's position.
+    /// - If the batch is shared, the node must [report](Handled::in_term) the actor's position in
+    ///   the term `source`.
+    ///
+    /// Older versions reject an empty batch as malformed.
     pub(super) records: Vec<Record>,
 }
 
-/// What has become of a batch.
+/// The result of a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Handled {
-    /// The last record that is handled, as all before it; 0 if the first one is not. One before the
-    /// batch, together with trouble: the follower has [lost](super::restored) what is behind that.
+    /// The number of the record up to which all records are handled, or 0 if the first record of
+    /// the batch is not handled.
+    ///
+    /// A number before the batch, together with `trouble`, means that the follower has
+    /// [lost](super::restored) the records after that number.
     pub(super) through: u64,
-    /// What has kept the actor from the next one.
+    /// The reason why the actor did not handle the next record.
     pub(super) trouble: Option<Trouble>,
-    /// The milliseconds that it took.
+    /// The processing time in milliseconds.
     pub(super) took: u32,
 }
 
-/// Why a record is not handled.
+/// The reason why a record was not handled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Trouble {
     pub(super) reason: Reason,
@@ -50,17 +59,18 @@ pub(super) struct Trouble {
 }
 
 impl Trouble {
-    /// Makes one that nobody has put into words.
+    /// Creates a failure without a description.
     pub(super) fn of(reason: Reason) -> Self {
         Self { reason, why: None }
     }
 
-    /// Makes one for which the record never got to its actor.
+    /// Creates a failure for a record that never reached the actor.
     pub(super) fn in_words(why: String) -> Self {
         Self { reason: Reason::Unreachable, why: Some(why) }
     }
 
-    /// Says that an actor is still at work with a record that it got before.
+    /// Creates a failure for an actor that is still processing the previously delivered record
+    /// `number`.
     pub(super) fn busy(number: u64, next: Option<&Record>) -> Self {
         let is_same = next.is_some_and(|next| next.number == number);
         let which = if is_same { "this record".to_owned() } else { format!("record {number}") };
@@ -68,28 +78,29 @@ impl Trouble {
         Self { reason: Reason::MailboxFull, why }
     }
 
-    /// Returns whether an actor is still at work, or has no room.
+    /// Returns whether the actor is still processing a record or has no capacity.
     pub(super) fn is_busy(&self) -> bool {
         self.reason == Reason::MailboxFull
     }
 
-    /// Says that a record may be what ends the process of its actor.
+    /// Creates a failure for a record that may be crashing the actor's process.
     pub(super) fn fatal() -> Self {
         let why = "the node of its actor has ended, or was cut off, while that had it";
         Self { reason: Reason::NoReply, why: Some(why.to_owned()) }
     }
 
-    /// Returns whether nobody has answered for the batch.
+    /// Returns whether the batch got no answer from the actor's node.
     pub(super) fn is_unreached(&self) -> bool {
         self.reason == Reason::Unreachable || self.is_link_lost()
     }
 
-    /// Returns whether the link has ended while its node had the batch.
+    /// Returns whether the link was lost while the batch was in flight.
     pub(super) fn is_link_lost(&self) -> bool {
         self.reason == Reason::LinkLost
     }
 
-    /// Returns whether the actor has had the record, and may fail with it for ever.
+    /// Returns whether the failure counts as an attempt: the record itself may be the cause, and
+    /// could fail forever.
     pub(super) fn is_its_fault(&self) -> bool {
         matches!(
             self.reason,
@@ -97,7 +108,8 @@ impl Trouble {
         )
     }
 
-    /// Returns whether the actor takes no such record, or its program knows no such type.
+    /// Returns whether the actor does not accept the record's type, or its program does not know
+    /// the type or the schema.
     pub(super) fn is_unfit(&self) -> bool {
         matches!(
             self.reason,
@@ -105,15 +117,17 @@ impl Trouble {
         )
     }
 
-    /// Returns whether the record may have ended the actor. Not each framework tells of a panic,
-    /// but an error that an actor returns has words.
+    /// Returns whether the record may have terminated the actor.
+    ///
+    /// Some frameworks do not report panics. An error returned by the actor always has a
+    /// description, so a missing reply without a description may be a panic.
     pub(super) fn may_have_ended_it(&self) -> bool {
         self.reason == Reason::Panicked || self.reason == Reason::NoReply && self.why.is_none()
     }
 }
 
 impl From<Trouble> for Handled {
-    /// Says why none of a batch is handled.
+    /// Creates the result of a batch in which no record was handled.
     fn from(trouble: Trouble) -> Self {
         Self { through: 0, trouble: Some(trouble), took: 0 }
     }
@@ -123,7 +137,7 @@ impl fmt::Display for Trouble {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reason = match self.reason {
             Reason::Panicked => "the actor panicked",
-            // Not each framework tells of a panic.
+            // Some frameworks do not report panics.
             Reason::NoReply => "the actor has given no reply, and may have panicked",
             Reason::UnknownPath => "there is no actor at this path",
             Reason::UnknownManifest => {

@@ -1,10 +1,15 @@
-//! The records of a group that no member has: who is free takes the next ones, and those that have
-//! failed rest meanwhile. While both wait, untried records and repeated ones have the time of the
-//! members in equal parts: a try may cost a thousand times what a good record does.
+//! The work queue of a worker group: records that are not assigned to any member.
 //!
-//! Who fails fast is free most often, and would use up the tries of good records. So it does not
-//! get the last try of one before those have had it that fare better, and all if it has had it
-//! itself. No other try waits for anybody: the others may be slow, and it may be well again.
+//! An idle member takes the next records, and failed records wait out a backoff. While both untried
+//! and repeated records are waiting, each class gets half of the members' time. Time is divided
+//! instead of attempts, because a failed attempt may cost a thousand times as much as a good
+//! record.
+//!
+//! A member that fails fast is idle most often, and would use up the attempts of good records. Such
+//! a member therefore gets a record's last attempt only after all healthier members have tried the
+//! record. If the member has already tried the record, all other members must try it first. Earlier
+//! attempts never wait for another member, because the other members may be slow and the failing
+//! member may have recovered.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,47 +21,49 @@ use super::retry::{Crashes, RetryPolicy};
 use super::source::MOST_BYTES;
 use crate::store::Record;
 
-/// Records without a member, by their numbers.
+/// The unassigned records, ordered by number.
 #[derive(Default)]
 pub(super) struct Queue {
     records: BTreeMap<u64, Waiting>,
     bytes: usize,
-    /// The time that members have spent on untried records, since both kinds wait.
+    /// The time that members have spent on untried records since both classes began to wait.
     on_untried: Duration,
-    /// And on repeated ones.
+    /// The time that members have spent on repeated records in the same period.
     on_repeated: Duration,
 }
 
-/// The failures of members with one record.
+/// The failure history of one record.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Tries {
     pub(super) count: u32,
-    /// The bits of these members.
+    /// The bit mask of the members that have failed on the record.
     pub(super) by: u64,
-    /// How often the link to a member has ended while that had it.
+    /// How often the link to a member was lost while the member had the record.
     pub(super) crashes: Crashes,
 }
 
 impl Tries {
-    /// Returns whether the record comes alone, in the time that repeated ones have.
+    /// Returns whether the record belongs to the repeated class. A repeated record is delivered
+    /// alone, and is charged to that class's time.
     pub(super) fn is_repeated(self) -> bool {
         self.count > 0 || self.crashes.is_suspect()
     }
 }
 
-/// A member that takes records.
+/// The scheduling information about a member that takes records from the queue.
 #[derive(Clone, Copy)]
 pub(super) struct Taker {
-    /// What it is known by among 64 members; of more, some count as one.
+    /// The bit that identifies the member in a mask. With more than 64 members, some members share
+    /// a bit.
     pub(super) bit: u64,
-    /// The bits of all that will be free before long.
+    /// The mask of all members that are expected to be idle soon.
     pub(super) all: u64,
-    /// The bits of those among them that have fared better lately.
+    /// The subset of `all` that has recently been healthier than this member.
     pub(super) better: u64,
-    /// Whether a record is on its node that may be what ends processes. Another such one there
-    /// would get the blame too.
+    /// Whether the member's node already has a record that is suspected of crashing processes. A
+    /// second suspect on the same node would be blamed for the same crash.
     pub(super) has_suspect: bool,
-    /// Whether its failures are too many to be the fault of the records.
+    /// Whether the member has failed too often for the records to be the cause.
     pub(super) fails_with_all: bool,
     /// Identifies the last attempt of a record. Set only if the member has just failed.
     pub(super) last_try: Option<RetryPolicy>,
@@ -78,12 +85,13 @@ struct Waiting {
 }
 
 impl Queue {
-    /// Adds a record that nobody has failed with since it was taken, if somebody had it before.
+    /// Adds a record without a backoff. The record is either new, or was returned without a failed
+    /// attempt.
     pub(super) fn add(&mut self, record: Record, tries: Tries) {
         self.put(Waiting { record, tries, rests_until: None });
     }
 
-    /// Adds a record that somebody has just failed with, and that rests longer each time.
+    /// Adds a record that has just failed. The backoff grows with each attempt.
     pub(super) fn add_failed(&mut self, record: Record, tries: Tries) {
         let pause = BACKOFF.delay_after(tries.count.saturating_sub(1));
         let pause = if tries.crashes.is_to_blame() { LONGEST_PAUSE } else { pause };
@@ -96,7 +104,7 @@ impl Queue {
         self.records.insert(waiting.record.number, waiting);
     }
 
-    /// Notes the time that a member has spent on a batch.
+    /// Charges the time that a member spent on a batch to the repeated or the untried class.
     pub(super) fn spent(&mut self, is_repeated: bool, time: Duration) {
         let time = time.max(LEAST_SPENT);
         match is_repeated {
@@ -105,9 +113,11 @@ impl Queue {
         }
     }
 
-    /// Returns whether a record is to be repeated next, and not an untried one taken. `has_other`
-    /// says that one waits for that elsewhere. A member that `fails_with_all` would only use up its
-    /// tries.
+    /// Returns whether the next assignment should be a repeated record instead of untried records.
+    ///
+    /// `has_other` means that a retry is waiting outside this queue. A member that `fails_with_all`
+    /// prefers untried records, because the member would only use up the attempts of a repeated
+    /// record.
     pub(super) fn repeats_next(&mut self, has_other: bool, fails_with_all: bool) -> bool {
         let has_untried = self.untried().is_some();
         let has_due = has_other || self.due(|_| true).is_some();
@@ -117,13 +127,13 @@ impl Queue {
         }
         let is_out_of_turn = if is_owed { has_untried } else { has_due };
         if is_out_of_turn {
-            // Time is not saved up by a kind that has no use for it.
+            // A class without waiting records does not accumulate credit.
             (self.on_untried, self.on_repeated) = (Duration::ZERO, Duration::ZERO);
         }
         has_due
     }
 
-    /// Returns whether a record has rested that this member may try again.
+    /// Returns whether a repeated record is due that the member `who` may attempt.
     pub(super) fn has_due_for(&self, who: Taker) -> bool {
         self.due(|tries| who.may_repeat(tries)).is_some()
     }
@@ -132,7 +142,8 @@ impl Queue {
         self.records.values().find(|it| !it.tries.is_repeated())
     }
 
-    /// Returns the one that has waited longest for its next try, of those that are meant.
+    /// Returns the repeated record that has been due the longest, among those that `is_meant`
+    /// accepts.
     fn due(&self, is_meant: impl Fn(Tries) -> bool) -> Option<&Waiting> {
         let now = Instant::now();
         let is_due = |it: &&Waiting| {
@@ -143,11 +154,12 @@ impl Queue {
         self.records.values().filter(is_due).min_by_key(|it| it.rests_until)
     }
 
-    /// Takes the next untried records, up to so many, or one that is to be repeated. That comes
-    /// alone, so that nothing waits behind it.
+    /// Removes and returns up to `most` untried records, or a single repeated record. A repeated
+    /// record is delivered alone, so that no other record waits behind it.
     ///
-    /// A member that fails with all gets the newest: the next ones may be a row of bad ones, as
-    /// after a restart, when those that have failed before count as untried.
+    /// A member that fails on every record gets the newest untried record, because the oldest
+    /// records may be a series of bad records. This happens after a restart, when previously failed
+    /// records count as untried.
     pub(super) fn take(&mut self, most: usize, repeats: bool, who: Taker) -> Vec<(Record, Tries)> {
         let untried = || match who.fails_with_all {
             true => self.records.values().rev().find(|it| !it.tries.is_repeated()),
@@ -176,12 +188,12 @@ impl Queue {
         self.records.len()
     }
 
-    /// Returns whether no more are to be read for now.
+    /// Returns whether the queue is full, in which case no more records should be read.
     pub(super) fn is_full(&self) -> bool {
         self.records.len() >= MOST_WAITING || self.bytes >= MOST_WAITING_BYTES
     }
 
-    /// Returns the number of the first one.
+    /// Returns the lowest record number in the queue.
     pub(super) fn first(&self) -> Option<u64> {
         self.records.keys().next().copied()
     }
@@ -190,7 +202,7 @@ impl Queue {
         self.records.keys().copied()
     }
 
-    /// Returns how long it is until the next one has rested, if some do.
+    /// Returns the time until the next backoff expires, or `None` if no record is backing off.
     pub(super) fn rest(&self) -> Option<Duration> {
         let now = Instant::now();
         let ends = self.records.values().filter_map(|it| it.rests_until);
@@ -198,10 +210,11 @@ impl Queue {
     }
 }
 
-/// Records that wait for members before no more are read, and their bytes.
+/// The number of queued records, and their size in bytes, at which reading pauses.
 pub(super) const MOST_WAITING: usize = 4_096;
 const MOST_WAITING_BYTES: usize = 4 << 20;
-/// What a batch counts as at least, so that the kinds take turns whatever the clock shows.
+/// The minimum time charged for a batch, so that the classes alternate regardless of the clock's
+/// resolution.
 const LEAST_SPENT: Duration = Duration::from_micros(100);
-/// How long repeated records may go first for the time that untried ones have had.
+/// The maximum credit that repeated records accumulate for the time spent on untried records.
 const MOST_OWED: Duration = Duration::from_secs(10);

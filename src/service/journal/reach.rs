@@ -1,11 +1,13 @@
-//! The way to the nodes of followers, which get records only over a link.
+//! Link checks for journal delivery. Records are sent only while the link to the follower's node is
+//! up.
 //!
 //! ```text
 //! no link ─▶ dialled ─┬─ linked ─▶ the records that are next by then
 //!                     └─ failed ─▶ why, for who asks what keeps the follower
 //! ```
-//! What is sent to a node that is away would wait for it, and arrive though its follower was
-//! forgotten meanwhile.
+//!
+//! A batch sent to an unreachable node would be buffered, and could arrive after its follower has
+//! been forgotten.
 
 use std::time::Duration;
 
@@ -17,27 +19,30 @@ use crate::node::core::Core;
 use crate::node::peer::Peer;
 use crate::node::{AskError, RemoteRef};
 
-/// Returns whether there is a link to the node of a service, or it is this one.
+/// Returns whether `service` is on this node, or the link to its node is up.
 pub(super) fn is_up(service: &RemoteRef) -> bool {
     let peer = service.peer();
     peer.inputs.is_none() || peer.view().up_since.is_some()
 }
 
-/// Returns whether there is a link to a node that has said nothing for longer than it should.
+/// Returns whether the link to `peer` is up, but the peer has been silent for `SILENT_PINGS` ping
+/// intervals.
 pub(super) fn is_silent(core: &Core, peer: &Peer) -> bool {
     let longest = SILENT_PINGS * core.settings.association.ping_interval;
     let is_linked = peer.inputs.is_some() && peer.view().up_since.is_some();
     is_linked && now() >= peer.heard_at() + longest
 }
 
-/// Waits for a link to the node of a service, which is dialled for that. Cancel safe.
+/// Dials the node of `service` if necessary, and waits until the link is up. Cancel safe.
 ///
 /// # Errors
-/// [`AskError::Unreached`] when a dial fails, or a moment later if the last one has failed.
+///
+/// Returns [`AskError::Unreached`] when a dial fails, or after `MOMENT` if the previous dial failed
+/// and no new dial is in progress.
 pub(super) async fn reach(service: &RemoteRef) -> Result<(), AskError> {
     let peer = service.peer();
     loop {
-        // First, so that none is missed.
+        // Subscribe before checking the link, so that no notification is missed.
         let (linked, failed) = (peer.linked.notified(), peer.dial_failed.notified());
         if is_up(service) {
             return Ok(());
@@ -51,7 +56,7 @@ pub(super) async fn reach(service: &RemoteRef) -> Result<(), AskError> {
     }
 }
 
-/// Says why there is no link.
+/// Returns an error that explains why there is no link to `peer`.
 pub(super) fn unreached(peer: &Peer) -> AskError {
     let why = peer.view().last_message();
     AskError::Unreached { why: why.unwrap_or_else(|| "there is no answer yet".to_owned()) }
@@ -61,7 +66,7 @@ fn is_dialled(peer: &Peer) -> bool {
     matches!(peer.view().state, AssociationState::Dialing | AssociationState::Handshaking)
 }
 
-/// Pings in a row that a node may leave without an answer before that is said.
+/// The number of consecutive unanswered pings after which a node is reported as silent.
 const SILENT_PINGS: u32 = 2;
-/// The time between two looks at a node that is not dialled.
+/// The interval at which `reach` checks whether a dial is still in progress.
 const MOMENT: Duration = Duration::from_millis(250);

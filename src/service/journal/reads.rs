@@ -1,4 +1,4 @@
-//! Runs the blocking reads of a store on the threads of a node.
+//! Store reads: runs blocking reads on the node's blocking threads.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ impl Store {
 
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
 impl Store {
-    /// Returns the stored state of an entity, if it has one.
+    /// Returns the stored state of an entity, if any.
     pub(in crate::service) async fn entity(
         &self,
         core: &Core,

@@ -1,5 +1,5 @@
-//! The side of the follower: takes the records of journals, finds the [`Subscription`] that gives
-//! them to their actor, and keeps how far each actor has come.
+//! The receiving side of journal delivery: accepts batches, dispatches each batch to the
+//! [`Subscription`] of its actor, and persists the actors' positions.
 
 mod at_hand;
 mod subscription;
@@ -29,20 +29,21 @@ use crate::node::peer::Peer;
 use crate::node::{ReplyTo, door};
 use crate::store::{Position, Step, Store, is_of_any_term, of_any_term};
 
-/// What the actors of one node follow.
+/// The per-node state of the receiving side: the subscriptions and positions of all local actors.
 pub(super) struct Followed {
     core: Weak<Core>,
     pub(super) cluster: Cluster,
     subscriptions: Mutex<Subscriptions>,
-    /// Where it is kept how far they have come; none if nowhere.
+    /// The store for positions. Unset if positions are not persisted.
     store: OnceLock<Store>,
-    /// What that knew when the node started, which shows whether it was put back from a backup.
+    /// The positions that the store contained at startup, used to detect that the store was
+    /// restored from a backup.
     remembered: Mutex<Remembered>,
-    /// How many positions the store has got that may be new to it.
+    /// The number of saved positions that may be new to the store.
     new_positions: AtomicUsize,
 }
 
-/// Starts the service with its node.
+/// Starts the service when the node starts.
 pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Acceptor>> {
     let followed = Arc::new(Followed {
         core: Arc::downgrade(core),
@@ -63,12 +64,12 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
     })
 }
 
-/// What an actor follows, and the bytes that wait here for all that its peer sends.
+/// A subscription, and the counter of the queued bytes from the peer that sends its records.
 type Counted = (Arc<Subscription>, Arc<AtomicUsize>);
 
 impl Followed {
-    /// Keeps in a store from now on how far actors have come, and takes from there how far they
-    /// came before.
+    /// Persists positions in `store` from now on, and loads the positions that the store already
+    /// contains.
     pub(super) fn keep_in(self: &Arc<Self>, store: &Store) {
         self.subscriptions.lock().keep(store.tables().handled());
         *self.remembered.lock() = Remembered::of(store);
@@ -77,14 +78,14 @@ impl Followed {
         }
     }
 
-    /// Takes records from another node, or this one; once it is known how far their actor has come,
-    /// if a store says that which others use too.
+    /// Handles a batch from another node or from this node. If positions are in a shared store and
+    /// the actor's position is not cached, reads the position first.
     fn take(self: &Arc<Self>, batch: Batch, from: &Address, asker: ReplyTo) {
         let Some(core) = self.core.upgrade() else { return };
         if batch.records.is_empty() && !batch.is_shared {
             return send(Some((asker, self.begin_anew(&core, &batch))));
         }
-        // Without records it asks how far the actor has come by itself.
+        // An empty shared batch queries the actor's position as a single follower.
         let batch = Batch { is_shared: batch.is_shared && !batch.records.is_empty(), ..batch };
         let Some((store, key)) = self.position_to_read(&core, &batch) else {
             return self.take_known(batch, from, asker);
@@ -111,8 +112,8 @@ impl Followed {
         });
     }
 
-    /// Forgets how far an actor had come in a journal to which it is new. What a store keeps stays:
-    /// the actor has done that.
+    /// Resets the position of an actor that is new to a journal. A persisted position is kept,
+    /// because the actor has really handled those records.
     fn begin_anew(&self, core: &Core, batch: &Batch) -> Handled {
         let busy = place_of(core, batch).map(|place| match self.store.get() {
             Some(_) => None,
@@ -125,8 +126,8 @@ impl Followed {
         }
     }
 
-    /// Notes that an actor has handled a record that came as a shared one: it may have been set
-    /// aside for that actor, and tried again.
+    /// Notes that an actor has handled a record from a shared batch. The record may be a retried
+    /// parked record, which closes a gap in the actor's position.
     fn make_up(&self, of: &Subscription, record: (u64, u64)) {
         let key = of.key.strip_prefix(SHARED).unwrap_or(&of.key);
         let made_up = self.subscriptions.lock().make_up((of.actor, key), record);
@@ -137,7 +138,8 @@ impl Followed {
         }
     }
 
-    /// Has it kept soon how far an actor has come; returns false if not.
+    /// Schedules a write of an actor's position. Returns `false` if positions are not persisted or
+    /// the store is too busy.
     fn save(&self, key: &Arc<str>, Position { last: (time, number), gaps }: Position) -> bool {
         let Some(store) = self.store.get() else { return false };
         let core = self.core.upgrade();
@@ -145,7 +147,8 @@ impl Followed {
         store.write_later(Step::Handled { key, time, number, gaps, is_first: false, behind: 0 })
     }
 
-    /// Has the store look from time to time whether actors have too many positions.
+    /// Counts a new position. After every `TRIM_EVERY` new positions, asks the store to trim the
+    /// positions of actors that have too many.
     fn count_position(&self) {
         let is_due = (self.new_positions.fetch_add(1, Ordering::Relaxed) + 1) % TRIM_EVERY == 0;
         let Some(store) = self.store.get().filter(|_| is_due) else { return };
@@ -156,8 +159,8 @@ impl Followed {
         }
     }
 
-    /// Returns whether a store keeps how far the actors of this node have come, and knows nothing
-    /// of what one of them follows.
+    /// Returns whether positions are persisted in a local store that has no position for `key` in
+    /// any term.
     fn has_new_store(&self, key: &str) -> bool {
         let own = self.store.get().filter(|store| store.tables().shared().is_none());
         own.is_some_and(|store| {
@@ -165,7 +168,8 @@ impl Followed {
         })
     }
 
-    /// Says which actors have had a record for so long, in the words of the journal.
+    /// Returns a diagnostic for each actor that has spent too long on a record, worded like the
+    /// diagnostic on the journal's node.
     #[cfg(feature = "admin")]
     pub(super) fn slow(&self, core: &Core) -> Vec<crate::diagnostic::Diagnostic> {
         let slow = self.subscriptions.lock().slow(SLOW);
@@ -178,7 +182,8 @@ impl Followed {
         slow.into_iter().map(line).collect()
     }
 
-    /// Returns the key of a position that has to be read, and the store that has it.
+    /// Returns the shared store and the key if the actor's position must be read before the batch
+    /// is handled.
     fn position_to_read(&self, core: &Core, batch: &Batch) -> Option<(Store, Arc<str>)> {
         let store = self.store.get().filter(|store| store.tables().shared().is_some())?;
         let place = place_of(core, batch).ok().filter(|_| !batch.is_shared)?;
@@ -206,8 +211,11 @@ impl Followed {
         }
     }
 
-    /// Returns what an actor follows, with the bytes of the peer that wait; none if there is no
-    /// room. What the peer may not send, or the actor does not take, leaves nothing here.
+    /// Finds or creates the subscription for a batch, and returns it with the peer's counter of
+    /// queued bytes. Returns `None` if the peer has reached its limit of subscriptions.
+    ///
+    /// A batch that the peer may not send, or that the actor does not accept, leaves no state on
+    /// this node.
     fn subscription(
         self: &Arc<Self>,
         core: &Arc<Core>,
@@ -226,7 +234,8 @@ impl Followed {
         Ok(subscription.zip(self.subscriptions.lock().waiting(&peer.address)))
     }
 
-    /// Has an actor follow, if it takes the first record that it has not handled.
+    /// Creates a subscription, provided that the actor accepts the first unhandled record of the
+    /// batch.
     fn begin(
         self: &Arc<Self>,
         core: &Arc<Core>,
@@ -257,7 +266,8 @@ impl Followed {
             .then_some(subscription))
     }
 
-    /// Fails if an actor whose store was restored may lack records before those that it is to get.
+    /// Fails if the actor's store was restored and the actor may lack records that precede the
+    /// batch.
     fn check_lack(
         &self,
         batch: &Batch,
@@ -274,7 +284,7 @@ impl Followed {
     }
 }
 
-/// Returns which actor is to follow which journal.
+/// Returns the actor's registration number and the subscription key for a batch.
 fn place_of(core: &Core, batch: &Batch) -> Result<Place, Trouble> {
     let Batch { source, journal, follower, .. } = batch;
     if journal.len() > MAX_NAME {
@@ -290,8 +300,8 @@ fn place_of(core: &Core, batch: &Batch) -> Result<Place, Trouble> {
     Ok((actor.number, key.into()))
 }
 
-/// Returns the key by which a store knows what an actor follows. Other nodes may have one at the
-/// same local path.
+/// Returns the key under which `store` keeps a position. In a shared store, the key includes the
+/// node's address, because other nodes may have an actor at the same local path.
 fn key_in(store: &Store, key: &Arc<str>, node: &Address) -> Arc<str> {
     match store.tables().shared() {
         Some(_) => whole_key(key, node).into(),
@@ -305,16 +315,16 @@ fn whole_key(key: &str, node: &Address) -> String {
 
 fn send(answer: Option<(ReplyTo, Handled)>) {
     if let Some((asker, handled)) = answer {
-        // Asked again if it does not arrive.
+        // If the answer is lost, the journal's node sends the batch again.
         asker.answer(&handled);
     }
 }
 
-/// What the key begins with of a journal whose records an actor shares with others.
+/// The key prefix of a subscription whose records the actor shares with other actors.
 const SHARED: &str = "shared\0";
-/// Bytes of one peer's records that may wait for actors before no more are taken.
+/// The number of queued record bytes per peer at which further batches are refused.
 const MOST_WAITING: usize = 64 << 20;
-/// New positions between two looks whether there are too many: each reads all of them.
+/// The number of new positions between two trims. Each trim reads all positions.
 pub(super) const TRIM_EVERY: usize = 1_024;
 
 #[cfg(all(test, feature = "tcp"))]
@@ -387,7 +397,7 @@ mod tests {
         node.spawn_with("/user/open", count, take).unwrap();
         let service = RemoteRef::to_service(node.core(), "/system/journal", &node.address());
         let number = "bincode:tellwire.v1.u64";
-        // The second one is appended by a clock that is ahead, and then lost.
+        // The second record is appended while the clock is ahead, and is then lost.
         let records = [(10, 1), (900, 2), (10, 1), (900, 2), (20, 2), (30, 3), (20, 2)];
         let mut is_new = Vec::new();
         for (time, number_there) in records {
@@ -412,7 +422,8 @@ mod tests {
         assert!(why.starts_with("undecodable payload: "), "{why}");
     }
 
-    /// Such as were on their way when the following ended, or wait for an actor without a store.
+    /// A batch that does not start at record 1 is either left over from a stopped follower, or
+    /// legitimately resumes delivery to an actor without a position store.
     #[tokio::test]
     async fn an_actor_that_knows_no_record_begins_behind_the_first_one_only_if_that_comes_again() {
         let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();

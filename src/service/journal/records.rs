@@ -1,4 +1,5 @@
-//! Reading a journal: some records at a time, so that its length costs no memory.
+//! The journal reader. Records are read in chunks, so memory use does not depend on the length of
+//! the journal.
 
 use std::collections::{HashMap, VecDeque};
 use std::marker::PhantomData;
@@ -14,30 +15,30 @@ use crate::store::{Store, StoreError, Stored};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Record<M> {
-    /// Its number; the first one is 1.
+    /// The number of the record. Numbers start at 1.
     pub number: u64,
-    /// When it was appended, by the clock of its writer; always later than the one before of that
-    /// writer.
+    /// The time of the append, according to the writer's clock. The time is always later than that
+    /// of the same writer's previous record.
     pub time: SystemTime,
     /// The message.
     pub message: M,
 }
 
-/// The records of a journal in their order.
+/// A reader that returns the records of a journal in order.
 pub struct Records<M> {
     journal: Journal<M>,
     after: u64,
-    /// The time of that record as the store has it, which tells it from one that takes its place; 0
-    /// if it is not known.
+    /// The stored time of the record `after`, or 0 if unknown. The time distinguishes the record
+    /// from a replacement with the same number after a failover.
     time: u64,
     read: VecDeque<Stored>,
     formats: Formats,
-    /// Bytes of all messages so far.
+    /// The total size in bytes of the messages read so far.
     bytes: u64,
     message: PhantomData<fn() -> M>,
 }
 
-/// The names of the formats that were met.
+/// A cache of format names, keyed by the format's number in the store.
 #[derive(Debug, Default)]
 pub(super) struct Formats(HashMap<u16, Arc<str>>);
 
@@ -51,13 +52,19 @@ impl<M: RemoteMessage> Records<M> {
         self.bytes
     }
 
-    /// Returns the next record; none at the end. What is appended later can be had by calling it
-    /// again. Cancel safe.
+    /// Returns the next record, or `None` at the end of the journal. Call this method again to
+    /// receive records that are appended later.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// [`JournalError`]. After an unreadable record, the next call returns the one behind it. If a
-    /// failover of a database has lost the last record that came, each call says so: others have
-    /// taken the places of those that were lost, so read anew.
+    ///
+    /// Returns [`JournalError`] if the store fails or a record cannot be decoded. After an
+    /// unreadable record, the next call continues with the following record.
+    ///
+    /// If a database failover has lost the most recently returned record, every further call fails.
+    /// Other records may have taken the numbers of the lost records, so create a new reader and
+    /// read the journal again.
     pub async fn next(&mut self) -> Result<Option<Record<M>>, JournalError> {
         if self.read.is_empty() {
             self.journal.check().await?;
@@ -87,7 +94,7 @@ impl<M: RemoteMessage> Records<M> {
     }
 }
 
-/// Says what a failover has done.
+/// Returns the error message for a record that was lost in a failover.
 pub(super) fn lost(number: u64) -> String {
     format!("a failover has lost record {number}, and others may be in its place")
 }
@@ -105,5 +112,5 @@ impl Formats {
 
 debug_by!(Records<M>, |it| after: it.after);
 
-/// Records and bytes that are read at a time.
+/// The maximum number of records and bytes in a single read.
 const AT_A_TIME: (usize, usize) = (1_024, 256 << 10);

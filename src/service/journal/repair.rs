@@ -1,4 +1,4 @@
-//! Inspecting, replacing and deleting the stored state of an entity, for operators.
+//! Entity state repair: lets operators inspect, replace and delete the stored state of an entity.
 
 use std::sync::Arc;
 
@@ -7,15 +7,15 @@ use crate::codec::{RemoteMessage, encode};
 use crate::format;
 use crate::store::{KeptState, Store, StoreError, Version};
 
-/// The stored state of one entity, as [`Store::entity_state`] read it.
+/// The stored state of one entity, as read by [`Store::entity_state`].
 ///
-/// Use it to repair a state that the program cannot read, for example one that a faulty build wrote
-/// with another schema hash.
+/// Use this type to repair a state that the program cannot read, such as a state that a faulty
+/// build wrote with another schema hash.
 ///
-/// Repairs are safe while nodes run. A change succeeds only if the stored state is still the one
-/// that was read. An entity that failed to start reads the store again at its next message. An
-/// entity that is active keeps the old state in memory until it is passivated or tries to write;
-/// that write is refused, its message fails, and the entity restarts from the store.
+/// Repairs are safe while nodes run. A change is a compare-and-set operation, which succeeds only
+/// if the state is unchanged since the read. An entity that failed to start reads the store again
+/// at its next message. An active entity keeps the old state in memory until passivation or its
+/// next write. That write is refused, the message fails, and the entity restarts from the store.
 ///
 /// ```no_run
 /// # use tellwire::service::journal::Store;
@@ -37,10 +37,12 @@ pub struct StoredState {
 }
 
 impl Store {
-    /// Reads the stored state of an entity without decoding it. Returns `None` if there is none.
+    /// Reads the stored state of an entity without decoding it. Returns `None` if the entity has no
+    /// stored state.
     ///
     /// # Errors
-    /// [`StoreError`] if the store cannot be read.
+    ///
+    /// Returns [`StoreError`] if the store cannot be read.
     pub async fn entity_state(
         &self,
         kind: &str,
@@ -61,7 +63,7 @@ impl Store {
         }))
     }
 
-    /// Reads on a thread of its own, because a repair tool need not run a node.
+    /// Reads the state on a dedicated thread, because a repair tool need not run a node.
     async fn read_file(
         &self,
         kind: Arc<str>,
@@ -77,7 +79,8 @@ impl Store {
 }
 
 impl StoredState {
-    /// Returns the type of the state as `codec:manifest`. It is empty if only the key is stored.
+    /// Returns the type of the state as `codec:manifest`, or an empty string if only the key is
+    /// stored.
     #[must_use]
     pub fn wire_name(&self) -> &str {
         format::wire_name(&self.format)
@@ -93,8 +96,10 @@ impl StoredState {
     /// nothing if the stored state has changed since it was read.
     ///
     /// # Errors
-    /// [`JournalError::Message`] if `state` cannot be encoded. After [`JournalError::Store`] the
-    /// state may have been replaced anyway.
+    ///
+    /// Returns [`JournalError::Message`] if `state` cannot be encoded. Returns
+    /// [`JournalError::Store`] if the store fails, in which case the state may still have been
+    /// replaced.
     pub async fn replace<S: RemoteMessage>(self, state: &S) -> Result<bool, JournalError> {
         let mut bytes = Vec::new();
         encode(state, &mut bytes)?;
@@ -105,7 +110,9 @@ impl StoredState {
     /// Returns `false` and deletes nothing if the stored state has changed since it was read.
     ///
     /// # Errors
-    /// [`StoreError`]; the state may have been deleted anyway.
+    ///
+    /// Returns [`StoreError`] if the store fails, in which case the state may still have been
+    /// deleted.
     pub async fn delete(self) -> Result<bool, StoreError> {
         self.write(None).await
     }
@@ -119,6 +126,7 @@ impl StoredState {
 
 debug_by!(StoredState, |state| kind: state.kind, key: state.key, format: state.format);
 
-/// A shard that no host can own, and the epoch in which it therefore stays. A repair neither needs
-/// nor disturbs the owner's epoch; the version check alone orders it with the owner's writes.
+/// A shard that no host can own, and its epoch, which therefore never changes. A repair neither
+/// needs nor disturbs the owner's epoch. The version check alone orders the repair relative to the
+/// owner's writes.
 const UNFENCED: (u16, u64) = (u16::MAX, 0);

@@ -1,16 +1,18 @@
-//! Followers whose store was put back from a backup: they get again what they have handled since,
-//! as the store has lost what came of it.
+//! Redelivery after a follower's store is restored from a backup. The store has lost the effects of
+//! the records handled since the backup, so the follower receives those records again.
 //!
 //! ```text
 //! journal: confirmed up to 9 ── records from 10 on ──▶ node of the follower: its store is exact, and knows 5
 //!          confirmed up to 5 ◀─ handled through 5, ──┘
 //!                            └─ records from 6 on ──▶ taken
 //! ```
-//! A follower that knows nothing of the term of these records is asked about each term before, back
-//! to one that it knows. Its last number says too little: the journal may have lost that record.
 //!
-//! That is looked at again whenever the node of the journal is another incarnation: it may run from
-//! a later file now, which has records that the restored store lacks.
+//! If the follower has no position in the term of the batch, the journal queries each earlier term
+//! until it finds a position. The follower's last record number alone is not sufficient, because
+//! the journal may have lost that record.
+//!
+//! The check is repeated for each new incarnation of the journal's node. That node may now run from
+//! a newer file, with records that the restored store lacks.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -25,18 +27,21 @@ use crate::event::Reason;
 use crate::path::ActorPath;
 use crate::store::{Step, Store, Term, of_any_term};
 
-/// What the store of a node knew when that started, of actors of which it knew all.
+/// The exact positions that the node's store contained at startup, keyed by the position key
+/// without the term.
 #[derive(Default)]
 pub(super) struct Remembered(HashMap<String, Position>);
 
 /// An exact position of an actor in a journal.
 struct Position {
-    /// The last record that is handled.
+    /// The number of the last handled record.
     number: u64,
-    /// How often the journal was told, and which incarnation of its node.
+    /// How often the missing records were reported to the incarnation `told_to` of the journal's
+    /// node.
     told: u8,
     told_to: Option<Uid>,
-    /// Who gives the actor records since that is settled, and the key of their term.
+    /// Set once the check has passed: the incarnation that delivers the records, and the position
+    /// key of their term.
     settled: Option<(Option<Uid>, Arc<str>)>,
 }
 
@@ -52,7 +57,8 @@ impl Remembered {
         Self(store.tables().exact().into_iter().map(position).collect())
     }
 
-    /// Notes an exact position that was read later.
+    /// Adds an exact position that was read after startup. A known position is replaced only if its
+    /// check has already passed.
     pub(super) fn remember(&mut self, place: String, number: u64) {
         let known = self.0.entry(place).or_insert(Position::at(number));
         if known.settled.is_some() {
@@ -60,16 +66,20 @@ impl Remembered {
         }
     }
 
-    /// Looks whether an actor lacks records before the `next` one that it has not handled, until it
-    /// goes on there with what one incarnation gives it. `last_in` says which is the last one that
-    /// it has handled in a term, by the key of that; 0 if none.
+    /// Checks whether an actor lacks records before `next`, the first unhandled record of a batch.
     ///
-    /// Without one in this term, only the journal can tell: numbers of another term may be those of
-    /// records that it has lost, if it was put back from a backup itself.
+    /// Once the check has passed, it is skipped for further batches from the same incarnation.
+    /// `last_in` maps the key of a term to the last record handled in that term, or 0.
+    ///
+    /// If the actor has handled no record in the batch's term, only the journal can decide. If the
+    /// journal was restored too, the numbers of another term may refer to records that the journal
+    /// has lost.
     ///
     /// # Errors
-    /// What the journal is to be told. If that does not help, the records are not to be had any
-    /// more, or were never the follower's.
+    ///
+    /// Returns the answer for the journal if records may be missing. After `TIMES_TOLD` such
+    /// answers, the check passes: the records are no longer available, or were never meant for this
+    /// follower.
     pub(super) fn check(
         &mut self,
         (from, key): (Option<Uid>, &Arc<str>),
@@ -88,11 +98,12 @@ impl Remembered {
             (*number, *told) = (Some(last_in(&term)).filter(|it| *it > 0).unwrap_or(*number), 0);
         }
         if std::mem::replace(told_to, from) != from {
-            // The one that was told has ended before the actor got anything.
+            // The previous incarnation ended before redelivering any records.
             *told = 0;
         }
         let own = last_in(key);
-        // Never one of the batch: a journal of an older version would take it for handled.
+        // Never report a record of the batch, because an older journal version would treat that
+        // record as handled.
         let through = if own > 0 { own } else { (*number).min(next.saturating_sub(1)) };
         let is_behind = next > through + 1;
         let may_be_behind = if own > 0 { is_behind } else { next > 1 };
@@ -123,8 +134,11 @@ impl Remembered {
 }
 
 impl Handled {
-    /// Asks the journal whether a follower that knows no record is to begin with this one. It
-    /// comes again at once then. `has_store` says that a store should know some.
+    /// Creates an answer that asks the journal to confirm that a follower without a position starts
+    /// at `first`. The journal confirms by resending the batch immediately.
+    ///
+    /// `has_store` means that the follower has a position store, which should have contained a
+    /// position.
     pub(super) fn doubt(first: u64, has_store: bool) -> Self {
         let why = "it has handled no record before".to_owned();
         let reason = if has_store { IN_NO_TERM } else { IN_THIS_TERM };
@@ -132,12 +146,14 @@ impl Handled {
         Self { through: first.saturating_sub(1), trouble, took: 0 }
     }
 
-    /// Says which is the last record that an actor has handled in a term; 0 if none.
+    /// Creates an answer that reports the last record that an actor has handled in a term, or 0 for
+    /// no record.
     pub(super) fn in_term(through: u64) -> Self {
         Self { through, trouble: Some(Trouble::of(IN_THIS_TERM)), took: 0 }
     }
 
-    /// Returns whether the follower says that it lacks records before the first one of a batch.
+    /// Returns whether the answer reports missing records before `first`, the first record of the
+    /// batch.
     pub(super) fn lacks_before(&self, first: u64) -> bool {
         let is_before = self.trouble.is_some() && (1..first).contains(&self.through);
         is_before || self.is_of_another_term()
@@ -149,11 +165,13 @@ impl Handled {
 }
 
 impl Source {
-    /// Returns the last record of this journal that the store of the follower knows, after its
-    /// answer to the last batch.
+    /// Returns the last record of this journal that the follower's store has marked as handled,
+    /// given the follower's answer to the last batch. Queries earlier terms with `ask` if
+    /// necessary.
     ///
     /// # Errors
-    /// Why that is not known yet.
+    ///
+    /// Returns a description of the failure if a term cannot be read or a query fails.
     pub(super) async fn last_known<F: Future<Output = Handled>>(
         &self,
         (actor, answer): (&ActorPath, &Handled),
@@ -171,14 +189,14 @@ impl Source {
                 Some(trouble) if trouble.reason != Reason::Malformed => {
                     return Err(trouble.to_string());
                 }
-                // Its node is of an older version.
+                // The follower's node runs an older version, which does not support the query.
                 _ => break,
             }
             if through > 0 {
                 return Ok(through.min(end));
             }
             if end < *self.store.tables().there(&self.journal).start() {
-                // No record from here back is kept, and nor are their terms.
+                // Retention has deleted all earlier records, together with their terms.
                 break;
             }
             end = term.first.saturating_sub(1);
@@ -191,15 +209,15 @@ impl Source {
         term.ok_or(Reason::NodeStopped.text())?.map_err(|error| error.to_string())
     }
 
-    /// Makes the question how far an actor has come in a term.
+    /// Builds a query for the actor's position in `term`.
     fn inquiry(&self, actor: &ActorPath, term: Term) -> Batch {
         let (journal, follower) = (self.journal.to_string(), actor.local().to_owned());
         let (formats, records) = (Vec::new(), Vec::new());
         Batch { source: term.id, journal, follower, is_shared: true, formats, records }
     }
 
-    /// Has the follower go on behind the last record that its store knows. Returns false if it has
-    /// lost nothing.
+    /// Rewinds the follower's offset to `number`, the last record known to the follower's store.
+    /// Returns `false` if the follower has lost nothing.
     pub(super) async fn go_back(&mut self, answer: &Handled, number: u64) -> bool {
         let last = self.confirmed();
         if number >= last || self.has_skipped(number, last).await {
@@ -220,13 +238,14 @@ impl Source {
         self.confirm(number);
         let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
         let written = self.store.write(vec![Step::GoBack { journal, follower, number }]).await;
-        // If it is not, that is tried again with the next records.
+        // If the write failed, the offset is written again with the next records.
         self.saved = written.ok().map(|_| (number, Instant::now()));
         true
     }
 
-    /// Says that a follower may lack all that it has confirmed: its store knows none of it, and
-    /// nobody can tell whether what came of it is elsewhere.
+    /// Logs a warning if the follower's store has no position although the journal has confirmed
+    /// records. The effects of those records may be lost or may be stored elsewhere, and the
+    /// journal cannot tell which.
     async fn warn_of_new_store(&self, answer: &Handled) {
         let last = self.confirmed();
         let is_new = answer.trouble.as_ref().is_some_and(|it| it.reason == IN_NO_TERM);
@@ -248,8 +267,8 @@ impl Source {
         }
     }
 
-    /// Returns whether a follower has handled nothing between two records, since those were set
-    /// aside.
+    /// Returns whether all records after `after` and up to `last` were parked, so the follower has
+    /// handled none of them.
     async fn has_skipped(&self, after: u64, last: u64) -> bool {
         let read = self.query(|tables, journal, follower| tables.skipped(journal, follower));
         let skipped = read.await.and_then(Result::ok);
@@ -257,15 +276,16 @@ impl Source {
     }
 }
 
-/// Says that the number of a record is one of the term of the batch.
+/// The reason code meaning that `through` refers to the term of the batch.
 const IN_THIS_TERM: Reason = Reason::NotAccepted;
-/// Says that it is one of another term. A node with a sink has no actors, so none is refused for
-/// this.
+/// The reason code meaning that `through` refers to another term. The code is unambiguous, because
+/// a node with a sink has no actors.
 const IN_ANOTHER_TERM: Reason = Reason::SinkRefused;
-/// Says that its store knows no record of the journal at all. Older versions take it for the first
-/// one.
+/// The reason code meaning that the follower's store has no position for the journal in any term.
+/// Older versions treat this code like `IN_THIS_TERM`.
 const IN_NO_TERM: Reason = Reason::MailboxGone;
-/// How often a journal is told that a follower lacks records: an answer can be lost.
+/// How often missing records are reported to the journal. The report is repeated because an answer
+/// can be lost.
 const TIMES_TOLD: u8 = 3;
 
 #[cfg(test)]
@@ -280,7 +300,8 @@ mod tests {
         Remembered(HashMap::from([(of_any_term(&key(1)).unwrap(), Position::at(5))]))
     }
 
-    /// Has an incarnation bring records of a term to an actor that has handled 5 of the first one.
+    /// Runs the check for a batch from the incarnation `from` in `term`. The actor has handled 5
+    /// records of term 1.
     fn check(known: &mut Remembered, (from, term): (u64, u8), next: u64) -> Result<(), Handled> {
         let last_in = |term: &Arc<str>| if *term == key(1) { 5 } else { 0 };
         known.check((Some(Uid::new(from)), &key(term)), next, last_in)

@@ -21,11 +21,11 @@ pub(super) struct RetryPolicy {
     pub(super) max_attempts: u32,
 }
 
-/// How often a follower's process has crashed while it had a record.
+/// How often a follower's process has crashed while processing a record.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Crashes(u32);
 
-/// What happens to a record after a failure.
+/// The decision about a record after a failed delivery.
 pub(super) enum Verdict {
     Parked,
     /// The record is delivered again. Contains the reason to report until then.
@@ -33,7 +33,7 @@ pub(super) enum Verdict {
 }
 
 impl RetryPolicy {
-    /// Returns whether the attempt that follows `failures` failed attempts is the last one.
+    /// Returns whether the next attempt is the last, given `failures` failed attempts.
     pub(super) fn is_last_attempt(self, failures: u32) -> bool {
         failures + 1 >= self.max_attempts
     }
@@ -57,7 +57,7 @@ impl Crashes {
 
 impl Source {
     /// Applies the retry policy to a failed delivery: counts the attempt in `failures`, and parks
-    /// the record if that was the last attempt. A record that cannot be parked is retried.
+    /// the record after its last attempt. If parking fails, the record is retried.
     pub(super) async fn on_failure(
         &mut self,
         actor: &ActorPath,

@@ -1,4 +1,5 @@
-//! A group that follows a journal: each record is handled by one of its members.
+//! Worker groups (competing consumers): the scheduler that assigns each record of a journal to one
+//! member of a group.
 //!
 //! ```text
 //!                  ┌─▶ member: has a batch, asks for no more ─┐
@@ -28,54 +29,56 @@ use crate::path::ActorPath;
 use crate::service::group::Group;
 use crate::store::Record;
 
-/// Gives each record to one member.
+/// Delivers each record to one member of a group.
 pub(super) struct Shared {
     group: Group,
     queue: Queue,
     /// The last record that was read.
     read: u64,
-    /// The record up to which all were handled before this began, and those that were not all the
-    /// same.
+    /// The progress before this delivery started: all records up to a number were handled, except
+    /// for the listed records.
     done: (u64, Vec<u64>),
-    /// One that was set aside, and that the next free member tries again.
+    /// A parked record that is waiting to be retried by the next idle member.
     again: Option<Record>,
-    /// Whether the last record that was repeated was such a one: they take turns with those that
-    /// have failed lately.
+    /// Whether the most recent retry was of a parked record. Parked records alternate with recently
+    /// failed records.
     was_again: bool,
     members: HashMap<ActorPath, Member>,
-    /// The [bit](Taker::bit) of the member that has come last.
+    /// The [bit](Taker::bit) assigned to the newest member.
     last_bit: u64,
-    /// Why records have failed that are not handled yet, by their numbers.
+    /// The latest failure of each unhandled record, keyed by record number.
     failures: BTreeMap<u64, String>,
-    /// The place of the member that is offered records first.
+    /// The round-robin position: the index of the member that is offered records first.
     turn: usize,
-    /// The record that may have ended the last member that has had one, and how it has failed.
+    /// The number and the failure of the most recently processed record, if that record may have
+    /// terminated its member.
     fatal: Option<(u64, String)>,
     answers: JoinSet<(ActorPath, Result<Handled, AskError>)>,
 }
 
-/// What a member does.
+/// The scheduling state of a member.
 struct Member {
-    /// [What it is known by](Taker::bit).
+    /// The member's [bit](Taker::bit) in masks.
     bit: u64,
-    /// The records that it has, in their order, and who has failed with them.
+    /// The records assigned to the member, in order, with their failure histories.
     has: Vec<(Record, Tries)>,
-    /// Since when.
+    /// The time at which the records were assigned.
     since: Instant,
-    /// Whether these are one that was set aside.
+    /// Whether the assigned record is a parked record.
     is_again: bool,
-    /// Records in its next batch at most.
+    /// The maximum number of records in the member's next batch.
     size: usize,
-    /// The untried records that it has failed with since it has handled one.
+    /// The number of untried records on which the member has failed since its last success.
     failures: u32,
-    /// Whether it has said last that it takes no such record, or knows no such type.
+    /// Whether the member's last answer rejected the record's type as unaccepted or unknown.
     is_unfit: bool,
-    /// Whether others have handled a record since then, or since it [fails with
-    /// all](Self::fails_with_all).
+    /// Whether another member has handled a record since this member became unfit or began to [fail
+    /// on every record](Self::fails_with_all).
     is_overtaken: bool,
-    /// The records that it has failed with and others have handled, since it has handled one.
+    /// The number of records on which this member failed and another member succeeded, since this
+    /// member's last success.
     made_up: u32,
-    /// None unless its last answer was a failure.
+    /// The end of the member's backoff. `None` unless the last answer was a failure.
     rests_until: Option<Instant>,
     backoff: Backoff,
 }
@@ -100,14 +103,16 @@ impl Feed for Shared {
                 self.read(source).await;
             }
             if begun != Some(source.begun) {
-                // A failover has lost what was read: none of that may be confirmed.
+                // A failover has lost records that were already read. Those records must not be
+                // confirmed.
                 continue;
             }
             self.give(source).await;
             self.note_wait(source);
             let (is_done, rest) = (self.is_done(), self.rest());
             if is_done {
-                // Nobody answers for what was handled before this began.
+                // Records handled before this delivery started produce no answer, so confirm them
+                // here.
                 source.confirm(self.read);
                 source.save();
             }
@@ -119,7 +124,7 @@ impl Feed for Shared {
                     self.answered(source, &member, outcome(answer)).await;
                 }
                 changed = commits.changed() => if changed.is_err() { return },
-                // Members may have come or gone, or somebody has rested.
+                // Members may have joined or left, or a backoff may have expired.
                 () = sleep(rest), if !is_done || source.outflow.has_failing() => {}
                 () = sleep_until(source.again.rests) => {}
             }
@@ -146,7 +151,8 @@ impl Shared {
         }
     }
 
-    /// Begins behind what is handled. What members have comes again.
+    /// Resets the scheduler to the confirmed offset. Records that are currently assigned to members
+    /// will be delivered again.
     async fn begin(&mut self, source: &mut Source) {
         *self = Self::new(self.group.clone());
         (self.read, self.done) = (source.confirmed(), source.done().await);
@@ -156,7 +162,7 @@ impl Shared {
         source.outflow.pass(done.saturating_sub(left).max(self.read));
     }
 
-    /// Waits for what members have, and gives them no more.
+    /// Waits for the batches in flight, without assigning further records.
     async fn finish(&mut self, source: &mut Source) {
         while let Some(answer) = self.answers.join_next().await {
             if let Ok((member, answer)) = answer {
@@ -184,7 +190,8 @@ impl Shared {
         !waits && self.members.values().all(|member| member.has.is_empty())
     }
 
-    /// Returns how long nothing can be done unless somebody answers.
+    /// Returns how long to sleep if no answer arrives: until the next backoff expires, but at most
+    /// `LOOK_EVERY`.
     fn rest(&self) -> Duration {
         let now = Instant::now();
         let ends = self.members.values().filter_map(|member| member.rests_until);
@@ -192,9 +199,10 @@ impl Shared {
         of_members.chain(self.queue.rest()).min().map_or(LOOK_EVERY, |rest| rest.min(LOOK_EVERY))
     }
 
-    /// Gives records to the members that have none.
+    /// Assigns records to idle members.
     async fn give(&mut self, source: &mut Source) {
-        // Also if no member is there: it keeps this looking for one.
+        // Fetch a parked record even if the group is empty, because a waiting record keeps the
+        // scheduler polling for members.
         if self.again.is_none() {
             self.again = source.asked().await;
         }
@@ -215,7 +223,8 @@ impl Shared {
         let suspects = self.members.iter().filter(|(_, member)| member.has_suspect());
         let mut suspects: Vec<_> = suspects.map(|(path, _)| path.clone()).collect();
         let share = self.queue.len().div_ceil(there.len().max(1));
-        // In turn: else one would get all that come one by one, and each try of them.
+        // Use round-robin. Otherwise, one member would get all records that arrive singly, and
+        // every retry of those records.
         let first = self.turn % there.len().max(1);
         for (place, path) in there.iter().cloned().enumerate().cycle().skip(first).take(there.len())
         {
@@ -247,13 +256,15 @@ impl Shared {
                     self.again = source.asked().await;
                 }
             } else if !repeats {
-                // Else there is one for another member.
+                // The queue has nothing to assign. If `repeats` is set, a due record may still suit
+                // another member.
                 return;
             }
         }
     }
 
-    /// Notes the members that are new, and returns the bits of all that will be free before long.
+    /// Registers new members, and returns the mask of all members that are expected to be idle
+    /// soon.
     fn enter(&mut self, there: &[ActorPath]) -> u64 {
         let mut all = 0;
         for path in there {
@@ -270,8 +281,8 @@ impl Shared {
         self.members.values().filter(|it| is_meant(it)).fold(0, |bits, it| bits | it.bit)
     }
 
-    /// Notes who has had records for the longest time, if that is long, and all others that are
-    /// late.
+    /// Reports a stall for the member that has had its records the longest, if the member is late
+    /// or its node is silent. The report also names other late members.
     fn note_wait(&self, source: &Source) {
         let busy = || self.members.iter().filter(|(_, member)| !member.has.is_empty());
         let Some((path, member)) = busy().min_by_key(|(_, it)| (!it.is_late(), it.since)) else {
@@ -303,7 +314,7 @@ impl Shared {
         }
     }
 
-    /// Sends a member the records that it has.
+    /// Sends a member its assigned records as a batch.
     fn ask(&mut self, source: &mut Source, path: ActorPath) {
         let has = self.members.get(&path).into_iter().flat_map(|member| &member.has);
         let batch = source.pack(&path, has.map(|(record, _)| record), true);
@@ -323,7 +334,8 @@ impl Shared {
         self.answers.spawn_on(answer, &source.core.tasks.runtime);
     }
 
-    /// Takes what has become of a batch.
+    /// Processes a member's answer: requeues or parks the unhandled records, and advances the
+    /// offset.
     async fn answered(&mut self, source: &mut Source, path: &ActorPath, handled: Handled) {
         self.learn(source, path, &handled);
         let Some(member) = self.members.get_mut(path) else { return };
@@ -337,26 +349,31 @@ impl Shared {
         has.drain(..handled).for_each(|(record, _)| drop(self.failures.remove(&record.number)));
         let trouble = trouble.map(|it| self.blame(&mut has, it));
         let mut left = has.into_iter();
-        // The first one that is left is the one that it has failed with.
+        // The failure applies to the first unhandled record.
         if let Some((trouble, (record, tries))) = trouble.and_then(|it| Some((it, left.next()?))) {
             self.failed(source, (path, bit), (record, tries), &trouble).await;
         }
         left.for_each(|(record, tries)| self.queue.add(record, tries));
         let mut left = self.left();
         source.confirm(left.iter().min().map_or(self.read, |first| first - 1));
-        // Some that were handled before this began may not have been read again yet.
+        // Some records that were left unhandled before this delivery started may not have been read
+        // again yet.
         let (done, left_before) = &self.done;
         left.extend(left_before.iter().filter(|number| **number > self.read));
         source.note_done(self.read.max(*done), left);
-        // Up to the first one that is left, the group gets on.
+        // The offset advances up to the first unhandled record, so only that record can stall the
+        // group.
         let next = source.confirmed() + 1;
         if let Some(why) = self.failures.get(&next) {
             source.note(next, why.clone());
         }
     }
 
-    /// Notes that a link has ended while a member had these records. Returns what the first one has
-    /// failed with: it is its own fault if that was so before, and it came alone.
+    /// Counts a crash against each record in `has` if the link was lost, and returns the failure of
+    /// the first record.
+    ///
+    /// A lost link counts as a failed attempt only if the record was already a suspect and was
+    /// delivered alone.
     fn blame(&mut self, has: &mut [(Record, Tries)], trouble: Trouble) -> Trouble {
         if !trouble.is_link_lost() {
             return trouble;
@@ -369,11 +386,12 @@ impl Shared {
         Trouble::fatal()
     }
 
-    /// Notes what an answer says of a member, and what the batch has cost.
+    /// Updates the health of the members from an answer, and charges the batch's time to the queue.
     fn learn(&mut self, source: &Source, path: &ActorPath, handled: &Handled) {
         if handled.through > 0 {
             source.outflow.keep_failing(|member| member != path);
-            // One that was tried before comes alone.
+            // A repeated record is delivered alone, so only the first record can have earlier
+            // failures.
             let first = self.members.get(path).and_then(|member| member.has.first());
             let failed = first.map_or(0, |(_, tries)| tries.by);
             for member in self.members.values_mut() {
@@ -389,21 +407,21 @@ impl Shared {
             let start = fault.filter(|it| it.may_have_ended_it()).map_or(Duration::ZERO, |_| START);
             self.queue.spent(member.repeats(), member.since.elapsed() + start);
         }
-        // A bad record says nothing of the member.
+        // A failure on a repeated record is no evidence against the member.
         let is_sick = member.is_overtaken && !member.repeats() || member.made_up >= MOST_FAILURES;
         let refusal = handled.trouble.as_ref().filter(|_| member.is_unfit && member.is_overtaken);
         let Some(fault) = fault.filter(|_| is_sick).or(refusal) else { return };
         source.outflow.note_failing(&source.core, path, &fault.to_string());
     }
 
-    /// Returns the records that were read and are not handled.
+    /// Returns the numbers of the records that were read but are not yet handled.
     fn left(&self) -> Vec<u64> {
         let members = self.members.values().filter(|member| !member.is_again);
         let under_way = members.flat_map(|member| &member.has).map(|(record, _)| record.number);
         under_way.chain(self.queue.numbers()).collect()
     }
 
-    /// Queues a record for its next attempt, unless the retry policy parks it.
+    /// Queues a record for another attempt, unless the retry policy parks the record.
     async fn failed(
         &mut self,
         source: &mut Source,
@@ -451,12 +469,13 @@ impl Member {
         self.has.is_empty() && self.rests_until.is_none_or(|until| until <= Instant::now())
     }
 
-    /// Returns whether it neither hangs nor is out of reach.
+    /// Returns whether the member is expected to be idle soon, because it is neither hanging nor
+    /// backing off after a failed delivery.
     fn is_free_before_long(&self) -> bool {
         !self.backoff.has_failed() && (self.has.is_empty() || self.since.elapsed() < SLOW_ALONE)
     }
 
-    /// Returns how long it may have what it has before that is said.
+    /// Returns how long the member may take for its batch before a stall is reported.
     fn patience(&self) -> Duration {
         if self.has.len() > 1 { SLOW } else { SLOW_ALONE }
     }
@@ -469,17 +488,17 @@ impl Member {
         self.has.first().is_some_and(|(_, tries)| tries.crashes.is_suspect())
     }
 
-    /// Returns whether what it has was tried before.
+    /// Returns whether the member's batch is a retry.
     fn repeats(&self) -> bool {
         self.is_again || self.has.first().is_some_and(|(_, tries)| tries.is_repeated())
     }
 
-    /// Returns whether its failures are too many to be the fault of the records.
+    /// Returns whether the member has failed too often for the records to be the cause.
     fn fails_with_all(&self) -> bool {
         self.failures >= MOST_FAILURES
     }
 
-    /// Takes its answer for the records that it has.
+    /// Updates the member's failure counts, batch size and backoff from its answer.
     fn learn(&mut self, Handled { through, trouble, took }: &Handled) {
         if *through > 0 {
             self.backoff.reset();
@@ -489,8 +508,8 @@ impl Member {
         self.is_unfit = trouble.as_ref().is_some_and(Trouble::is_unfit);
         if !self.repeats() && trouble.as_ref().is_none_or(Trouble::is_its_fault) {
             self.failures = self.failures.saturating_add(u32::from(trouble.is_some()));
-            // By what it has come to: the rest was sent in vain, and a short batch says nothing of
-            // a long one.
+            // Base the size on the records actually handled, because the rest of the batch was
+            // wasted. A short batch that was handled quickly is no reason to shrink the size.
             let handled = self.has.iter().filter(|(record, _)| record.number <= *through).count();
             let size = paced(handled.max(1), *took);
             let is_easy = handled == self.has.len() && size >= handled;
@@ -499,9 +518,12 @@ impl Member {
         self.rests_until = trouble.as_ref().map(|trouble| Instant::now() + self.rest(trouble));
     }
 
-    /// Returns how long it rests after a failure. If it has not had the record, longer each time.
-    /// Else a moment at most: one without its database is not to fail with thousands a second, and
-    /// one that is ending would fail with the next record too.
+    /// Returns the member's backoff after a failure.
+    ///
+    /// If the failure does not count as an attempt, the backoff grows exponentially. Otherwise, the
+    /// member pauses briefly in two cases. A member that fails on every record, for example without
+    /// its database, must not fail thousands of records per second. A member that is terminating
+    /// would fail on the next record too.
     fn rest(&mut self, trouble: &Trouble) -> Duration {
         if !trouble.is_its_fault() {
             return self.backoff.next_delay();
@@ -513,16 +535,18 @@ impl Member {
 }
 
 const MAY_HANG: &str = ", and may hang with it, or with";
-/// Members that are named beside the one that has had its records for longest.
+/// The maximum number of additional late members that a stall report names.
 const MOST_NAMED: usize = 8;
-/// Untried records in a row that a member may fail with before it rests after each.
+/// The number of consecutive failures on untried records after which a member backs off after each
+/// failure.
 const MOST_FAILURES: u32 = 8;
-/// What it is taken to cost that a member is started again: a singleton is after a second.
+/// The estimated cost of restarting a member. A singleton restarts after a second.
 const START: Duration = Duration::from_secs(1);
-/// And that its process is: a singleton is back after some 20 s.
+/// The estimated cost of restarting a member's process. A singleton fails over in about 20 s.
 const RESTART: Duration = Duration::from_secs(20);
-/// How long a member may have one record before that is said, if others wait: longer than a single
-/// actor, since it holds up none of them.
+/// The time that a member may spend on a single record before a stall is reported, if other records
+/// are waiting. The limit is longer than for a single follower, because the member does not block
+/// the other records.
 const SLOW_ALONE: Duration = Duration::from_secs(60);
-/// The time between two looks who is in the group.
+/// The interval at which the group's membership is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

@@ -1,4 +1,7 @@
-//! A journal as the tasks of its followers see it: what comes next, and how far they have come.
+//! The sending side of journal delivery: reads records for a follower's task, and tracks and
+//! persists the consumer offset.
+//!
+//! A graceful shutdown waits for the records in flight and for the final write of the offset:
 //!
 //! ```text
 //! the node is about to stop ─▶ nothing new is given ─▶ what is in hand ends ─▶ written ─▶ the node goes on to stop
@@ -38,53 +41,57 @@ use crate::store::{
     Backend, Feeding, OpenJournal, Record, Step, Store, StoreError, Stored, Term, done_by_new,
 };
 
-/// What both kinds of followers have in common.
+/// The delivery state that is common to single followers and worker groups.
 pub(super) struct Source {
     pub(super) core: Arc<Core>,
     pub(super) store: Store,
     pub(super) journal: Arc<str>,
-    /// The name by which the store knows how far the follower has come.
+    /// The name under which the store keeps the follower's offset.
     pub(super) follower: Arc<str>,
     pub(super) retry: RetryPolicy,
     formats: Formats,
-    /// That of the first record which was read last.
+    /// The term of the first record of the latest read.
     pub(super) term: Term,
     missed: Missed,
-    /// The times of the records that are not confirmed, by their numbers: they tell them from those
-    /// that take their places, if a store that nodes share has lost some.
+    /// The timestamps of the unconfirmed records, keyed by number. If a shared store loses records
+    /// in a failover, the timestamps distinguish those records from their replacements.
     times: BTreeMap<u64, u64>,
-    /// How often it has begun anew behind what is confirmed.
+    /// How often delivery has restarted from the confirmed offset.
     pub(super) begun: u64,
-    /// Whether it is not this node's [turn](Turn): what it has of the follower may be old then.
+    /// Whether this node does not hold the follower's [lease](Turn). If so, the local state of the
+    /// follower may be stale.
     stands_by: bool,
     confirmed: watch::Sender<u64>,
     pub(super) outflow: Arc<Outflow>,
-    /// What the store has been told last; none if it does not know the follower yet.
+    /// The offset that was last written to the store, and the time of the write. `None` if the
+    /// store does not know the follower yet.
     pub(super) saved: Option<(u64, Instant)>,
-    /// The last record that was read, and those up to there that are not handled, if some behind
-    /// them may be.
+    /// The progress of a group, which may handle records out of order: the last record that was
+    /// read, and the unhandled records up to that record.
     done: Option<(u64, Vec<u64>)>,
-    /// When the store was told last of that; none if it knows of no such ones.
+    /// The time at which `done` was last written to the store. `None` if the store contains no such
+    /// progress.
     saved_done: Option<Instant>,
     pub(super) again: Again,
-    /// Has the node wait with its end, as for its actors, while somebody has records.
+    /// Delays the node's shutdown while records are in flight, as a running actor does.
     in_hand: Option<TaskTrackerToken>,
 }
 
-/// What gives the records to whoever follows.
+/// A scheduler that delivers records to a single actor or to a group.
 pub(super) trait Feed: Send + 'static {
     fn by(&self) -> Passing;
 
-    /// Runs until nothing can be appended any more, or the node is about to stop and nobody has
-    /// records. It may be dropped at any await.
+    /// Delivers records until the store closes, or until the node is stopping and no records are in
+    /// flight. The future may be dropped at any await point.
     fn run(&mut self, source: &mut Source) -> impl Future<Output = ()> + Send;
 }
 
-/// Lets it follow again when the task ends.
+/// A guard that unregisters the follower when its task ends, so that the follower can be started
+/// again.
 struct Following(Arc<Outflows>, Arc<Outflow>, Store, Arc<Feeding>);
 
 impl Source {
-    /// Starts the task of a follower.
+    /// Spawns the delivery task of a follower.
     pub(super) fn feed(
         core: Arc<Core>,
         (store, open): (Store, Arc<OpenJournal>),
@@ -118,7 +125,7 @@ impl Source {
         Ok(handle)
     }
 
-    /// Begins behind the last record that the follower has handled, as the store knows it.
+    /// Creates a source that starts at the follower's stored offset.
     fn new(
         core: Arc<Core>,
         (store, journal): (Store, Arc<str>),
@@ -149,8 +156,8 @@ impl Source {
         }
     }
 
-    /// Has somebody follow until that is stopped, or the node ends, and keeps what is handled by
-    /// then.
+    /// Runs `feed` until the follower is stopped or the node shuts down. Then persists the progress
+    /// and releases the lease, if any.
     async fn run(&mut self, mut feed: impl Feed, stop: CancellationToken) {
         let closing = self.core.tasks.closing.clone();
         let turn = Turn::of(self);
@@ -170,7 +177,8 @@ impl Source {
         }
     }
 
-    /// Waits for the end of a task that was told to stop: it may have come further meanwhile.
+    /// Waits for the follower's previous task to end, and then reloads the offset, which that task
+    /// may have advanced.
     async fn go_on_behind(&mut self, before: &Feeding) {
         before.ended.cancelled().await;
         if let Some(number) = self.store.tables().confirmed(&self.journal, &self.follower) {
@@ -178,7 +186,8 @@ impl Source {
         }
     }
 
-    /// Begins behind the last record that is confirmed in a store which others write too.
+    /// Restarts delivery after the record `number`, an offset that another task or node may have
+    /// written to the store.
     pub(super) fn begin_behind(&mut self, number: u64) {
         self.begun += 1;
         self.times.clear();
@@ -189,14 +198,15 @@ impl Source {
         self.confirmed.send_if_modified(|confirmed| std::mem::replace(confirmed, number) != number);
     }
 
-    /// Notes that another node may feed the follower, and why it is not known whether one does.
+    /// Enters standby, because another node may be delivering to the follower. `trouble` is the
+    /// error, if any, that prevents this node from finding out.
     pub(super) fn stand_by(&mut self, trouble: Option<String>) {
         self.stands_by = true;
         self.nobody_has();
         let noted = self.store.tables().confirmed(&self.journal, &self.follower);
         let number = noted.unwrap_or(0).max(self.confirmed());
         self.confirmed.send_if_modified(|confirmed| std::mem::replace(confirmed, number) != number);
-        // What waits is counted by who feeds it.
+        // The delivering node reports the consumer lag.
         self.outflow.asked.store(0, Ordering::Relaxed);
         self.outflow.pass(if trouble.is_some() { number } else { u64::MAX });
         match trouble {
@@ -205,15 +215,17 @@ impl Source {
         }
     }
 
-    /// Returns whether records may be handed out: no more once the node is about to stop. That
-    /// waits from here on until nobody [has](Self::nobody_has) any, or the following ends.
+    /// Returns whether records may be delivered, which is the case until the node begins to stop.
+    ///
+    /// After this call, a shutdown waits until [`nobody_has`](Self::nobody_has) is called or the
+    /// follower stops.
     pub(super) fn may_give(&mut self) -> bool {
-        // First, so that a shutdown that begins right now waits too.
+        // Take the token before the check, so that a concurrent shutdown waits too.
         self.in_hand.get_or_insert_with(|| self.core.tasks.actors.token());
         !self.core.directory.is_closing()
     }
 
-    /// Says that nobody has records, so that the node need not wait.
+    /// Signals that no records are in flight, so a shutdown need not wait.
     pub(super) fn nobody_has(&mut self) {
         self.in_hand = None;
     }
@@ -230,7 +242,7 @@ impl Source {
         self.store.block(&self.core, move || read(store.tables(), &journal, &follower)).await
     }
 
-    /// Reads the next records behind one.
+    /// Reads up to `most` records that follow the record `after`.
     pub(super) async fn read(
         &mut self,
         after: u64,
@@ -271,18 +283,20 @@ impl Source {
         Ok(records.into_iter().map(record).collect())
     }
 
-    /// Returns the time of a record that was read; 0 if it is not known.
+    /// Returns the timestamp of a record that was read, or 0 if the timestamp is unknown.
     fn time_of(&self, number: u64) -> u64 {
         self.times.get(&number).copied().unwrap_or(0)
     }
 
-    /// Leaves those that were read last and are of one term: a single actor knows them by that.
+    /// Truncates the records of the latest read to the term of the first record. A single follower
+    /// tracks its position per term, so a batch must not span terms.
     pub(super) fn of_one_term(&self, mut records: Vec<Record>) -> Vec<Record> {
         records.retain(|record| self.term.until.is_none_or(|until| record.number < until));
         records
     }
 
-    /// Makes a batch for an actor, in which formats have other numbers than in the store.
+    /// Builds a batch for an actor. The store's format numbers are replaced with indices into the
+    /// batch's list of formats.
     pub(super) fn pack<'a>(
         &mut self,
         actor: &ActorPath,
@@ -311,7 +325,8 @@ impl Source {
         })
     }
 
-    /// Says what is wrong with a record. A node that does not know its type cannot name that.
+    /// Describes a record's failure. For an unknown manifest, adds the record's wire name, which
+    /// the follower's node cannot supply.
     pub(super) fn why(&mut self, record: &Record, trouble: &Trouble) -> String {
         let is_unknown = trouble.reason == Reason::UnknownManifest && trouble.why.is_none();
         match is_unknown.then(|| self.formats.name(&self.store, record.format)) {
@@ -320,14 +335,14 @@ impl Source {
         }
     }
 
-    /// Notes what keeps the follower from a record, until it is past that one, and says so in the
-    /// log if it lasts.
+    /// Notes why the follower is stalled at the record `number`, and logs the stall if it persists.
+    /// The stall clears when the follower passes the record.
     pub(super) fn note(&self, number: u64, why: String) {
         self.note_lasting(number, ObstacleKind::Other, &why, LASTING);
     }
 
-    /// Notes that no member of a group is known. A node that is about to join cannot know any, and
-    /// the log gives it time for that.
+    /// Reports that the group has no known member. A joining node cannot know any members yet, so
+    /// its log message is delayed for longer.
     pub(super) fn note_nobody(&self, number: u64) {
         let followed: Option<Arc<Followed>> = self.core.slots.get();
         if followed.is_some_and(|it| it.cluster.phase() == Phase::Joining) {
@@ -342,7 +357,7 @@ impl Source {
         self.note_lasting(number, ObstacleKind::NoMember, &format!("{why}, and {NOBODY}"), LASTING);
     }
 
-    /// Notes that there are members.
+    /// Clears any stall that was caused by an empty group.
     pub(super) fn note_somebody(&self) {
         self.outflow.clear_kind(ObstacleKind::NoMember);
         self.outflow.clear_kind(ObstacleKind::NotJoined);
@@ -353,9 +368,12 @@ impl Source {
         self.outflow.waiting() > 1
     }
 
-    /// Notes that nothing is heard of the node of somebody who has a record, or that he has had it
-    /// for longer than a time while others wait, or for minutes. That may be in order, so the log
-    /// says it later than who looks. `more` says what else may hang.
+    /// Reports a stall if the receiver's node is silent, or if the receiver has had the record
+    /// `number` for too long.
+    ///
+    /// The limit is `longest` while other records are waiting, and `SLOW_WITH_THE_ONLY` otherwise.
+    /// A slow receiver may be healthy, so the log reports the stall later than the diagnostics do.
+    /// `more` describes which other records or members may be hanging.
     pub(super) fn note_wait(
         &self,
         (number, more): (u64, impl FnOnce() -> String),
@@ -374,14 +392,14 @@ impl Source {
     }
 
     fn note_lasting(&self, number: u64, kind: ObstacleKind, why: &str, lasting: Duration) {
-        // If the store does not say what is behind the last record, that is its own trouble:
-        // nothing waits.
+        // A failure to read beyond the last record is reported as a store problem. The follower is
+        // not stalled, because no record is waiting.
         if number <= self.store.tables().last(&self.journal) {
             self.outflow.note(&self.core, number, kind, why, lasting);
         }
     }
 
-    /// Returns the last record that is handled, as all before it.
+    /// Returns the offset: the highest record number up to which all records are handled.
     pub(super) fn confirmed(&self) -> u64 {
         *self.confirmed.borrow()
     }
@@ -404,14 +422,17 @@ impl Source {
         }
     }
 
-    /// Forgets what was in the way of the records up to one, unless that is being tried again.
+    /// Clears a stall at any record up to `number`, unless the record is a parked record that is
+    /// being retried.
     fn clear_up_to(&self, number: u64) {
         self.outflow.clear(|other| other <= number && !self.again.numbers.contains(&other));
     }
 
-    /// Counts the records that are handled, and has it kept from time to time which these are if
-    /// one of those before them fails, or takes long: `last` is the last one that was read, and
-    /// `left` are not handled.
+    /// Updates a group's progress. `last` is the last record that was read, and `left` lists the
+    /// unhandled records.
+    ///
+    /// If records beyond the offset are handled, because an earlier record is failing or slow, the
+    /// progress is persisted periodically.
     pub(super) fn note_done(&mut self, last: u64, left: Vec<u64>) {
         self.outflow.pass(last - left.len() as u64);
         let is_behind = last - self.confirmed() > left.len() as u64;
@@ -436,19 +457,21 @@ impl Source {
         }
     }
 
-    /// Returns the record up to which all were handled before, and those that were not all the
-    /// same.
+    /// Loads the stored progress: all records up to the returned number were handled, except for
+    /// the listed records.
     pub(super) async fn done(&mut self) -> (u64, Vec<u64>) {
         let read = self.query(|tables, journal, follower| tables.done(journal, follower)).await;
-        // Without it, some come again.
+        // If the read fails, some records are merely redelivered.
         let done = read.and_then(Result::ok).unwrap_or_default();
         self.saved_done = (done.0 > 0).then(Instant::now);
         self.missed.leave_out(done.clone());
         done
     }
 
-    /// Has records kept from here on for a follower that the journal does not know. It may have
-    /// known it before, and forgotten it since: then the node of an actor has to forget it too.
+    /// Registers a new follower in the store, so that retention keeps its records from now on.
+    ///
+    /// The journal may have known and forgotten the follower. A single follower is therefore also
+    /// marked as new, so that the actor's node resets its position.
     async fn enter(&mut self) -> Result<(), StoreError> {
         let whose = || (Arc::clone(&self.journal), Arc::clone(&self.follower));
         let ((journal, follower), number) = (whose(), self.confirmed());
@@ -462,19 +485,20 @@ impl Source {
         Ok(())
     }
 
-    /// Returns whether the node of an actor is still to forget what that did before.
+    /// Returns whether the actor's node has yet to reset the actor's position.
     pub(super) async fn is_new(&mut self) -> bool {
         self.done().await == done_by_new()
     }
 
-    /// Notes that it has.
+    /// Records in the store that the actor's node has reset the position.
     pub(super) async fn note_begun(&self) -> Result<(), StoreError> {
         let (journal, receiver) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
         let step = Step::Done { journal, receiver, done: None, time: 0 };
         self.store.write(vec![step]).await.map(drop)
     }
 
-    /// Has it kept what is handled, and waits until that is durable: the process may end then.
+    /// Persists the offset and the progress, and waits until the write is durable, so that the
+    /// process may exit afterwards.
     pub(super) async fn save_all(&mut self) {
         if self.stands_by || self.store.tables().last(&self.journal) == 0 {
             return;
@@ -490,13 +514,14 @@ impl Source {
             let done = Some(done).filter(|(last, _)| *last > number);
             steps.push(Step::Done { journal, receiver, done, time });
         }
-        // Without it, some come again; but nothing would be kept for one that is not known at all.
+        // A failed write normally causes only redelivery. Retry if the store does not know the
+        // follower at all, because retention would keep no records for the follower.
         if self.store.write(steps).await.is_err() && self.saved.is_none() {
             self.save();
         }
     }
 
-    /// Has it kept how far the follower has come.
+    /// Schedules a write of the offset, if the offset has changed.
     pub(super) fn save(&mut self) {
         if self.store.tables().last(&self.journal) == 0 {
             // The store knows followers only of journals that have records.
@@ -513,13 +538,14 @@ impl Source {
     }
 }
 
-/// Says that somebody has had a record for a long time: in the same words on both nodes, so that it
-/// is one cause for who asks them all.
+/// Describes a receiver that has had a record for too long. Both nodes use the same wording, so
+/// that a cluster-wide report shows a single cause.
 pub(super) fn still_has(who: &str, longest: Duration) -> String {
     format!("{who} has had it for more than {} s", longest.as_secs())
 }
 
-/// Leaves out the last records if they are not handled: they need not be named then.
+/// Removes trailing unhandled records from a group's progress by lowering `last`, so that those
+/// records need not be listed.
 fn shortened((mut last, mut left): (u64, Vec<u64>)) -> (u64, Vec<u64>) {
     left.sort_unstable();
     while left.last() == Some(&last) {
@@ -537,17 +563,17 @@ impl Drop for Following {
     }
 }
 
-/// Says that a node may stand still, or be cut off.
+/// The stall reason for a node that may be paused or partitioned.
 const SILENT: &str = "nothing is heard of its node";
-/// Says that no member is there.
+/// The stall reason for an empty group.
 const NOBODY: &str = "nobody is in the group";
 const OUTSIDE: &str = "this node is in no cluster yet, and knows no member of the group";
-/// How long somebody may have the only record that waits before that is said: long jobs are usual,
-/// but in a quiet journal nothing else would show an actor that hangs.
+/// The time that a receiver may spend on the only waiting record before a stall is reported. Long
+/// jobs are common, but in a quiet journal nothing else would reveal a hanging actor.
 const SLOW_WITH_THE_ONLY: Duration = Duration::from_secs(300);
-/// How long it is said that somebody has a record before the log says so too.
+/// How long a slow receiver appears in the diagnostics before the stall is also logged.
 const SLOW_LASTING: Duration = Duration::from_secs(20);
-/// Bytes in a batch, unless one record has more.
+/// The maximum size of a batch in bytes. A single record may exceed the limit.
 pub(super) const MOST_BYTES: usize = 256 << 10;
-/// The time between two writes of how far the follower has come, while it goes on.
+/// The minimum interval between two writes of the offset while the follower is making progress.
 const SAVE_EVERY: Duration = Duration::from_secs(1);

@@ -1,11 +1,12 @@
-//! Which actors of this node get the records of which journals: a table that other nodes fill, and
-//! its bounds.
+//! The subscription table: tracks which local actors receive records from which journals. Peers
+//! create the entries, so the table is bounded.
 //!
 //! ```text
 //! a batch for an actor that takes it ─▶ entry ─▶ gone with its actor, or its peer,
 //!                                                or for a newer one of the same peer
 //! ```
-//! Without its entry, an actor may get records again whose confirmation was lost.
+//!
+//! After an entry is evicted, the actor may again receive records whose confirmation was lost.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -17,38 +18,39 @@ use super::receive::Subscription;
 use crate::address::Address;
 use crate::store::{Position, Record, is_of_any_term, of_any_term};
 
-/// The journals that the actors of a node follow.
+/// The subscriptions of all actors on a node.
 #[derive(Default)]
 pub(super) struct Subscriptions {
-    /// By the registration of the actor, and by the key of the journal.
+    /// The entries, keyed by the actor's registration number and then by the position key.
     by_actor: HashMap<u64, HashMap<Arc<str>, Entry>>,
     by_peer: HashMap<Address, Share>,
-    /// How far actors had come that have no entry, if a store keeps that too.
+    /// The positions of actors without an entry. `None` unless positions are persisted in a store.
     kept: Option<Positions>,
 }
 
-/// What is handled, by the key of the journal.
+/// Positions, indexed by position key.
 pub(super) type Positions = HashMap<Arc<str>, Position>;
 
 struct Entry {
     subscription: Arc<Subscription>,
-    /// Who has brought the last records.
+    /// The peer that sent the latest records.
     peer: Address,
 }
 
-/// What one peer takes of the memory.
+/// The memory accounting for one peer.
 #[derive(Default)]
 struct Share {
-    /// Its entries, the oldest first. Some may be gone, or another peer's by now.
+    /// The peer's entries, oldest first. Some entries may have been removed or taken over by
+    /// another peer.
     places: VecDeque<Place>,
-    /// Bytes of its records that wait for actors.
+    /// The size in bytes of the peer's records that are queued for actors.
     waiting: Arc<AtomicUsize>,
 }
 
-/// The registration of an actor, and the key of a journal that it follows.
+/// The identifier of an entry: the actor's registration number and the position key.
 pub(super) type Place = (u64, Arc<str>);
 
-/// Records that wait for an actor, and count against the peer that has sent them.
+/// The records that are queued for an actor. Their size is charged to the peer that sent them.
 #[derive(Default)]
 pub(super) struct Waiting {
     records: VecDeque<Record>,
@@ -56,31 +58,35 @@ pub(super) struct Waiting {
 }
 
 impl Subscriptions {
-    /// Takes over how far actors had come before.
+    /// Initializes the cache with the positions from the store.
     pub(super) fn keep(&mut self, positions: Positions) {
         self.kept = Some(positions);
     }
 
-    /// Forgets the positions that the store has forgotten, if there are more here than there.
+    /// Evicts the cached positions that are missing from `stored`, if the cache is larger than
+    /// `stored`.
     pub(super) fn keep_no_more_than(&mut self, stored: &Positions) {
         if let Some(kept) = self.kept.as_mut().filter(|kept| kept.len() > stored.len()) {
             kept.retain(|key, _| stored.contains_key(key));
         }
     }
 
-    /// Returns how far an actor without an entry had come.
+    /// Returns the cached position of an actor without an entry, or the initial position if none is
+    /// cached.
     pub(super) fn kept(&self, key: &str) -> Position {
         self.kept.as_ref().and_then(|kept| kept.get(key)).cloned().unwrap_or_default()
     }
 
-    /// Returns how far an actor has come, with an entry or without.
+    /// Returns an actor's position, from its entry or else from the cache.
     pub(super) fn position(&self, (actor, key): &Place) -> Position {
         let entry = self.by_actor.get(actor).and_then(|of_actor| of_actor.get(key));
         entry.map_or_else(|| self.kept(key), |entry| entry.subscription.position())
     }
 
-    /// Notes that an actor has handled a record out of its order. If it had gone past that, returns
-    /// the key of its term, and what is handled there. `key` is that of any term.
+    /// Marks a record as handled out of order. `key` may be the position key of any term.
+    ///
+    /// If the actor had skipped the record, returns the key and the updated position of the
+    /// record's term.
     pub(super) fn make_up(
         &mut self,
         (actor, key): (u64, &str),
@@ -96,7 +102,8 @@ impl Subscriptions {
                 && entries.is_none_or(|entries| !entries.contains_key(*key))
         });
         let all = living.chain(kept.map(|(key, position)| (key, position.clone())));
-        // Each later term begins with a gap, for all records before it.
+        // Each later term starts with a gap that covers all earlier records, so select the earliest
+        // matching term.
         let passed = all.filter(|(_, position)| position.has_passed(record));
         let (key, mut position) = passed.min_by_key(|(_, position)| position.last)?;
         let key = Arc::clone(key);
@@ -108,23 +115,24 @@ impl Subscriptions {
         Some((key, position))
     }
 
-    /// Notes how far an actor had come, as its store says.
+    /// Caches a position that was read from the store.
     pub(super) fn note_kept(&mut self, key: &Arc<str>, position: (u64, u64)) {
         let kept = self.kept.get_or_insert_default();
         if kept.len() >= MOST_KEPT {
-            // Each can be read again.
+            // Every position can be read from the store again.
             kept.clear();
         }
         kept.insert(Arc::clone(key), Position::at(position));
     }
 
-    /// Returns whether it is known how far an actor has come.
+    /// Returns whether the actor's position is in memory.
     pub(super) fn knows_position(&self, (actor, key): &Place) -> bool {
         let is_kept = self.kept.as_ref().is_some_and(|kept| kept.contains_key(key));
         is_kept || self.by_actor.get(actor).is_some_and(|of_actor| of_actor.contains_key(key))
     }
 
-    /// Returns the entry of an actor, which is this peer's from now on.
+    /// Returns the subscription at `place`. If another peer owns the entry, transfers the entry to
+    /// `peer`, provided that `peer` has capacity.
     pub(super) fn find(&mut self, peer: &Address, place: &Place) -> Option<Arc<Subscription>> {
         let entry = self.by_actor.get(&place.0)?.get(&place.1)?;
         let (subscription, is_others) = (Arc::clone(&entry.subscription), entry.peer != *peer);
@@ -134,7 +142,8 @@ impl Subscriptions {
         Some(subscription)
     }
 
-    /// Adds an entry. Returns false if the peer has as many as it may, and the oldest is in use.
+    /// Adds an entry. Returns `false` if the peer has reached its limit and its oldest entry is in
+    /// use.
     pub(super) fn add(
         &mut self,
         peer: &Address,
@@ -148,17 +157,17 @@ impl Subscriptions {
         has_room
     }
 
-    /// Returns the count of the bytes that wait for actors; none for a peer without entries.
+    /// Returns the peer's counter of queued bytes, or `None` for an unknown peer.
     pub(super) fn waiting(&self, peer: &Address) -> Option<Arc<AtomicUsize>> {
         self.by_peer.get(peer).map(|share| Arc::clone(&share.waiting))
     }
 
-    /// Returns whether a peer has brought something before.
+    /// Returns whether the peer has created entries before.
     pub(super) fn knows(&self, peer: &Address) -> bool {
         self.by_peer.contains_key(peer)
     }
 
-    /// Forgets what peers have brought that are gone.
+    /// Removes the entries of the peers for which `is_gone` returns `true`.
     pub(super) fn forget_peers(&mut self, is_gone: impl Fn(&Address) -> bool) {
         let gone: Vec<_> = self.by_peer.keys().filter(|peer| is_gone(peer)).cloned().collect();
         for peer in gone {
@@ -167,8 +176,10 @@ impl Subscriptions {
         }
     }
 
-    /// Forgets what those have brought that have no link, once that is much: a node that has gone
-    /// stays a peer until its place is needed, and may come under any number of addresses.
+    /// Removes the entries of all peers without a link once their total exceeds `MOST_OF_ABSENT`.
+    ///
+    /// A departed node remains in the peer table until its slot is needed, and may reconnect under
+    /// any number of addresses.
     pub(super) fn limit_absent(&mut self, is_absent: impl Fn(&Address) -> bool) {
         let absent = self.by_peer.iter().filter(|(peer, _)| is_absent(peer));
         if absent.map(|(_, share)| share.places.len()).sum::<usize>() > MOST_OF_ABSENT {
@@ -176,31 +187,33 @@ impl Subscriptions {
         }
     }
 
-    /// Forgets what an actor has followed that has ended.
+    /// Removes the entries of an actor that has stopped.
     pub(super) fn forget_actor(&mut self, registration: u64) {
         for (key, entry) in self.by_actor.remove(&registration).into_iter().flatten() {
             self.note_position(&key, &entry.subscription);
         }
     }
 
-    /// Removes an entry, without noting how far its actor has come.
+    /// Removes an entry without caching its position.
     pub(super) fn remove(&mut self, subscription: &Arc<Subscription>) {
         for of_actor in self.by_actor.values_mut() {
             of_actor.retain(|_, entry| !Arc::ptr_eq(&entry.subscription, subscription));
         }
     }
 
-    /// Has an actor begin a journal anew; returns the record that it is still at work with, if
-    /// there is one: then it has not.
+    /// Resets an actor's positions in all terms of a journal. If the actor is still processing a
+    /// record, the reset is incomplete and the record's number is returned.
     pub(super) fn begin_anew(&self, (actor, key): &Place) -> Option<u64> {
         let place = of_any_term(key);
         let of_actor = self.by_actor.get(actor).into_iter().flatten();
         let of_journal = of_actor.filter(|(key, _)| of_any_term(key) == place);
-        // All of them, so that nothing more of what waits is handled meanwhile.
+        // Visit every term even if one is busy, so that no queued record is handled in the
+        // meantime.
         of_journal.fold(None, |busy, (_, entry)| entry.subscription.begin_anew().or(busy))
     }
 
-    /// Returns the records that actors have had for longer than a time, while others wait.
+    /// Returns the subscriptions whose actors have spent at least `longest` on a record while other
+    /// records wait, each with the record's number.
     #[cfg(feature = "admin")]
     pub(super) fn slow(&self, longest: Duration) -> Vec<(Arc<Subscription>, u64)> {
         let entries = self.by_actor.values().flat_map(HashMap::values);
@@ -210,7 +223,7 @@ impl Subscriptions {
         entries.filter_map(slow).collect()
     }
 
-    /// Counts the entries.
+    /// Returns the number of entries.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.by_actor.values().map(HashMap::len).sum()
@@ -223,8 +236,10 @@ impl Subscriptions {
         self.by_actor.entry(actor).or_default().insert(key, entry);
     }
 
-    /// Forgets the oldest entry of a peer that has as many as it may, unless that is in use: then
-    /// the next one has its turn when the peer tries again.
+    /// Evicts the peer's oldest entry if the peer has reached its limit.
+    ///
+    /// Returns `false` if the oldest entry is in use. That entry moves to the back, so the peer's
+    /// next attempt considers the next entry.
     fn make_room(&mut self, peer: &Address) -> bool {
         let Some(share) = self.by_peer.get_mut(peer) else { return true };
         if share.places.len() < MOST_OF_PEER {
@@ -285,11 +300,11 @@ impl Drop for Waiting {
     }
 }
 
-/// Entries that one peer may have: up to 1.5 KiB each, most of it names.
+/// The maximum number of entries per peer. An entry takes up to 1.5 KiB, mostly for names.
 const MOST_OF_PEER: usize = 4_096;
-/// Entries that all peers without a link have together.
+/// The maximum total number of entries of peers without a link.
 const MOST_OF_ABSENT: usize = 8 * MOST_OF_PEER;
-/// Positions of actors without an entry that are remembered.
+/// The maximum number of cached positions of actors without an entry.
 const MOST_KEPT: usize = 65_536;
 
 #[cfg(test)]
@@ -335,7 +350,7 @@ mod tests {
         }
         subscriptions.forget_actor(1);
         assert_eq!(subscriptions.len(), 10);
-        // One is told on by another node from here on.
+        // Another peer takes over one of the entries.
         assert!(subscriptions.find(&peer(2), &place(2, 5)).is_some());
         subscriptions.forget_peers(|it| *it == peer(1));
         assert_eq!(subscriptions.len(), 1);

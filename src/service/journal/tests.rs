@@ -1,4 +1,4 @@
-//! What followers of a journal get, and what is said of them.
+//! Tests of journal delivery and of the diagnostics about followers.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 mod closing;
@@ -29,8 +29,8 @@ async fn start() -> (Node, Store, Journal<u64>) {
     (node, store, numbers)
 }
 
-/// Returns the server that these tests share, which ends with the process; `None` if PostgreSQL is
-/// not installed.
+/// Returns the PostgreSQL server that these tests share, or `None` if PostgreSQL is not installed.
+/// The server stops when the process exits.
 #[cfg(all(feature = "postgres", feature = "testkit", unix))]
 fn server() -> Option<&'static crate::testkit::Postgres> {
     use crate::testkit::Postgres;
@@ -65,7 +65,7 @@ async fn journals_that_come_and_go_leave_a_bounded_number_of_positions() {
     let builder = Node::builder("Test").listen("tcp://127.0.0.1:0").positions(&positions);
     let node = builder.start().await.unwrap();
     node.spawn("/user/open", async |_: u64, _: &mut Context| {}).unwrap();
-    // As after many of them, but for the last look.
+    // Simulate a store that has accumulated too many positions since its last trim.
     let (steps, surplus) = crate::store::too_many("");
     positions.write(steps).await.unwrap();
     let (store, open) = (Store::in_memory(), node.resolve("/user/open").unwrap());
@@ -81,7 +81,7 @@ async fn journals_that_come_and_go_leave_a_bounded_number_of_positions() {
     assert!(positions.tables().handled().keys().any(|key| key.contains("made up 0\0")));
 }
 
-/// What the log says of records that followers have missed.
+/// A tracing layer that collects the logged counts of missed records.
 #[derive(Clone, Default)]
 struct Missed(Arc<Mutex<Vec<u64>>>);
 
@@ -120,7 +120,7 @@ async fn the_log_says_once_how_many_records_a_follower_has_missed_and_they_do_no
         }
         until(|| format!("{follower:?}").ends_with("waiting: 1 }")).await;
         if !is_group {
-            // It may have tried one before that has gone since.
+            // The follower may first have attempted a record that has since been deleted.
             until(|| follower.trouble().is_some_and(|it| it.starts_with("record 6000:"))).await;
         }
         node.spawn("/user/late", async |_: u64, _: &mut Context| {}).unwrap();
@@ -131,7 +131,7 @@ async fn the_log_says_once_how_many_records_a_follower_has_missed_and_they_do_no
         numbers.append(&0).await.unwrap();
         assert!(follower.when_confirmed(6_001).await);
         let said = missed.0.lock().clone();
-        // A group has read some before they were removed.
+        // A group may have read some records before they were deleted.
         assert!(said == [5_999] || is_group && said.len() <= 2, "{said:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! Transactions: appends to some journals, and that a record is handled, all or nothing.
+//! Transactions: atomic appends to several journals, optionally together with a follower's
+//! position.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,29 +11,31 @@ use crate::codec::RemoteMessage;
 use crate::node::Context;
 use crate::store::{Outcome, Step, Store, StoreError};
 
-/// Writes to the journals of one store that are done together, or not at all.
+/// An atomic set of writes to the journals of one store.
 ///
-/// With [`handled`](Self::handled), what an actor does with a record of a journal that it follows
-/// is done exactly once.
+/// With [`handled`](Self::handled), a follower commits the effect of a record together with its
+/// position, so the effect is applied exactly once.
 #[must_use = "nothing is written before `commit`"]
 pub struct Transaction {
     store: Store,
     steps: Vec<Step>,
     at_hand: Option<Arc<AtHand>>,
-    /// Look whether journals have messages of these types, where the server alone knows that.
+    /// Deferred checks of the journals' message types. With a shared store, only the server knows
+    /// the types.
     checks: Vec<Check>,
 }
 
 type Check = Box<dyn Fn() -> Checked + Send + Sync>;
 type Checked = Pin<Box<dyn Future<Output = Result<(), JournalError>> + Send>>;
 
-/// What has become of a transaction, for those who do something beside it, such as count.
+/// The result of a successful commit. Use the result to skip side effects outside the transaction,
+/// such as counting, for a duplicate record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Committed {
-    /// It is durable.
+    /// The transaction was written and is durable.
     Now,
-    /// Nothing was written: the record was handled before, by a run that ended before it could say
-    /// so.
+    /// Nothing was written, because the record is a duplicate. An earlier run committed the record,
+    /// but ended before confirming it to the journal.
     Before,
 }
 
@@ -44,11 +47,12 @@ impl Store {
 }
 
 impl Transaction {
-    /// Appends a message.
+    /// Adds an append of `message` to the transaction.
     ///
     /// # Errors
-    /// [`JournalError`]: the message cannot be written, or the journal is in another store. What was added
-    /// before stands.
+    ///
+    /// Returns `JournalError` if the message cannot be encoded or is too large, or if the journal
+    /// belongs to another store. The transaction is then dropped, and nothing is written.
     pub fn append<M: RemoteMessage>(
         mut self,
         journal: &Journal<M>,
@@ -68,8 +72,10 @@ impl Transaction {
         Ok(self)
     }
 
-    /// Notes that the record at hand is handled; nothing, if the actor handles another message, or
-    /// a record that is [shared](Journal::share).
+    /// Marks the record that the actor is processing as handled, as part of the transaction.
+    ///
+    /// No position is written if the current message is not a journal record, or if the record is
+    /// [shared](Journal::share).
     pub fn handled(mut self, cx: &Context) -> Self {
         let handling = cx.handling().map(Arc::clone);
         let at_hand = handling.and_then(|it| it.as_any().downcast::<AtHand>().ok());
@@ -83,11 +89,13 @@ impl Transaction {
         self
     }
 
-    /// Writes all of it, and waits until it is durable.
+    /// Writes the transaction atomically, and waits until the write is durable.
     ///
     /// # Errors
-    /// [`StoreError`]: it may or may not be written. If a record is at hand, return the error: the actor gets
-    /// it again, and then learns whether it was.
+    ///
+    /// Returns `StoreError` if the commit fails, in which case the transaction may or may not have
+    /// been written. A follower should return the error from its handler. The record is then
+    /// redelivered, and the next commit shows whether the first commit succeeded.
     pub async fn commit(self) -> Result<Committed, StoreError> {
         let note = |noted| self.at_hand.iter().for_each(|it| it.note(noted));
         for check in self.checks {
@@ -106,7 +114,7 @@ impl Transaction {
         }
         note(Noted::Yes);
         Ok(match outcome {
-            // A refused write is an error.
+            // A refused write has already been returned as an error.
             Outcome::Written(_)
             | Outcome::Refused { .. }
             | Outcome::Stale

@@ -1,5 +1,6 @@
-//! Who feeds a follower, if several nodes would: in a store that they share, each may have called
-//! [`follow`](super::Journal::follow) for the same one.
+//! Follower leases: select the node that delivers to a follower. With a shared store, several nodes
+//! may call [`follow`](super::Journal::follow) for the same follower, and only the lease holder
+//! delivers.
 //!
 //! ```text
 //! node 1: has the lease ─▶ feeds ── dies
@@ -22,7 +23,7 @@ use crate::membership::Phase;
 use crate::node::core::Core;
 use crate::store::{SharedBackend, Step, Store, StoreError};
 
-/// The place of a node among those that would feed one follower.
+/// This node's candidacy for the lease of one follower.
 pub(super) struct Turn {
     core: Arc<Core>,
     store: Store,
@@ -32,7 +33,7 @@ pub(super) struct Turn {
 }
 
 impl Turn {
-    /// Returns none for a store that this process has alone.
+    /// Creates the candidacy, or returns `None` if the store is not shared and no lease is needed.
     pub(super) fn of(source: &Source) -> Option<Self> {
         let lease = source.store.tables().shared()?.leases();
         let Source { core, store, journal, follower, .. } = source;
@@ -43,7 +44,8 @@ impl Turn {
         Some(Self { core, store, journal, follower, holder })
     }
 
-    /// Feeds whenever it is this node's turn, until the follower is forgotten.
+    /// Runs `feed` whenever this node holds the lease, until the feed ends or the follower is
+    /// forgotten.
     pub(super) async fn feed(&self, source: &mut Source, feed: &mut impl Feed) {
         loop {
             source.stand_by(None);
@@ -70,8 +72,11 @@ impl Turn {
         }
     }
 
-    /// Waits until this node is out of its cluster, and has reached nobody for a while: it has
-    /// left, or is cut off from all but the store. The members may reach the follower.
+    /// Waits until this node is outside its cluster and has reached no receiver for two consecutive
+    /// polls.
+    ///
+    /// Such a node has left, or is partitioned from everything except the store. The remaining
+    /// members may still be able to reach the follower.
     async fn stranded(&self, outflow: &Outflow) {
         let followed: Option<Arc<Followed>> = self.core.slots.get();
         let is_out =
@@ -89,8 +94,8 @@ impl Turn {
         drop(self.holder.give_back().await);
     }
 
-    /// Waits until the journal does not know the follower any more: another node may have told it
-    /// to forget.
+    /// Waits until the follower's offset is deleted from the store, which happens if any node calls
+    /// `forget`.
     async fn forgotten(&self) {
         loop {
             sleep(LOOK_EVERY).await;
@@ -115,8 +120,8 @@ impl Turn {
 }
 
 impl Source {
-    /// Goes back to what a failover has left, since that has lost the record behind which it was,
-    /// of which number and time are known.
+    /// Rewinds the follower to the last record that survived a failover, and returns the error to
+    /// report. `at` is the number and the time of the lost record after which the read started.
     pub(super) async fn lost_some(&mut self, at: (u64, u64)) -> StoreError {
         let read = self.query(move |tables, journal, follower| {
             let shared = tables.shared()?;
@@ -128,7 +133,8 @@ impl Source {
             Some(Err(error)) => return error,
             None => return self.store.tables().error_of("it is closed"),
         };
-        // What is noted beyond that is about records whose places others have by now.
+        // Any stored progress beyond `left` refers to lost records, whose numbers may have been
+        // reused.
         let whose = || (Arc::clone(&self.journal), Arc::clone(&self.follower));
         let (journal, receiver) = whose();
         let mut steps = vec![Step::Done { journal, receiver, done: None, time: 0 }];
@@ -152,7 +158,9 @@ impl Source {
     }
 }
 
-/// How long a node that reaches nobody leaves its turn to the others, which ask each second.
+/// How long a stranded node waits after releasing the lease, so that another node can acquire it.
+/// Other nodes try once per second.
 const OTHERS_FIRST: Duration = Duration::from_secs(3);
-/// The time between two looks whether the journal still knows the follower, and it is reached.
+/// The interval between checks that the follower still exists and is reachable. Also the retry
+/// delay after a store error.
 const LOOK_EVERY: Duration = Duration::from_secs(5);

@@ -1,5 +1,8 @@
-//! Followers for which records wait in a store, and which no running node feeds: the program has
-//! not called `follow` or `share` for them since its start, or the only node that had is gone.
+//! Detection of abandoned followers: followers that have waiting records, but to which no running
+//! node delivers.
+//!
+//! Either the program has not called `follow` or `share` for the follower since it started, or the
+//! only delivering node is gone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,14 +16,16 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::store::{Behind, Store, is_snapshot_follower};
 
-/// Those of the journals that a node has opened, with the ids of their stores.
+/// The abandoned followers of the node's open journals, each keyed together with the ID of its
+/// store.
 #[derive(Default)]
 struct Unfed(Mutex<BTreeMap<(u128, Behind), Standing>>);
 
-/// What waits for one, and since when it stands where it does.
+/// The delivery status of an abandoned follower, and the time at which its current offset was first
+/// seen.
 type Standing = (Arc<Outflow>, Instant);
 
-/// Has a node look for them from now on.
+/// Starts the task that polls for abandoned followers, unless the task is already running.
 pub(super) fn watch(core: &Arc<Core>) {
     core.slots.get_or(|| {
         let unfed = Arc::<Unfed>::default();
@@ -35,8 +40,8 @@ pub(super) fn watch(core: &Arc<Core>) {
     });
 }
 
-/// Returns what waits for them, but for those that this process has begun to feed since the last
-/// look, or has forgotten.
+/// Returns the delivery status of each abandoned follower. Followers that this process has started
+/// or forgotten since the last poll are excluded.
 #[cfg(feature = "admin")]
 pub(crate) fn unfed(core: &Core) -> Vec<Arc<Outflow>> {
     let unfed: Option<Arc<Unfed>> = core.slots.get();
@@ -73,7 +78,7 @@ impl Unfed {
     }
 }
 
-/// Returns the followers of one store for which records wait, and which nobody feeds.
+/// Returns the followers in `store` that have waiting records and no delivering node.
 async fn behind(core: &Core, store: &Store) -> Vec<Behind> {
     let (journals, of_task) = (store.journals().opened(), store.clone());
     if journals.is_empty() {
@@ -84,9 +89,9 @@ async fn behind(core: &Core, store: &Store) -> Vec<Behind> {
         Some(_) => core.tasks.block(read).await,
         None => Some(read()),
     };
-    // A store that does not answer has a line of its own.
+    // An unavailable store has its own diagnostic.
     let mut all = all.and_then(Result::ok).unwrap_or_default();
-    // A state is folded when somebody asks for it.
+    // Folds are updated on demand, so they are never abandoned.
     all.retain(|it| !is_snapshot_follower(&it.follower));
     all.retain(|it| !store.journals().is_fed(&it.journal, &it.follower));
     all
@@ -95,7 +100,8 @@ async fn behind(core: &Core, store: &Store) -> Vec<Behind> {
 const WHY: &str = "no running node has called `follow` or `share` for it; if it is gone for good, \
     see `tellwire forget`";
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// The time that a program has to call `follow`, or to start again, before anybody is told.
+/// The grace period in which a program can restart or call `follow` before the follower is
+/// reported.
 const TO_BEGIN: Duration = Duration::from_secs(10);
-/// Such followers that a node keeps in mind.
+/// The maximum number of abandoned followers that a node tracks.
 const MOST: usize = 1_000;

@@ -1,7 +1,7 @@
-//! Versions of the journal protocols. In version 2, formats include schema hashes.
+//! Protocol versions of journal delivery and sync. In version 2, formats include schema hashes.
 //!
 //! Both versions have the same layout. A peer that does not list version 2 gets version 1, without
-//! the hashes, because it would take them for a part of the wire name.
+//! the hashes, because the peer would mistake the hashes for a part of the wire name.
 
 use crate::codec::{Bincode, Codec, CodecEntry, CodecFault, Origin};
 use crate::format;
@@ -42,7 +42,7 @@ where
     CodecEntry::reading::<M, V1, ()>(M::V1, origin)
 }
 
-/// Reduces formats to their wire names; returns whether any had hashes.
+/// Reduces formats to their wire names. Returns whether any format had hashes.
 pub(super) fn remove_hashes(formats: &mut [String]) -> bool {
     let mut had_hashes = false;
     for format in formats {
@@ -53,7 +53,7 @@ pub(super) fn remove_hashes(formats: &mut [String]) -> bool {
     had_hashes
 }
 
-/// Returns what a released node decodes, which knows only this manifest.
+/// Returns the message as decoded by a released node that knows only `manifest`.
 #[cfg(test)]
 pub(super) fn sent_as_v1<M: crate::codec::RemoteMessage>(message: &M, manifest: &str) -> M {
     let v1 =

@@ -1,4 +1,5 @@
-//! The record that an actor is at work with, and whether a store has noted it: [`AtHand`].
+//! The in-flight record: [`AtHand`] tracks the record that an actor is processing, and whether a
+//! transaction has committed the record.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -10,7 +11,8 @@ use crate::event::Reason;
 use crate::node::peer::reply_to::{Handling, Unhandled};
 use crate::store::{Gaps, Store};
 
-/// The record that an actor has: who waits for it in place of an asker.
+/// The record that an actor is processing. Takes the place of an asker, and is notified when the
+/// handler ends.
 pub(in crate::service::journal) struct AtHand {
     pub(super) subscription: Arc<Subscription>,
     pub(in crate::service::journal) time: u64,
@@ -18,12 +20,12 @@ pub(in crate::service::journal) struct AtHand {
     noted: Mutex<Noted>,
 }
 
-/// Whether a store has noted that a record is handled.
+/// Whether a store has recorded that a record is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(in crate::service::journal) enum Noted {
     #[default]
     No,
-    /// The store has failed meanwhile.
+    /// The store failed, so the transaction may or may not be committed.
     Maybe,
     Yes,
 }
@@ -33,7 +35,7 @@ impl AtHand {
         Self { subscription, time, number, noted: Mutex::default() }
     }
 
-    /// Notes what has become of a transaction that the record is part of.
+    /// Notes the result of a transaction for this record. `Noted::Yes` is final.
     pub(in crate::service::journal) fn note(&self, noted: Noted) {
         let mut known = self.noted.lock();
         if *known != Noted::Yes {
@@ -41,15 +43,15 @@ impl AtHand {
         }
     }
 
-    /// Returns the records before this one that the actor is not known to have handled.
+    /// Returns the ranges of earlier records that the actor is not known to have handled.
     pub(in crate::service::journal) fn gaps(&self) -> Gaps {
         let mut position = self.subscription.position();
         position.note((self.time, self.number));
         position.gaps
     }
 
-    /// Returns by which key a store knows which actor follows which journal; none if it shares the
-    /// records with others.
+    /// Returns the key under which `store` keeps the actor's position, or `None` if the
+    /// subscription is shared or the node has stopped.
     pub(in crate::service::journal) fn key_in(&self, store: &Store) -> Option<Arc<str>> {
         let Subscription { followed, key, is_shared, .. } = &*self.subscription;
         let core = followed.upgrade().and_then(|it| it.core.upgrade()).filter(|_| !is_shared)?;
@@ -62,7 +64,8 @@ impl Handling for AtHand {
         let noted = *self.noted.lock();
         let how = how.or_else(|unhandled| match noted {
             Noted::No => Err(unhandled),
-            // That is not the fault of the record. If it were set aside, it might be done twice.
+            // The record is not the cause, and must not be parked. The transaction may have
+            // committed, so a retry of the parked record could apply its effect twice.
             Noted::Maybe => {
                 let why = unhandled.why.unwrap_or_else(|| "its store has failed".to_owned());
                 Err(Unhandled { reason: STORE_FAILED, why: Some(why) })
@@ -77,5 +80,5 @@ impl Handling for AtHand {
     }
 }
 
-/// Why a record is not handled if the store of its actor has failed. It costs no try.
+/// The reason reported when the actor's store has failed. This reason does not count as an attempt.
 pub(super) const STORE_FAILED: Reason = Reason::MailboxFull;

@@ -1,12 +1,14 @@
-//! One journal that one actor follows: [`Subscription`].
+//! Subscriptions: a [`Subscription`] delivers the records of one journal to one local actor, one at
+//! a time.
 //!
 //! ```text
 //! Batch ─▶ queue ─ one record ─▶ actor
 //!            ▲                     │ has returned
 //!            └──── the next one ◀──┘          after the last one, or a failure: Handled
 //! ```
-//! Whoever learns that a record is handled gives the actor the next one, so no task has to be woken
-//! for it.
+//!
+//! The caller that reports the end of a record also delivers the next record, so no separate task
+//! has to be woken.
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicUsize;
@@ -30,65 +32,65 @@ use crate::service::journal::pdu::{Batch, Handled, Trouble};
 use crate::service::journal::subscriptions::{Place, Waiting};
 use crate::store::{Position, Record, was_handled};
 
-/// A journal that one actor follows.
+/// The delivery state for one journal and one local actor.
 pub(in crate::service::journal) struct Subscription {
     pub(super) followed: Weak<Followed>,
-    /// Store, journal and actor.
+    /// The position key, which consists of the source ID, the journal name and the actor path.
     pub(super) key: Arc<str>,
-    /// The registration of the actor.
+    /// The actor's registration number.
     pub(super) actor: u64,
     /// The local path of the actor.
     pub(super) follower: String,
-    /// Whether it shares the records with others.
+    /// Whether the actor shares the records with other actors.
     pub(in crate::service::journal) is_shared: bool,
     pub(super) state: Mutex<State>,
 }
 
 #[derive(Default)]
 pub(super) struct State {
-    /// What is handled.
+    /// The records that the actor has handled.
     position: Position,
-    /// Whether the batch has one record only, as when that is tried again.
+    /// Whether the batch contains a single record, as it does for a retry.
     is_alone: bool,
     saved_at: Option<Instant>,
-    /// Whether it has handled a record since then that it had gone past.
+    /// Whether the actor has handled a previously skipped record since the position was last saved.
     is_made_up: bool,
-    /// The last record whose transaction was committed; 0 if none.
+    /// The number of the last record whose transaction was committed, or 0.
     pub(super) committed: u64,
     pub(super) first_committed: Option<u64>,
-    /// Whether the store has lost some of these.
+    /// Whether the store has lost committed transactions.
     pub(super) is_undone: bool,
-    /// The record that the actor has.
+    /// The time and the number of the record that the actor is processing.
     at_hand: Option<(u64, u64)>,
-    /// The records behind that.
+    /// The remaining records of the batch.
     queue: Waiting,
     formats: Vec<Decoder>,
-    /// The way to the actor for the next records.
+    /// The cached route to the actor.
     way: Option<Way>,
     peer: Option<Arc<Peer>>,
-    /// Who waits for the end of the batch, and since when.
+    /// The reply handle of the current batch, and the time at which the wait began.
     asker: Option<(ReplyTo, Instant)>,
-    /// The last record of the batch that is handled.
+    /// The number of the last handled record of the batch.
     through: u64,
-    /// Whether somebody gives the actor records at the moment.
+    /// Whether a call to `go_on` is currently delivering a record.
     is_delivering: bool,
-    /// Whether the journal was asked if the actor is to begin behind the first record.
+    /// Whether the journal was asked to confirm that the actor starts after record 1.
     has_doubted: bool,
-    /// Whether a store keeps how far the actors of this node have come, and knows nothing of this
-    /// journal.
+    /// Whether positions are persisted in a store that has no position for this journal.
     pub(super) has_new_store: bool,
-    /// Whether the journal has asked again what becomes of the record at hand, as others wait.
+    /// Whether the journal has resent the batch to query the progress of the current record, which
+    /// means that other records are waiting.
     is_awaited: bool,
 }
 
-/// The codec of a format: `None` if this node lacks it, an error if its schema differs.
+/// The codec of a format: `None` if this node lacks the codec, or an error if the schemas differ.
 type Decoder = Result<Option<&'static CodecEntry>, DecodeError>;
 
-/// The way to an actor for records of one format.
+/// A route to an actor for records of one format.
 struct Way {
     format: u16,
     grant: Grant,
-    /// The generation of the members when it was granted.
+    /// The membership generation at which the route was granted.
     members: Option<u64>,
 }
 
@@ -103,18 +105,20 @@ impl Subscription {
         Self { followed, key, actor, follower: follower.to_owned(), is_shared, state }
     }
 
-    /// Returns what is handled.
+    /// Returns the actor's current position.
     pub(in crate::service::journal) fn position(&self) -> Position {
         self.state.lock().position.clone()
     }
 
-    /// Notes that a record is handled which the actor had gone past.
+    /// Marks a previously skipped record as handled.
     pub(in crate::service::journal) fn make_up(&self, record: (u64, u64)) {
         self.state.lock().position.note(record);
     }
 
-    /// Forgets how far the actor has come, and what waits for it; returns the record that it is
-    /// still at work with, if there is one: then that has to be asked again.
+    /// Discards the queued records and resets the actor's position.
+    ///
+    /// If the actor is still processing a record, the position is kept and the record's number is
+    /// returned. The journal must then repeat the request.
     pub(in crate::service::journal) fn begin_anew(&self) -> Option<u64> {
         let state = &mut *self.state.lock();
         state.queue = Waiting::default();
@@ -125,24 +129,27 @@ impl Subscription {
         busy
     }
 
-    /// Returns the record that the actor has had for longer than a time, while others wait.
+    /// Returns the number of the current record if the actor has spent at least `longest` on the
+    /// record while other records wait.
     #[cfg(feature = "admin")]
     pub(in crate::service::journal) fn slow(&self, longest: Duration) -> Option<u64> {
         let state = self.state.lock();
-        // If another one had ended since then, who waits would know.
+        // `since` applies to the current record: if another record had ended since then, the asker
+        // would have been answered.
         let (_, since) =
             state.asker.as_ref().filter(|(by, _)| state.is_awaited && by.is_heard())?;
         let (_, number) = state.at_hand?;
         (now() >= *since + longest).then_some(number)
     }
 
-    /// Returns whether the actor has all that has come.
+    /// Returns whether no record is in progress or queued, and no batch awaits an answer.
     pub(in crate::service::journal) fn is_idle(&self) -> bool {
         let state = self.state.lock();
         state.at_hand.is_none() && state.asker.is_none() && state.queue.is_empty()
     }
 
-    /// Takes the next records; what is left of those before is among them.
+    /// Accepts a batch and replaces the queue. The new batch includes any unhandled records of the
+    /// previous batch.
     pub(super) fn take(
         &self,
         core: &Core,
@@ -150,7 +157,7 @@ impl Subscription {
         (peer, waiting): (Arc<Peer>, Arc<AtomicUsize>),
         asker: ReplyTo,
     ) {
-        // No more than there are records for.
+        // A batch cannot need more formats than it has records.
         let formats = batch.formats.iter().take(batch.records.len());
         let decoder = |format: &String| {
             format::check(&core.registry, "", format)?;
@@ -159,7 +166,8 @@ impl Subscription {
         let formats = formats.map(decoder).collect();
         let state = &mut *self.state.lock();
         if let Some((_, number)) = state.at_hand.filter(|_| self.is_shared) {
-            // It has one yet that it got before, and that others may have got meanwhile.
+            // The actor is still processing a record of an earlier batch, which may have been
+            // reassigned to another member.
             let trouble = Some(Trouble::busy(number, batch.records.first()));
             return send(Some((asker, Handled { through: 0, trouble, took: 0 })));
         }
@@ -178,7 +186,8 @@ impl Subscription {
         if state.at_hand == next {
             records.pop_front();
         } else if let Some((_, number)) = state.at_hand.filter(is_beyond) {
-            // The end of the one at hand would say that these are handled too.
+            // The batch starts before the current record. Completing the current record would
+            // falsely confirm the earlier records too.
             state.queue = Waiting::default();
             let trouble = Some(Trouble::busy(number, None));
             return send(Some((asker, Handled { through, trouble, took: 0 })));
@@ -190,7 +199,8 @@ impl Subscription {
         state.asker = Some((asker, former.map_or_else(now, |(_, since)| since)));
         state.peer = Some(peer);
         if state.is_awaited && state.through > 0 {
-            // Who asks again is to know which record it is that takes so long.
+            // Answer a repeated request immediately, so that the journal learns which record is
+            // slow.
             send(state.answer(None));
         }
     }
@@ -210,11 +220,12 @@ impl Subscription {
         }
     }
 
-    /// Gives the actor the next record, unless it has one.
+    /// Delivers the next record, unless the actor is still processing a record. Answers the batch
+    /// when the queue is empty or the node is stopping.
     pub(super) fn go_on(self: &Arc<Self>, core: &Arc<Core>) {
         loop {
             let mut state = self.state.lock();
-            // The end of a record may come while it is being delivered, and leads here again.
+            // A record can end during its delivery, which calls this function again.
             if state.is_delivering || state.at_hand.is_some() {
                 return;
             }
@@ -241,7 +252,8 @@ impl Subscription {
         }
     }
 
-    /// Gives the actor a record; returns the way to it, for the next one.
+    /// Delivers a record to the actor. Returns the route for reuse with the next record, or `None`
+    /// if the delivery failed.
     fn deliver(
         self: &Arc<Self>,
         core: &Arc<Core>,
@@ -268,7 +280,7 @@ impl Subscription {
         route.flush(&mut |leftover| {
             rejected = Some(match leftover {
                 Leftover::Rejected(rejected) => rejected,
-                // It is given again, as soon as there may be room.
+                // The journal resends the record after a backoff.
                 Leftover::Waits(parked) => parked.reject(Reason::MailboxFull),
             });
         });
@@ -278,7 +290,7 @@ impl Subscription {
         None
     }
 
-    /// Notes how the record at hand has ended.
+    /// Processes the result of the current record, and continues with the next record.
     pub(super) fn ended(self: &Arc<Self>, at_hand: &AtHand, how: Result<(), Unhandled>) {
         let Some(followed) = self.followed.upgrade() else { return };
         let mut state = self.state.lock();
@@ -286,7 +298,8 @@ impl Subscription {
             return;
         }
         state.at_hand = None;
-        // Whatever the actor has made of the error.
+        // After lost transactions, the record fails regardless of how the actor treated the commit
+        // error.
         let how = if state.is_undone { Err(undone::unhandled()) } else { how };
         let record = (at_hand.time, at_hand.number);
         let may_make_up = how.is_ok() && self.is_shared && state.is_alone;
@@ -297,12 +310,12 @@ impl Subscription {
                     state.position.note(record);
                 }
                 state.through = at_hand.number;
-                // Who asks is to know how far a slow actor is. What is left of the batch stays, and
-                // comes again.
+                // Report the progress of a slow actor early. The rest of the batch stays queued,
+                // and the journal sends those records again.
                 let is_slow =
                     state.asker.as_ref().is_some_and(|(_, since)| now() >= *since + TELL_AFTER);
                 if is_slow && self.is_shared {
-                    // The journal gives these to whichever member is free.
+                    // The journal reassigns the remaining records to any idle member.
                     state.queue = Waiting::default();
                 }
                 is_slow.then(|| state.answer(None)).flatten()
@@ -322,13 +335,15 @@ impl Subscription {
         }
     }
 
-    /// Has it kept how far the actor has come, from time to time: the other side knows that too.
+    /// Persists the actor's position periodically. Occasional writes suffice, because the journal
+    /// also stores the offset.
     fn save(&self) {
         let Some(followed) = self.followed.upgrade().filter(|it| it.store.get().is_some()) else {
             return;
         };
         let mut state = self.state.lock();
-        // Else it might say so again after a failover has undone what the transaction did.
+        // Skip a position that a transaction has written. Otherwise, this write could restore the
+        // position after a failover has undone the transaction.
         let is_noted = state.is_undone || state.position.last.1 == state.committed;
         let is_due = state.is_made_up || state.saved_at.is_none_or(|at| now() >= at + SAVE_EVERY);
         if !self.is_shared
@@ -346,8 +361,11 @@ impl Subscription {
 }
 
 impl State {
-    /// Leaves the first row of records that are not handled, and returns the last one before these;
-    /// 0 if none. An answer cannot say more than how far all are handled, so the others come again.
+    /// Reduces `records` to the first contiguous series of unhandled records. Returns the number of
+    /// the last handled record before the series, or 0.
+    ///
+    /// An answer can only confirm a prefix of the batch, so the journal sends the later records
+    /// again.
     fn leave_unhandled(&self, records: &mut VecDeque<Record>) -> u64 {
         let is_handled = |record: &Record| self.position.has(record.at());
         let handled = records.iter().take_while(|record| is_handled(record)).count();
@@ -356,15 +374,17 @@ impl State {
         through
     }
 
-    /// Returns whether the journal is to say once more that an actor which has handled nothing
-    /// begins here. A following that has ended may have left these records on their way, and
-    /// nobody comes with them again; but all before them would count as handled.
+    /// Returns whether the journal must confirm that an actor without any handled record starts at
+    /// `first`. Returns `true` only once.
+    ///
+    /// The batch may be left over from a stopped follower, and accepting it would mark all earlier
+    /// records as handled. Only a running follower sends the batch again.
     fn doubts(&mut self, first: &Record) -> bool {
         let is_new = self.position.last == (0, 0) && self.at_hand.is_none() && first.number > 1;
         is_new && !std::mem::replace(&mut self.has_doubted, true)
     }
 
-    /// Returns who waits for the batch, and what they are to be told.
+    /// Takes the reply handle of the batch, and returns it together with the answer to send.
     fn answer(&mut self, trouble: Option<Trouble>) -> Option<(ReplyTo, Handled)> {
         let (asker, since) = self.asker.take()?;
         let took = now().saturating_duration_since(since).as_millis();
@@ -372,7 +392,8 @@ impl State {
         Some((asker, Handled { through: self.through, trouble, took }))
     }
 
-    /// Drops what is of no use without records: an unused peer can be forgotten.
+    /// Releases the state that is needed only during a batch, so that an unused peer can be
+    /// evicted.
     fn rest(&mut self) {
         self.queue = Waiting::default();
         (self.formats, self.way, self.peer) = (Vec::new(), None, None);
@@ -386,19 +407,21 @@ impl Way {
         (format, codec): (u16, Option<&'static CodecEntry>),
         peer: &Arc<Peer>,
     ) -> Result<Self, DeliverError> {
-        // Read first: what changes from here on is seen at the next record.
+        // Read the generation first, so that any later membership change is detected at the next
+        // record.
         let members = core.gossip.generation();
         let grant = core.route(follower, codec, peer)?;
         Ok(Self { format, grant, members })
     }
 
-    /// Returns whether the peer may still send what it could.
+    /// Returns whether the route is still valid. A route that is restricted to certain peers
+    /// expires when the membership changes.
     fn is_open(&self, core: &Core) -> bool {
         !self.grant.is_limited || core.is_present(self.members)
     }
 }
 
-/// How long an actor may take for a batch before it is told how far it has come.
+/// The time after which the progress of an unfinished batch is reported to the journal.
 const TELL_AFTER: Duration = Duration::from_millis(500);
-/// The time between two looks at how far an actor has come that are written.
+/// The minimum interval between two writes of an actor's position.
 const SAVE_EVERY: Duration = Duration::from_secs(1);

@@ -1,6 +1,8 @@
-//! Transactions that a failover of a database has undone. The next one finds that out, and writes
-//! nothing. From there on it is as with a store that was [restored](super::super::restored): the
-//! journal goes back, and they are done again.
+//! Recovery from a database failover that has lost committed transactions.
+//!
+//! The next transaction detects the loss and writes nothing. Recovery then proceeds as for a
+//! [restored](super::super::restored) store: the journal rewinds the offset, and the actor handles
+//! the affected records again.
 
 use std::sync::Arc;
 
@@ -10,15 +12,18 @@ use crate::node::peer::reply_to::Unhandled;
 use crate::store::{Store, StoreError, of_any_term};
 
 impl AtHand {
-    /// Returns the last record before this one whose transaction was committed; 0 if none.
+    /// Returns the number of the last earlier record whose transaction was committed, or 0.
     pub(in crate::service::journal) fn behind(&self) -> u64 {
         self.subscription.state.lock().committed
     }
 
-    /// Notes what has become of the transaction of this record: written, or refused.
+    /// Processes the result of this record's transaction, which the store has either written or
+    /// refused.
     ///
     /// # Errors
-    /// It was refused since earlier ones are undone, or nobody knows why.
+    ///
+    /// Returns `StoreError` if the transaction was refused because earlier transactions were lost,
+    /// or if the cause of the refusal cannot be determined.
     pub(in crate::service::journal) async fn committed(
         &self,
         store: &Store,
@@ -49,14 +54,15 @@ impl AtHand {
 }
 
 impl Followed {
-    /// Forgets how far an actor has come but for what its store knows.
+    /// Discards the actor's in-memory position, and falls back to the position in the store.
     fn go_back(&self, of: &Arc<Subscription>, position: (u64, u64), exact: Option<u64>) {
         let (journal, actor) = (of.key.split('\0').nth(1), &of.follower);
         let (first, last) = {
             let state = of.state.lock();
             (state.first_committed.unwrap_or(1), state.committed)
         };
-        // If all are undone, it is where it began. No record is older than this time.
+        // If all transactions were lost, the actor returns to its starting position. Time 1 is a
+        // lower bound for the time of any record.
         let (position, exact) = match position {
             (_, 0) => ((u64::from(first > 1), first - 1), Some(first - 1)),
             _ => (position, exact),
@@ -76,7 +82,8 @@ impl Followed {
     }
 }
 
-/// Says why the record at hand comes again.
+/// Returns the failure that causes the current record to be redelivered after transactions were
+/// lost.
 pub(super) fn unhandled() -> Unhandled {
     Unhandled { reason: STORE_FAILED, why: Some(UNDONE.to_owned()) }
 }

@@ -1,5 +1,5 @@
-//! Records that a follower has failed with too often: they are set aside, and tried again when
-//! somebody asks for that.
+//! Parking and retrying: parks records that have exhausted their attempts, and redelivers parked
+//! records on request.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,25 +15,25 @@ use crate::service::journal::outflows::Passing;
 use crate::service::journal::pdu::{Handled, Trouble};
 use crate::store::{Outcome, Record, Step, StoreError};
 
-/// How far trying again has come.
+/// The state of the retries of parked records.
 #[derive(Default)]
 pub(in crate::service::journal) struct Again {
-    /// When it was last looked what is to be tried again, as the store counts that.
+    /// The value of the store's retry request counter when a search last found no record to retry.
     looked: Option<u64>,
-    /// When those were counted last.
+    /// The value of the same counter when the scheduled records were last counted.
     counted: Option<u64>,
-    /// The records that are being tried again.
+    /// The numbers of the records that are being retried.
     pub(super) numbers: Vec<u64>,
-    /// Until when nothing is tried again, since nobody was there for it.
+    /// The end of the backoff after a retry could not be delivered or the store failed.
     pub(in crate::service::journal) rests: Option<Instant>,
 }
 
 impl Source {
-    /// Keeps a record that has failed too often until somebody has it tried again, and makes it a
-    /// dead letter.
+    /// Parks a record that has exhausted its attempts, and reports the record as a dead letter.
     ///
     /// # Errors
-    /// The store cannot keep it.
+    ///
+    /// Returns `StoreError` if the parked record cannot be written.
     pub(in crate::service::journal) async fn set_aside(
         &mut self,
         actor: &ActorPath,
@@ -58,16 +58,16 @@ impl Source {
     async fn keep_aside(&self, record: Record, trouble: &Trouble) -> Result<Outcome, StoreError> {
         let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
         let (confirmed, why) = (self.confirmed(), trouble.to_string());
-        // One that is tried again lies behind the follower, and the members of a group are not all
-        // at one place.
+        // Only a single follower's next record extends its skipped range. A retried record is
+        // before the offset, and the members of a group have no common position.
         let is_next = self.outflow.by == Passing::Follow && record.number > confirmed;
         let after = is_next.then_some(confirmed);
         let step = Step::SetAside { journal, follower, record, why, after };
         self.store.write(vec![step]).await
     }
 
-    /// Returns the next record that was set aside and is to be tried again. It comes no second time
-    /// before it [was](Self::tried_again), or is [put back](Self::put_back).
+    /// Returns the next parked record that is scheduled for a retry. The record is not returned
+    /// again until it has been [retried](Self::tried_again) or [put back](Self::put_back).
     pub(in crate::service::journal) async fn asked(&mut self) -> Option<Record> {
         if self.again.rests.is_some_and(|until| until > now()) {
             return None;
@@ -98,15 +98,15 @@ impl Source {
             Some(record) => self.again.numbers.push(record.number),
             None => {
                 self.again.looked = Some(times);
-                // One that was in the way may have been discarded.
+                // The parked record that caused a stall may have been discarded.
                 self.clear_up_to(self.confirmed());
             }
         }
         next
     }
 
-    /// Notes what has become of a record that was tried again: it is handled, or set aside again,
-    /// or still to be tried if nobody has had it.
+    /// Processes the result of retrying a parked record. A handled record is discarded, and a
+    /// failed record is parked again. A record that did not reach an actor stays scheduled.
     pub(in crate::service::journal) async fn tried_again(
         &mut self,
         record: Option<Record>,
@@ -115,7 +115,8 @@ impl Source {
         let Some(record) = record else { return };
         let (number, Handled { through, trouble, .. }) = (record.number, handled);
         self.put_back(number);
-        // Else one that ends each process would go on with that for ever.
+        // A lost link counts as a failed attempt. Otherwise, a record that crashes every process
+        // would be retried forever.
         let trouble = trouble.map(|it| if it.is_link_lost() { Trouble::fatal() } else { it });
         let written = match trouble {
             None if through == number => {
@@ -139,7 +140,7 @@ impl Source {
         }
     }
 
-    /// Notes that nobody has a record that was to be tried again.
+    /// Marks a parked record as no longer in flight, so that `asked` can return the record again.
     pub(in crate::service::journal) fn put_back(&mut self, number: u64) {
         self.again.numbers.retain(|other| *other != number);
         self.again.looked = None;

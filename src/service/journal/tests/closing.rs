@@ -1,4 +1,5 @@
-//! A journal closes with its last handle, and a closed journal costs a bounded amount.
+//! Tests of closing journals: a journal closes with its last handle, and closed journals use
+//! bounded resources.
 
 use std::sync::Arc;
 use std::time::Duration;

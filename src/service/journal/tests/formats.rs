@@ -1,6 +1,7 @@
-//! The stored form of schema hashes: golden files, and released nodes that share a store.
+//! Tests of the storage format of schema hashes: golden files, and compatibility with released
+//! versions that share a store.
 //!
-//! With `WRITE_GOLDEN` set, a test writes its golden file first.
+//! If `WRITE_GOLDEN` is set, each golden test regenerates its file first.
 
 use std::{env, fs};
 
@@ -19,7 +20,7 @@ async fn fill(store: &Store) {
     append_from_each_build(store).await;
     start::<RIGHT>().await.journal::<u64>("numbers", store).unwrap().append(&1).await.unwrap();
     total::<WRONG>(store).await.unwrap();
-    // Without a host, so that no epoch of this machine's clock is stored.
+    // Write the state without a host, so that no epoch derived from this machine's clock is stored.
     let state = Some((STATE_FORMAT.to_owned(), vec![12]));
     store
         .keep_entity(&"account".into(), (0, 0), &"ada".into(), Version::NONE, state)
@@ -122,7 +123,7 @@ async fn released_node_reads_and_overwrites_a_file_without_causing_a_mismatch() 
 async fn lowest_format_number_of_a_wire_name_has_no_hash() {
     let store = Store::in_memory();
     super::schemas::open::<WRONG>(&store).await.append(&super::schemas::Account(1)).await.unwrap();
-    // A released node appends with the first number that has its wire name.
+    // A released node appends with the lowest format number for the wire name.
     assert_eq!(&*store.tables().format(0).unwrap(), format::wire_name(STATE_FORMAT));
     assert_eq!(&*store.tables().format(1).unwrap(), STATE_FORMAT);
 }
@@ -175,13 +176,14 @@ mod postgres {
         run("DELETE FROM tellwire.about WHERE name = 'schema_hashes'");
         let store = Store::connect(&url).await.unwrap();
 
-        // What a released node reads.
+        // Check the data that a released node reads.
         assert_eq!(run("SELECT value FROM tellwire.about WHERE name = 'version'"), "2");
         let names = "SELECT name FROM tellwire.formats UNION SELECT format FROM tellwire.journals \
             UNION SELECT format FROM tellwire.entities ORDER BY 1";
         assert_eq!(run(names), "bincode:bank.v1.Account\nbincode:tellwire.v1.u64");
 
-        // What it writes: a record in each of two formats, the state, and the snapshot.
+        // Write as a released node does: a record in each of two formats, the state, and the
+        // snapshot.
         let name = format::wire_name(STATE_FORMAT);
         let slot = slot_of("ada");
         run(&format!(

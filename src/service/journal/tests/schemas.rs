@@ -1,4 +1,5 @@
-//! Stored data is never decoded with another schema than the one that it was written with.
+//! Tests of schema hashes: stored data is never decoded with a different schema than it was written
+//! with.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use crate::codec::{Bincode, CodecEntry, DecodeError, Origin, RemoteMessage};
 use crate::node::{Context, Peers};
 use crate::service::journal::{Journal, JournalError, Keep, Store};
 
-/// One manifest as different builds define it. A `HASH` of 0 declares no schema hash.
+/// A message type that different builds define differently under the same manifest. A `HASH` of 0
+/// declares no schema hash.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Account<const HASH: u64>(pub(super) u64);
 
@@ -36,7 +38,7 @@ pub(super) async fn start<const HASH: u64>() -> Node {
     builder.codecs(Account::<HASH>::TABLE).start().await.unwrap()
 }
 
-/// A place from which each simulated process opens its own `Store`.
+/// A storage location from which each simulated process opens its own `Store`.
 pub(super) enum Place {
     File(tempfile::TempDir),
     #[cfg(all(feature = "postgres", feature = "testkit", unix))]
@@ -65,7 +67,7 @@ pub(super) async fn open<const HASH: u64>(store: &Store) -> Journal<Account<HASH
     start::<HASH>().await.journal("accounts", store).unwrap()
 }
 
-/// Reads all records, with `None` for each one that is refused.
+/// Reads all records, with `None` for each unreadable record.
 pub(super) async fn read<M: RemoteMessage>(journal: &Journal<M>) -> Vec<Option<M>> {
     let mut records = journal.records(1);
     let mut all = Vec::new();
@@ -165,7 +167,7 @@ async fn sync_carries_the_schema_in_both_directions() {
     }
 }
 
-/// Folds the journal `numbers` into an account, which holds the sum and a mark of its build.
+/// Folds the journal `numbers` into an account containing the sum and a marker of the build.
 pub(super) async fn total<const HASH: u64>(store: &Store) -> Result<u64, JournalError> {
     let numbers = start::<HASH>().await.journal::<u64>("numbers", store)?;
     let mut total = numbers.fold(Account::<HASH>(HASH), |sum, record| sum.0 += record.message);
@@ -250,7 +252,7 @@ pub(super) mod entities {
     use super::*;
     use crate::service::group::AskAnyError;
 
-    /// Starts a cluster of one node that hosts accounts.
+    /// Starts a single-node cluster that hosts accounts.
     pub(in super::super) async fn host<const HASH: u64>(store: &Store) -> Node {
         let node = start::<HASH>().await;
         node.cluster().join([node.address()]).await.unwrap();
