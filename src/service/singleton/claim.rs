@@ -1,8 +1,10 @@
-//! The machine of one node that would run a singleton: who runs it, and when this node may.
+//! Singleton election: the state machine that decides when this node may run a singleton. The
+//! machine performs no I/O and reads no clock.
 //!
-//! Whoever wants to run it asks all other members, and runs it when none of them does, or will
-//! before it has asked in turn: mutual exclusion by Ricart and Agrawala, where the oldest goes
-//! first. No IO and no clock.
+//! The protocol is Ricart-Agrawala mutual exclusion, with priority for the oldest member. A
+//! candidate sends a claim to all other members. The candidate starts the singleton once every
+//! member has answered that it is not running the singleton, and will send its own claim before
+//! doing so.
 //!
 //! ```text
 //!          is the oldest        all others: free
@@ -10,8 +12,9 @@
 //!    ▲                        │                            an older one claims it,
 //!    └── another one has it ──┘                            or this node is out
 //! ```
-//! Two cannot run it at once: of each two nodes, the one that says "free" asks the other before it
-//! runs anything itself, and whatever it was told before that is void.
+//!
+//! Two nodes cannot run the singleton at once. A node that answers "free" discards all answers that
+//! it has received, and must ask the claimant before it can start the singleton itself.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -21,64 +24,69 @@ use serde::{Deserialize, Serialize};
 use crate::address::{Address, UniqueAddress};
 use crate::codec::{Bincode, RemoteMessage};
 
-/// Asks a member whether this node may run a singleton.
+/// A request to a member for permission to run a singleton.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
     pub(super) name: String,
-    /// The number that the run would have.
+    /// The proposed run number.
     pub(super) number: u64,
     pub(super) age: Age,
 }
 
-/// What a member says to that.
+/// A member's answer to a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Answer {
-    /// It does not run it, and asks before it does. The highest number that it knew.
+    /// The member is not running the singleton, and will send a claim before doing so. `number` is
+    /// the highest run number that the member knew before this claim.
     Free { number: u64 },
-    /// It runs it, or is older and about to.
+    /// The claim is refused: the member is older and is running or about to run the singleton, or a
+    /// downed node may still be running it.
     Taken { number: u64 },
 }
 
-/// The place of a member among all that would run a singleton: the least one runs it.
+/// The priority of a candidate. The candidate with the lowest value is the oldest, and runs the
+/// singleton.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Age {
     pub(super) up_number: u32,
     pub(super) address: Address,
 }
 
-/// What this node knows of the cluster.
+/// This node's view of the cluster, as input to the state machine.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ClusterFacts {
-    /// Its own place; none if it may not run the singleton: without the role, or on its way out.
+    /// This node's priority, or `None` if the node is not eligible, for example because it lacks
+    /// the role or is leaving.
     pub(super) own: Option<Age>,
-    /// Its incarnation as a member; none if it is no member.
+    /// This node's incarnation as a member, or `None` if the node is not a member.
     pub(super) incarnation: Option<u64>,
-    /// Whether no older one stands by.
+    /// Whether no older member is on standby.
     pub(super) is_oldest: bool,
-    /// All other members, of whatever role.
+    /// All other members, regardless of role.
     pub(super) others: BTreeSet<UniqueAddress>,
-    /// When a member was last declared dead.
+    /// The time at which a member was last downed.
     pub(super) lost_at: Option<Instant>,
-    /// The highest number that a run has had, as far as members know.
+    /// The highest run number recorded in the shared state table.
     pub(super) number: u64,
 }
 
-/// What the service does.
+/// An action that the state machine asks the service to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Ask these members. Answers to an earlier round do not count any more.
+    /// Send a claim to these members. Answers from earlier rounds are ignored.
     Ask { of: Vec<UniqueAddress>, round: u64, number: u64 },
-    /// Run it.
+    /// Start the singleton.
     Start { number: u64 },
-    /// End it: let it finish what it has, unless this node is out of the cluster, and has no time.
+    /// Stop the singleton. The actor drains its mailbox first, unless `at_once` is set, as when
+    /// this node is out of the cluster.
     Stop { at_once: bool, why: &'static str },
 }
 
-/// What becomes of a claim of another node.
+/// The decision about another node's claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Now(Answer),
-    /// It is free as soon as it has stopped here.
+    /// The claim is granted as soon as the local run has stopped.
     WhenStopped,
 }
 
@@ -88,18 +96,19 @@ pub(super) struct Candidate {
     facts: ClusterFacts,
     round: u64,
     numbers: Numbers,
-    /// Nothing is claimed before: another one has it, or is about to, or the last run has just
-    /// failed.
+    /// The end of the backoff before the next claim. Set when another node runs or is about to run
+    /// the singleton, or when the last run has just failed.
     rests_until: Option<Instant>,
     margin: Duration,
 }
 
-/// What a node has heard of the numbers of a singleton, whether it would run it or not.
+/// The run numbers of a singleton that a node has seen. Nodes that are not candidates track the
+/// numbers too.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Numbers {
     highest: u64,
-    /// The last claim that was let through, and the highest number before it: who has not got the
-    /// answer asks the same again.
+    /// The claimant and the number of the last granted claim, and the highest number before that
+    /// claim. A claimant whose answer was lost repeats the claim, and must get the same answer.
     granted: Option<(Age, u64, u64)>,
 }
 
@@ -112,13 +121,15 @@ enum Phase {
 }
 
 impl Candidate {
-    /// `margin` is the time that a node which was declared dead may need to notice it.
+    /// Creates an idle candidate. `margin` is the time that a downed node may need to notice that
+    /// it was downed.
     pub(super) fn new(margin: Duration, numbers: Numbers) -> Self {
         let facts = ClusterFacts::default();
         Self { phase: Phase::Idle, facts, round: 0, numbers, rests_until: None, margin }
     }
 
-    /// Looks at the cluster as it is; `clock` is the millisecond since 1970.
+    /// Advances the state machine with the current view of the cluster. `clock` is the wall-clock
+    /// time in milliseconds since the Unix epoch.
     pub(super) fn look(
         &mut self,
         now: Instant,
@@ -127,7 +138,7 @@ impl Candidate {
         steps: &mut Vec<Step>,
     ) {
         self.numbers.highest = self.numbers.highest.max(facts.number);
-        // What was running, or granted, was so in another cluster.
+        // Runs and grants are valid only within the membership in which they began.
         let is_out = facts.incarnation.is_none() || facts.incarnation != self.facts.incarnation;
         self.facts = facts;
         let may_run = self.facts.own.is_some() && self.facts.is_oldest;
@@ -162,13 +173,14 @@ impl Candidate {
         self.start_if_free(now, steps);
     }
 
-    /// Asks those once more that have not answered for a while, and are still members.
+    /// Continues a claim, and periodically resends it to the members that have not answered.
     fn go_on_claiming(&mut self, now: Instant, steps: &mut Vec<Step>) {
         let Phase::Claiming { number, missing, again_at } = &mut self.phase else { return };
-        // One that has joined since asks this node before it runs anything.
+        // A member that joined after the claim need not be asked, because that member asks this
+        // node before starting a run.
         if missing.iter().any(|node| !self.facts.others.contains(node)) {
-            // One has gone without an answer, and only who has removed it may know that it still
-            // runs: all are asked anew.
+            // A member was removed without answering. Only the node that removed the member may
+            // know that it is still running, so restart the claim and ask all members again.
             self.phase = Phase::Idle;
             return;
         }
@@ -188,12 +200,13 @@ impl Candidate {
             (self.phase, self.numbers.highest) = (Phase::Running { number }, number);
             steps.push(Step::Start { number });
         } else if missing.is_empty() && *number <= self.numbers.highest {
-            // Somebody knows a higher one: asked again, with one above that.
+            // A member knows an equal or higher run number, so restart the claim with a higher
+            // number.
             self.phase = Phase::Idle;
         }
     }
 
-    /// Takes what a member answers.
+    /// Processes a member's answer to this node's claim.
     pub(super) fn answered(
         &mut self,
         now: Instant,
@@ -216,7 +229,7 @@ impl Candidate {
         }
     }
 
-    /// Rules on the claim of another member.
+    /// Decides on another member's claim.
     pub(super) fn claimed(
         &mut self,
         now: Instant,
@@ -239,7 +252,7 @@ impl Candidate {
                 self.phase = Phase::Ending;
                 steps.push(Step::Stop { at_once: false, why: "another member takes it over" });
             }
-            // What others have said to this node's claim is void now.
+            // Yielding invalidates the answers to this node's own claim.
             Phase::Claiming { .. } => self.rest(now),
             Phase::Idle | Phase::Ending => {}
         }
@@ -254,7 +267,8 @@ impl Candidate {
         (self.phase, self.rests_until) = (Phase::Idle, Some(now + AGAIN_AFTER));
     }
 
-    /// Notes that the run has ended, by itself or because it was stopped.
+    /// Notes that the run has ended, by itself or on request. Returns the answer for the claimants
+    /// that were waiting for the stop.
     pub(super) fn stopped(&mut self, now: Instant) -> Answer {
         if matches!(self.phase, Phase::Running { .. }) {
             self.rests_until = Some(now + RESTART_AFTER);
@@ -264,17 +278,19 @@ impl Candidate {
         Answer::Free { number: granted.map_or(self.numbers.highest, |(.., before)| *before) }
     }
 
-    /// Returns what it has heard of the numbers, for the next one.
+    /// Returns the known run numbers, for use by a later candidate on this node.
     pub(super) fn into_numbers(self) -> Numbers {
         self.numbers
     }
 
-    /// Returns how long it begins nowhere yet, if who was lost to the cluster may still run it.
+    /// Returns the remainder of the safety margin during which a downed node may still be running
+    /// the singleton, or `None` outside the margin.
     pub(super) fn waits_for_the_dead(&self, now: Instant) -> Option<Duration> {
         (self.facts.lost_at? + self.margin).checked_duration_since(now)
     }
 
-    /// Returns whom this node waits for; none unless it claims the singleton.
+    /// Returns the members that have not answered the current claim, or `None` if no claim is in
+    /// progress.
     pub(super) fn waits_for(&self) -> Option<&BTreeSet<UniqueAddress>> {
         match &self.phase {
             Phase::Claiming { missing, .. } => Some(missing),
@@ -284,7 +300,7 @@ impl Candidate {
 }
 
 impl Numbers {
-    /// Rules on a claim where nobody would run it.
+    /// Decides on a claim on a node that is not a candidate.
     pub(super) fn rule(&mut self, claim: &Claim, is_early: bool) -> Answer {
         match is_early {
             true => Answer::Taken { number: self.highest },
@@ -292,7 +308,7 @@ impl Numbers {
         }
     }
 
-    /// Lets a claim through; returns the highest number before it.
+    /// Grants a claim, and returns the highest run number known before the claim.
     fn grant(&mut self, claim: &Claim) -> u64 {
         let before = match &self.granted {
             Some((age, number, before)) if (age, *number) == (&claim.age, claim.number) => *before,
@@ -304,8 +320,8 @@ impl Numbers {
     }
 }
 
-/// Returns whether a member that was declared dead may not have noticed yet: then nothing begins
-/// anywhere.
+/// Returns whether the safety margin after a downing is still running. During the margin, the
+/// downed member may not have noticed, so no node may start the singleton.
 pub(super) fn is_early(now: Instant, lost_at: Option<Instant>, margin: Duration) -> bool {
     lost_at.is_some_and(|at| now < at + margin)
 }
@@ -320,14 +336,15 @@ impl RemoteMessage for Answer {
     type Codec = Bincode;
 }
 
-/// Why a run ends whose number is not the highest.
+/// The reason for stopping a run whose number is not the highest.
 const LATER_RUN: &str =
     "it may have had a later run elsewhere, as in another cluster that this one has met";
 pub(super) const OUT: &str =
     "others may go on without this node: it is out of its cluster, or not sure to stay";
-/// The time before members are asked again that have not answered.
+/// The delay before a claim is resent to members that have not answered, or is repeated after a
+/// refusal.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// The time before a run that has ended by itself is followed by the next one.
+/// The delay before restarting a singleton whose run has ended by itself.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

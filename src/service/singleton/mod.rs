@@ -1,9 +1,10 @@
-//! Singletons: actors of which one runs in the whole cluster.
+//! Cluster singletons: actors that run on one member at a time.
 //!
-//! It runs on the oldest member that would run it, and is found as the [group](super::group) of its
-//! name. When that member leaves, it has stopped there before it starts elsewhere; when the member
-//! is declared dead, it starts after the time that a living one may need to notice that. Each run
-//! has a higher number than all before.
+//! A singleton runs on the oldest member that is on standby for it, and is reached through the
+//! [group](super::group) with the same name. When that member leaves, the singleton stops there
+//! before starting elsewhere. When the member is downed, the singleton restarts after a safety
+//! margin, which gives a partitioned node time to notice the downing. Each run has a higher number
+//! than all earlier runs.
 
 mod claim;
 mod right;
@@ -21,14 +22,14 @@ use crate::node::{Actor, LocalActor, Node, Peers, RegisterError};
 use crate::path::{ActorPath, PathError};
 use crate::service::group::topic::Selector;
 
-/// A singleton that this node would run.
+/// A handle to a singleton for which this node is on standby.
 #[derive(Debug, Clone)]
 pub struct Singleton {
     stop: CancellationToken,
     runs: watch::Receiver<Option<u64>>,
 }
 
-/// Gathers who runs a singleton.
+/// A builder that configures where a singleton runs and which peers may send to it.
 #[must_use = "it begins with `start`"]
 pub struct SingletonBuilder {
     node: Node,
@@ -39,39 +40,41 @@ pub struct SingletonBuilder {
     start: StartRun,
 }
 
-/// One run of a singleton.
+/// A single run of a singleton, from the start of its actor to the stop.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Run {
-    /// Its number, higher than those of all runs before: a fencing token. Who stores something for
-    /// the singleton can refuse what comes with a lower number than the highest it has seen: that
-    /// is from a process which was paused, and has not noticed yet that another one has its place.
+    /// The run number: a fencing token that is higher than the numbers of all earlier runs.
     ///
-    /// It is the time of the start in milliseconds since 1970, or higher. Members remember the last
-    /// one; if all were down at once and their clocks were set back, it may be lower.
+    /// An external store can reject writes with a lower number than the highest it has seen. Such
+    /// writes come from a paused process that has not yet noticed that it was replaced.
+    ///
+    /// The number is the start time in milliseconds since the Unix epoch, or higher. The members
+    /// remember the last number. If all members were down at once and their clocks were set back,
+    /// the number may decrease.
     pub number: u64,
-    /// The path to start the actor at.
+    /// The path at which the actor must be started.
     pub path: ActorPath,
 }
 
-/// Why this node does not stand by to run a singleton. Nothing was started.
+/// An error from putting this node on standby for a singleton. Nothing was started.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SingletonError {
-    /// This node has a factory of that name already; the caller's fault.
+    /// This node already has a singleton with this name. This is a programming error.
     #[error("this node has a singleton `{name}` already")]
     Taken {
-        /// The name.
+        /// The name of the singleton.
         name: String,
     },
-    /// The name cannot be the last part of a path; the caller's fault.
+    /// The name is not a valid segment of an actor path. This is a programming error.
     #[error("the name of the singleton is no name of an actor: {0}")]
     Name(#[from] PathError),
-    /// It is to be [leased](SingletonBuilder::leased), and the node has no lease; the caller's
-    /// fault.
+    /// The singleton is [leased](SingletonBuilder::leased), but the node has no lease backend. This
+    /// is a programming error.
     #[error("the singleton `{name}` is leased, and its node has no lease (`NodeBuilder::lease`)")]
     NoLease {
-        /// The name.
+        /// The name of the singleton.
         name: String,
     },
     /// This node has stopped.
@@ -81,15 +84,16 @@ pub enum SingletonError {
 
 debug_in_words!(SingletonError);
 
-/// An actor that runs as a singleton: what the closure of [`Node::singleton_with`] returns.
+/// An actor that can run as a singleton, as returned by the closure of [`Node::singleton_with`].
 ///
-/// That is a [`LocalActor`], or the path at which an adapter has registered an actor of another
-/// framework.
+/// This trait is implemented for [`LocalActor`], and for the path at which an adapter has
+/// registered an actor of another framework.
 pub trait SingletonActor {
-    /// Returns the handle by which the node stops the actor, and learns of its end.
+    /// Returns the handle with which the node stops the actor and observes its termination.
     ///
     /// # Errors
-    /// [`RegisterError`]: there is no such actor.
+    ///
+    /// Returns `RegisterError` if the actor does not exist.
     fn into_local(self, node: &Node) -> Result<LocalActor, RegisterError>;
 }
 
@@ -102,8 +106,8 @@ impl SingletonActor for LocalActor {
 type StartRun = Box<dyn FnMut(&Node, Run) -> Result<LocalActor, RegisterError> + Send>;
 
 impl Node {
-    /// Begins an actor of which one runs in the whole cluster, on the oldest member that has such a
-    /// factory.
+    /// Returns a builder for a cluster singleton. The singleton runs on the oldest member that has
+    /// registered a factory under `name`.
     ///
     /// ```standalone_crate
     /// # use std::time::Duration;
@@ -118,9 +122,9 @@ impl Node {
     /// # Ok(()) }
     /// ```
     ///
-    /// All nodes that could run it call this, and each other member finds it by its group. Tells
-    /// wait while it runs nowhere. A run that ends by itself is followed by another one after a
-    /// second.
+    /// Call this method on every node that could run the singleton. All members reach the singleton
+    /// through the group `name`. Tells are buffered while the singleton is not running. If a run
+    /// ends by itself, a new run starts after one second.
     pub fn singleton<M, A>(
         &self,
         name: &str,
@@ -136,8 +140,10 @@ impl Node {
         })
     }
 
-    /// The same for an actor that you start yourself, at the path of the run: one that keeps a
-    /// state beside a closure, takes several types of messages, or is of another framework.
+    /// Like `singleton`, but `start` spawns the actor itself, at the path given in the `Run`.
+    ///
+    /// Use this method for an actor that has a separate state, accepts several message types, or
+    /// belongs to another framework.
     pub fn singleton_with<A: SingletonActor>(
         &self,
         name: &str,
@@ -155,49 +161,58 @@ impl Node {
 }
 
 impl SingletonBuilder {
-    /// Has it run on members with this role only; called twice, on those with both.
+    /// Restricts the singleton to members with this role. If called several times, a member needs
+    /// all of the roles.
     pub fn role(mut self, role: impl Into<String>) -> Self {
         self.selector.roles.push(role.into());
         self
     }
 
-    /// Has one run in this data centre, whatever runs in others.
+    /// Restricts the singleton to this data centre. The singleton is independent of singletons with
+    /// the same name in other data centres.
     pub fn data_centre(mut self, name: impl Into<String>) -> Self {
         self.selector.data_centre = Some(name.into());
         self
     }
 
-    /// Has it run on the members that a service means.
+    /// Restricts the singleton to the members that `selector` includes. Used by other services.
     #[cfg(feature = "entities")]
     pub(in crate::service) fn among(self, selector: Selector) -> Self {
         Self { selector, ..self }
     }
 
-    /// Refuses the messages of all other peers, wherever they have its path from: each node that
-    /// was let in may send to it otherwise. An actor that says so itself goes by that.
+    /// Accepts messages only from `peers`. By default, any admitted node that knows the singleton's
+    /// path may send to it.
     ///
-    /// All nodes that could run it should do the same.
+    /// If the actor sets its own restriction, the actor's restriction takes precedence. Use the
+    /// same setting on all nodes that could run the singleton.
     pub fn only_from(mut self, peers: Peers) -> Self {
         self.from = Some(peers);
         self
     }
 
-    /// Has it run only with a [lease](crate::NodeBuilder::lease), beside the answers of the
-    /// members: for work that must not be done twice, rather than go on. So two clusters that do
-    /// not know each other, but use the same engine, have one between them. All nodes that could
-    /// run it should do the same.
+    /// Requires a [lease](crate::NodeBuilder::lease) for each run, in addition to the agreement of
+    /// the members.
     ///
-    /// It stops within 11 s when its node cannot renew the lease, and runs elsewhere after 15 to 17
-    /// s. While the engine is away, it runs nowhere. [`Run::number`] is that of the lease.
+    /// Use a lease if running twice is worse than not running at all. Even two clusters that do not
+    /// know each other then run a single instance, provided that they use the same lease backend.
+    /// Use the same setting on all nodes that could run the singleton.
+    ///
+    /// If its node cannot renew the lease, the singleton stops within 11 s, and starts elsewhere
+    /// after 15 to 17 s. While the backend is unavailable, the singleton does not run.
+    /// [`Run::number`] is the fencing token of the lease.
     pub fn leased(mut self) -> Self {
         self.is_leased = true;
         self
     }
 
-    /// Has this node stand by, and run it when its turn comes.
+    /// Puts this node on standby. The node runs the singleton whenever it is the oldest eligible
+    /// member on standby.
     ///
     /// # Errors
-    /// [`SingletonError`]: nothing was started.
+    ///
+    /// Returns `SingletonError` if the name is invalid or already in use on this node, if a
+    /// required lease backend is missing, or if the node has stopped. Nothing was started.
     pub fn start(self) -> Result<Singleton, SingletonError> {
         let Self { node, name, selector, from, is_leased, start } = self;
         let path = "/singleton".parse::<ActorPath>()?.child(&name)?;
@@ -217,26 +232,26 @@ impl SingletonBuilder {
 }
 
 impl Singleton {
-    /// Returns the number of the run, if it runs on this node.
+    /// Returns the run number if the singleton is running on this node.
     #[must_use]
     pub fn runs_here(&self) -> Option<u64> {
         *self.runs.borrow()
     }
 
-    /// Waits until this node stands by no more, after [`stop`](Self::stop).
+    /// Waits until this node has left standby after [`stop`](Self::stop).
     #[cfg(feature = "entities")]
     pub(in crate::service) async fn ended(mut self) {
         while self.runs.changed().await.is_ok() {}
     }
 
-    /// Has this node stand by no more. If it runs here, it finishes what it has, and starts
-    /// elsewhere.
+    /// Takes this node off standby. If the singleton is running on this node, the actor drains its
+    /// mailbox and the singleton moves to another standby node.
     pub fn stop(&self) {
         self.stop.cancel();
     }
 }
 
-/// Notes why the actor at a path has not started, if that is a singleton's.
+/// Records why the actor at `path` failed to start, if the actor is a singleton.
 #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
 pub(crate) fn note_failure(core: &crate::node::core::Core, path: &ActorPath, why: String) {
     if let Some(singletons) = core.slots.get::<Singletons>() {
@@ -244,7 +259,8 @@ pub(crate) fn note_failure(core: &crate::node::core::Core, path: &ActorPath, why
     }
 }
 
-/// Says why a singleton runs nowhere, if this node stands by for it and knows.
+/// Returns the reason why a singleton is not running, if this node is on standby and knows a
+/// specific cause.
 #[cfg(feature = "entities")]
 pub(crate) fn why_nowhere(
     core: &crate::node::core::Core,
@@ -256,7 +272,7 @@ pub(crate) fn why_nowhere(
 
 debug_by!(SingletonBuilder, |it| it.name);
 
-/// The service, as nodes start it.
+/// The service definition.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(service::SERVICE_PATH),
     codecs: codecs![Claim, Answer],

@@ -1,5 +1,6 @@
-//! The right to run a singleton that is [leased](super::SingletonBuilder::leased): the lease of one
-//! node, beside the answers of the members.
+//! Singleton leases: acquiring, renewing and releasing the lease that a
+//! [leased](super::SingletonBuilder::leased) singleton needs in addition to the agreement of the
+//! members.
 
 use std::future::{Future, pending};
 use std::pin::Pin;
@@ -12,40 +13,41 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::lease::{Held, Holder, Lease, LeaseError};
 use crate::node::core::Core;
 
-/// What a node has of the lease of a singleton.
+/// This node's state of a singleton's lease.
 pub(super) struct Right {
     core: Arc<Core>,
     lease: Arc<dyn Lease>,
     name: String,
-    /// A new one for each run, whose number is higher then.
+    /// The lease holder. Each run uses a new holder, and therefore gets a higher fencing token.
     holder: Holder,
     phase: Phase,
 }
 
 enum Phase {
     Idle,
-    /// Others are to try, as this node could not ask: until it reaches the engine again.
+    /// Backing off after a lease failure, so that other nodes can try. The backoff lasts until the
+    /// lease backend is reachable again.
     Resting(Pin<Box<dyn Future<Output = Result<(), LeaseError>> + Send>>),
     Asking(Pin<Box<dyn Future<Output = Result<Option<Held>, LeaseError>> + Send>>),
-    /// It is renewed until the guard is dropped.
+    /// The lease is held, and is renewed until the guard is dropped.
     Held {
         lost: CancellationToken,
         _renewed: DropGuard,
     },
 }
 
-/// What has become of the lease.
+/// A change in the state of the lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum News {
-    /// This node has it, with a number for the run.
+    /// This node has acquired the lease. `number` is the fencing token for the run.
     Taken { number: u64 },
-    /// Another one has it, or nobody knows who.
+    /// The lease was not acquired, because another node holds it or the request failed.
     Refused { why: String },
-    /// It still cannot be asked for, maybe for another reason.
+    /// The backend is still unavailable, possibly for a different reason.
     Away { why: String },
-    /// It can be asked for again.
+    /// The backend is available again.
     Back,
-    /// It was not renewed in time, or another one has it.
+    /// The lease was not renewed in time, or another node has acquired it.
     Lost,
 }
 
@@ -57,13 +59,13 @@ impl Right {
         Self { core, lease, name, holder, phase }
     }
 
-    /// Asks for it once.
+    /// Starts a single attempt to acquire the lease.
     pub(super) fn ask(&mut self) {
         let holder = self.holder.clone();
         self.phase = Phase::Asking(Box::pin(async move { holder.ask().await }));
     }
 
-    /// Waits for the next news of a lease, if there is one. Cancel safe.
+    /// Waits for the next lease event, or forever if `right` is `None`. Cancel safe.
     pub(super) async fn news(right: &mut Option<Self>) -> News {
         match right {
             Some(right) => right.next().await,
@@ -71,7 +73,7 @@ impl Right {
         }
     }
 
-    /// Waits for the next news; for ever while it is neither asked for nor had. Cancel safe.
+    /// Waits for the next lease event. Never completes in the phase `Idle`. Cancel safe.
     async fn next(&mut self) -> News {
         let asked = match &mut self.phase {
             Phase::Idle => pending().await,
@@ -106,7 +108,7 @@ impl Right {
         }
     }
 
-    /// Has it renewed, whatever the singleton does meanwhile.
+    /// Spawns a task that renews the lease independently of the singleton's task.
     fn hold(&self, held: Held) -> Phase {
         let (lost, end) = (CancellationToken::new(), CancellationToken::new());
         let (ending, ended, over) = (end.clone(), lost.clone(), self.holder.lost(held));
@@ -119,7 +121,7 @@ impl Right {
         Phase::Held { lost, _renewed: end.drop_guard() }
     }
 
-    /// Returns whether others may have it, though the run has not ended yet.
+    /// Returns whether the lease was lost during the run, so another node may hold it.
     pub(super) fn is_lost(&self) -> bool {
         matches!(&self.phase, Phase::Held { lost, .. } if lost.is_cancelled())
     }
@@ -128,17 +130,18 @@ impl Right {
         let holder = self.holder.clone();
         self.phase = Phase::Resting(Box::pin(async move {
             sleep(time).await;
-            // Else it would take the singleton from who runs it, only to find that it cannot.
+            // Probe the backend first. Otherwise, this node would take the singleton from its
+            // current node, only to find that it cannot acquire the lease.
             holder.give_back().await
         }));
     }
 
-    /// Returns whether others are to try.
+    /// Returns whether this node is backing off and leaves the singleton to other nodes.
     pub(super) fn rests(&self) -> bool {
         matches!(self.phase, Phase::Resting(_))
     }
 
-    /// Gives it back after a run; the next one needs it anew.
+    /// Releases the lease after a run. The next run must acquire the lease again.
     pub(super) fn end_run(&mut self) {
         let next =
             Holder::new(Arc::clone(&self.lease), &*self.name, &self.core.address().to_string());
@@ -162,5 +165,5 @@ const REFUSED: &str = "the lease of its last run is not over yet, or another clu
     the database was started within the last 15 s";
 /// The minimum time for which a node leaves the singleton to others after a lease failure.
 const REST: Duration = Duration::from_secs(10);
-/// The delay between attempts to reach the lease provider again.
+/// The delay between attempts to reach the lease backend again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

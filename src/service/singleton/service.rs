@@ -1,5 +1,5 @@
-//! The service of one node: a task for each singleton that the node would run, which does what the
-//! machine says.
+//! The singleton service: runs a task for each singleton for which this node is on standby. The
+//! task drives the election state machine and performs its actions.
 
 mod diagnostics;
 mod runs;
@@ -37,53 +37,55 @@ use crate::service::pause::PauseDetector;
 use crate::service::state::pdu::Content;
 use crate::service::state::service::States;
 
-/// The singletons that one node would run, or has heard of.
+/// The singletons for which this node is on standby or has received claims.
 pub(super) struct Singletons {
     core: Weak<Core>,
     cluster: Cluster,
     by_name: Mutex<LiteMap<String, Standing>>,
-    /// The runs here, each until its actor has ended.
+    /// Tracks each local run until its actor has stopped.
     runs: TaskTracker,
-    /// Until when they may finish their work, if this node leaves its cluster and runs on.
+    /// The deadline for draining the local runs, set if this node leaves its cluster without
+    /// shutting down.
     leaves_by: OnceLock<Instant>,
 }
 
-/// What a node has of a singleton.
+/// This node's state for one singleton.
 #[derive(Default)]
 struct Standing {
-    /// The way to the task that would run it; none if nobody has started one.
+    /// The channel to the singleton's task, or `None` if this node is not on standby.
     claims: Option<mpsc::Sender<Claimed>>,
-    /// What was heard of its numbers while there is no task.
+    /// The run numbers seen while no task exists.
     numbers: Numbers,
-    /// Why it does not run anywhere, as far as this node knows.
+    /// The reason why the singleton is not running anywhere, as far as this node knows.
     problem: Option<Diagnostic>,
-    /// Why its actor of another framework has not started, until the task has heard that.
+    /// The start error of an actor of another framework, kept until the task collects the error.
     failure: Option<String>,
 }
 
-/// The claim of another node, and the way back.
+/// A claim from another node, with the handle for the reply.
 struct Claimed {
     claim: Claim,
     from: UniqueAddress,
     asker: ReplyTo,
 }
 
-/// What a task was started with.
+/// The configuration of a singleton's task.
 pub(super) struct Plan {
     pub(super) node: WeakNode,
     pub(super) name: String,
     pub(super) path: ActorPath,
     pub(super) selector: Selector,
-    /// Who may send to it, unless it says so itself.
+    /// The peers that may send to the actor, unless the actor sets its own restriction.
     pub(super) from: Option<Peers>,
     pub(super) start: StartRun,
-    /// Ends it on this node.
+    /// Cancelled to take this node off standby.
     pub(super) stop: CancellationToken,
     pub(super) runs: watch::Sender<Option<u64>>,
 }
 
 impl Plan {
-    /// Each data centre has one of its own, if one is named.
+    /// Returns the name of the lease. A singleton that is restricted to a data centre has a
+    /// separate lease per data centre.
     fn lease_name(&self) -> String {
         match &self.selector.data_centre {
             Some(centre) => format!("{}@{centre}", self.name),
@@ -99,30 +101,30 @@ struct Task {
     singletons: Arc<Singletons>,
     plan: Plan,
     candidate: Candidate,
-    /// What runs here.
+    /// The actor of the local run, if any.
     actor: Option<LocalActor>,
-    /// Keeps a node that leaves in its cluster until that has ended.
+    /// Keeps a leaving node in its cluster until the local run has ended.
     run: Option<TaskTrackerToken>,
-    /// The number that this is told, and what tells that it has started, until that is so: tells
-    /// wait meanwhile, or a start that fails would take them along.
+    /// The run number, and a token that is cancelled once the actor has started. Set only while the
+    /// actor is starting. Tells stay buffered meanwhile, because a failed start would lose them.
     starting: Option<(u64, CancellationToken)>,
-    /// When the last run here has begun.
+    /// The start time of the last local run.
     begun: Instant,
     pauses: PauseDetector,
-    /// Members that have asked for it and are answered when it has stopped.
+    /// The claimants that are answered once the local run has stopped.
     askers: HashMap<UniqueAddress, ReplyTo>,
-    /// Why it did not start here the last time.
+    /// The reason why the last local start failed.
     failure: Option<Diagnostic>,
     answers: JoinSet<(UniqueAddress, u64, Option<Answer>)>,
-    /// None unless it is leased.
+    /// The lease state, or `None` if the singleton is not leased.
     right: Option<Right>,
-    /// The number of the run that begins with the lease.
+    /// The number of the run that starts once the lease is acquired.
     begins: Option<u64>,
-    /// Whether it leaves the lease to others for a while.
+    /// Whether this node has temporarily withdrawn from standby after a lease failure.
     is_standing_down: bool,
 }
 
-/// Starts the service with its node.
+/// Starts the service when the node starts.
 pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Acceptor>> {
     let singletons = Arc::new(Singletons {
         core: Arc::downgrade(core),
@@ -166,7 +168,8 @@ impl Singletons {
             std::mem::take(&mut standing.numbers)
         };
         groups.wake(core);
-        // Before anybody here can tell it something.
+        // Announce the standby before returning, so that local tells to the singleton are buffered
+        // from the start.
         groups.stand_by(core, &plan.name, &plan.selector);
         let task = Task {
             core: Arc::clone(core),
@@ -190,8 +193,8 @@ impl Singletons {
         Ok(())
     }
 
-    /// Has all that run here finish, and waits for that: others start them once this node is gone.
-    /// A shutdown has given them its own time before.
+    /// Drains and stops all local runs before this node leaves, so that other members can start
+    /// them afterwards. Does nothing during a shutdown, which has already applied its own deadline.
     async fn step_down(self: Arc<Self>) {
         let Some(core) = self.core.upgrade().filter(|it| !it.directory.is_closing()) else {
             return;
@@ -201,7 +204,8 @@ impl Singletons {
         core.tasks.closing.run_until_cancelled(self.runs.wait()).await;
     }
 
-    /// Takes the claim of another node.
+    /// Handles a claim from another node. Forwards the claim to the singleton's task, or answers
+    /// directly if no task exists.
     fn take(&self, claim: Claim, from: &Address, asker: ReplyTo) {
         let Some(core) = self.core.upgrade() else { return };
         let node = core.peers.view(from, |peer| peer.view().peer.clone()).flatten();
@@ -210,7 +214,8 @@ impl Singletons {
         };
         let mut by_name = self.by_name.lock();
         if by_name.len() >= MOST_NAMES && !by_name.contains_key(&claim.name) {
-            // Who claims one of them knows its number from the shared table too.
+            // The evicted run numbers are not essential, because a claimant also reads them from
+            // the shared state table.
             by_name.retain(|_, standing| standing.claims.is_some());
         }
         let standing = by_name.entry(claim.name.clone()).or_default();
@@ -219,12 +224,12 @@ impl Singletons {
             let is_early = is_early(now(), lost_at, self.cluster.detection_time());
             return asker.answer(&standing.numbers.rule(&claim, is_early));
         };
-        // Asked again in a second if there is no room.
+        // If the channel is full, the claim is dropped, and the claimant resends it after a second.
         let claimed = Claimed { claim, from: node, asker };
         drop(claims.try_send(claimed));
     }
 
-    /// Notes why the actor at a path has not started, if that is a singleton's.
+    /// Records why the actor at `path` failed to start, if the actor is a singleton.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
     pub(super) fn note_failure(&self, path: &ActorPath, why: String) {
         let Some(name) = path.local().strip_prefix("/singleton/") else { return };
@@ -310,7 +315,8 @@ impl Task {
         self.singletons.by_name.lock().insert(self.plan.name, standing);
     }
 
-    /// Says whether this node would run it, if that has changed.
+    /// Withdraws this node from standby during a lease backoff, and restores the standby
+    /// afterwards.
     fn stand_by(&mut self) {
         let Some(right) = &self.right else { return };
         if right.rests() == self.is_standing_down {
@@ -323,8 +329,8 @@ impl Task {
         }
     }
 
-    /// Ends what runs here, or is about to, if this process has stood still for so long that it may
-    /// run elsewhere. It begins only when all members have agreed anew.
+    /// Stops the local run and cancels any pending start after a process pause so long that the
+    /// singleton may be running elsewhere. A new run requires the agreement of all members again.
     async fn end_after_standstill(&mut self, steps: &mut Vec<Step>) {
         if self.has_stood_still(TICK_INTERVAL) {
             steps.retain(|step| !matches!(step, Step::Start { .. }));
@@ -348,12 +354,13 @@ impl Task {
         missed.is_some()
     }
 
-    /// Returns whether the node is about to stop or to leave, and waits for what runs here.
+    /// Returns whether the node is stopping or leaving, and is waiting for the local run to end.
     fn is_node_going(&self) -> bool {
         self.core.directory.is_closing() || self.singletons.runs.is_closed()
     }
 
-    /// Ends what runs here if the node goes. There may be nobody who would have it, and claim it.
+    /// Stops the local run if the node is stopping or leaving. The task cannot wait for a claim,
+    /// because no other node may be on standby.
     async fn end_with_node(&mut self) {
         self.stand_by();
         if self.is_node_going() && self.actor.is_some() {
@@ -378,7 +385,7 @@ impl Task {
         }
     }
 
-    /// Asks members whether this node may run it.
+    /// Sends a claim to each of the members in `of`.
     fn ask(&mut self, of: Vec<UniqueAddress>, round: u64, number: u64) {
         let Some(age) = self.facts().own else { return };
         for member in of {
@@ -391,7 +398,8 @@ impl Task {
                 };
                 let answer = match answer {
                     Ok(answer) => Some(answer),
-                    // A node of the first version runs none.
+                    // A node of the first release has no singleton service, and therefore runs no
+                    // singletons.
                     Err(
                         AskError::Tell(TellError::UnknownToPeer { .. })
                         | AskError::Failed(Reason::UnknownManifest | Reason::UnknownPath),
@@ -404,7 +412,8 @@ impl Task {
         }
     }
 
-    /// Rules on the claim of another node.
+    /// Decides on a claim from another node, and answers either now or after the local run has
+    /// stopped.
     fn rule(&mut self, Claimed { claim, from, asker }: Claimed, steps: &mut Vec<Step>) {
         tracing::debug!(singleton = claim.name, %from, number = claim.number, "claimed");
         match self.candidate.claimed(now(), &claim, steps) {
@@ -413,7 +422,8 @@ impl Task {
         }
     }
 
-    /// Begins or ends with the lease.
+    /// Handles a lease event: starts the run when the lease is acquired, and stops the run when the
+    /// lease is lost.
     async fn heard_of_lease(&mut self, news: News) {
         match (news, self.begins.take()) {
             (News::Taken { number: of_lease }, Some(number))
@@ -432,20 +442,21 @@ impl Task {
                 let (singleton, why) = (&self.plan.name, "its lease could not be renewed");
                 tracing::warn!(code = %Code::SingletonLeaseFailed, singleton, "{why}, so it stops here");
                 self.fail(Code::SingletonLeaseFailed, why);
-                // Others may have it in 5 s.
+                // Stop immediately, because another node may acquire the lease in 5 s.
                 self.carry_out(Step::Stop { at_once: true, why }).await;
             }
         }
     }
 
-    /// Looks who is there.
+    /// Builds the state machine's view of the cluster.
     fn facts(&self) -> ClusterFacts {
         let (cluster, selector) = (&self.singletons.cluster, &self.plan.selector);
         let state = cluster.state();
         let lost_at = cluster.view().borrow().lost_at();
         let own = state.self_member().filter(|_| self.takes_part());
         let others = state.members().iter().filter(|it| {
-            // Another data centre has its own, if one is named.
+            // If the singleton is restricted to a data centre, other data centres have their own
+            // instances.
             let is_near = selector
                 .data_centre
                 .as_ref()
@@ -455,7 +466,8 @@ impl Task {
         let may_run = |member: &&Member| {
             member.status() == MemberStatus::Up && selector.includes(member.profile())
         };
-        // Who cannot ask for the lease leaves it to the next oldest.
+        // A node that cannot reach the lease backend leaves the singleton to the next oldest
+        // member.
         let rests = self.right.as_ref().is_some_and(Right::rests);
         let own_age = own.filter(may_run).filter(|_| !rests).and_then(age);
         let standing = self.groups.standing_by(&self.plan.name);
@@ -473,18 +485,22 @@ impl Task {
         }
     }
 
-    /// Returns the highest number that a run has had, as far as the shared table knows.
+    /// Returns the highest run number recorded in the shared state table.
     fn noted_number(&self) -> u64 {
         let states: Option<Arc<States>> = self.core.slots.get();
         let noted = states.and_then(|states| states.get(RUNS, &self.plan.name));
         noted.map_or(0, |entry| entry.version)
     }
 
-    /// Notes the least number that a run has had in another cluster which is gone: its nodes may
-    /// have been stopped before they brought theirs. A run here that is older then begins anew.
+    /// Records a lower bound for the run numbers of another cluster that this node has met and that
+    /// no longer exists.
+    ///
+    /// The nodes of that cluster may have stopped before replicating their run numbers. A local run
+    /// with a lower number is then restarted.
     fn note_stray(&self) {
         let formed = self.singletons.cluster.view().borrow().stray_formed;
-        // One that is leased has not run there, and has the number of its lease.
+        // A leased singleton cannot have run in the other cluster, and takes its number from the
+        // lease.
         let Some(least) = formed.filter(|_| self.right.is_none()).map(|it| it * 1_000) else {
             return;
         };
@@ -493,7 +509,8 @@ impl Task {
         }
     }
 
-    /// Notes the number of a run, for clusters that become one with this one.
+    /// Records a run number in the shared state table, so that the number survives a merge with
+    /// another cluster.
     fn note_number(&self, number: u64) {
         let states: Option<Arc<States>> = self.core.slots.get();
         let (place, nothing) =
@@ -510,21 +527,24 @@ fn age(member: &Member) -> Option<Age> {
     Some(Age { up_number: member.up_number()?.get(), address })
 }
 
-/// The shared state with the number of the last run of each singleton, as the version of its name.
+/// The name of the shared state that stores the last run number of each singleton. The key is the
+/// singleton's name, and the entry's version is the number.
 const RUNS: &str = "\0singleton";
-/// Why a run ends that others may have taken over meanwhile.
+/// The reason for stopping a run after a process pause, during which another node may have taken
+/// over.
 const STOOD_STILL: &str = "this process has stood still";
 /// The path of this service on each node.
 pub(super) const SERVICE_PATH: &str = "/system/singleton";
-/// Claims that may wait for the task of a singleton.
+/// The capacity of each singleton task's queue of claims.
 const CLAIMS: usize = 1_024;
-/// Singletons that a node remembers which it would not run.
+/// The number of known singletons at which the entries without a local task are evicted.
 const MOST_NAMES: usize = 65_536;
-/// Bytes of a name: it is a segment of a path.
+/// The maximum length in bytes of a singleton's name, which is a path segment.
 const LONGEST_NAME: usize = 128;
 /// The period of the tick that drives the timeouts of claims and pause detection.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a member may take to answer; one that runs it answers when that has stopped.
+/// The timeout for a claim. A member that is running the singleton answers only after its run has
+/// stopped.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
-/// How long the others are waited for, to know that it has left.
+/// How long a stopping run waits for all members to learn that the actor has left its group.
 const NOTICE: Duration = Duration::from_secs(1);

@@ -1,14 +1,15 @@
-//! A cluster in virtual time, in which two runs of a singleton never overlap.
+//! Tests of the singleton election, including a cluster simulation in virtual time which checks
+//! that runs never overlap.
 
 use super::*;
 use crate::codec::encode;
 
-/// What happens to members, in the order in which all learn of it, each in its own time.
+/// A membership event. All nodes see the events in the same order, but at different times.
 #[derive(Debug, Clone, Copy)]
 enum Event {
     Joined(usize),
     Up(usize),
-    /// The node has got a factory, or has it no more, at any time.
+    /// The node registers or removes its factory, which can happen at any time.
     StandsBy(usize, bool),
     Leaves(usize),
     Removed {
@@ -19,19 +20,19 @@ enum Event {
 
 struct Node {
     candidate: Candidate,
-    /// How much of the log it has seen.
+    /// The number of log events that the node has seen.
     seen: usize,
-    /// When what runs here has stopped; none if nobody has told it to.
+    /// The time at which the local run finishes stopping, or `None` if no stop was requested.
     stops_at: Option<Instant>,
     runs: bool,
     stands_by: bool,
     is_alive: bool,
     is_cut_off: bool,
-    /// How far its clock is ahead.
+    /// How far the node's clock is ahead, in milliseconds.
     skew: u64,
-    /// When it last learned that another one was declared dead.
+    /// The time at which the node last learned that another node was downed.
     lost_at: Option<Instant>,
-    /// When it notices that it was declared dead.
+    /// The time at which the node notices that it was downed.
     notices_at: Option<Instant>,
     askers: Vec<(usize, u64)>,
 }
@@ -48,7 +49,7 @@ struct World {
     log: Vec<Event>,
     nodes: Vec<Node>,
     messages: Vec<(Instant, usize, usize, Message)>,
-    /// When others learn that a node is gone.
+    /// The scheduled removals of crashed or partitioned nodes.
     removals: Vec<(Instant, usize)>,
     last_number: u64,
     runs: usize,
@@ -100,7 +101,7 @@ impl World {
         }
     }
 
-    /// Takes away the factory of a node that does not run it.
+    /// Removes a node's factory, unless the node is running the singleton.
     fn stand_down(&mut self, node: usize) {
         let node_there = &mut self.nodes[node];
         if !node_there.runs && std::mem::take(&mut node_there.stands_by) {
@@ -111,7 +112,7 @@ impl World {
         }
     }
 
-    /// Moves joined nodes to Up that all have seen, as a leader does.
+    /// Moves each joining node to Up once all nodes have seen its join, as a leader does.
     fn promote(&mut self) {
         for place in 0..self.log.len() {
             let Event::Joined(node) = self.log[place] else { continue };
@@ -132,7 +133,8 @@ impl World {
         removed.collect()
     }
 
-    /// Returns the order in which nodes came Up, without those that leave, as one node knows it.
+    /// Returns the Up nodes, oldest first, according to the first `seen` events. Leaving and
+    /// removed nodes are excluded.
     fn ages(&self, seen: usize) -> Vec<usize> {
         let (removed, mut ages) = (self.removed_by(seen), Vec::new());
         for event in &self.log[..seen] {
@@ -295,14 +297,14 @@ impl World {
         }
     }
 
-    /// Returns the nodes that are Up for all, the oldest first.
+    /// Returns the Up nodes that are neither crashed nor partitioned, oldest first.
     fn living(&self) -> Vec<usize> {
         let mut ages = self.ages(self.log.len());
         ages.retain(|node| self.nodes[*node].is_alive && !self.nodes[*node].is_cut_off);
         ages
     }
 
-    /// Lets something happen to one of the nodes.
+    /// Injects a random event: a join, a leave, a crash, a partition or a new factory.
     fn disturb(&mut self) {
         let living = self.living();
         let Some(node) = self.random.choice(living.iter().copied()) else { return };
@@ -317,7 +319,7 @@ impl World {
             4 if living.len() > 2 => {
                 let at = self.now + ms(self.random.u64(2_500..4_000));
                 self.nodes[node].is_cut_off = true;
-                // Either side may be the first to decide.
+                // The partitioned node may notice before or after the other nodes remove it.
                 self.nodes[node].notices_at = Some(at + ms(self.random.u64(..1_500)) - ms(500));
                 self.removals.push((at, node));
             }
@@ -359,7 +361,8 @@ fn what_others_have_granted_is_void_once_an_older_one_claims() {
     younger.look(now, 9, facts.clone(), &mut steps);
     younger.look(now, 9, facts.clone(), &mut steps);
     younger.answered(now, (&name(1), 1), free, &mut steps);
-    // That one has just got a factory; its number is lower, for its clock is behind.
+    // An older node has just registered a factory. Its run number is lower because its clock is
+    // behind.
     let claim = Claim { name: String::new(), number: 5, age: age(1) };
     assert_eq!(younger.claimed(now, &claim, &mut steps), Verdict::Now(free));
     younger.answered(now, (&name(2), 1), free, &mut steps);
@@ -408,7 +411,7 @@ fn never_do_two_run_at_once_and_in_the_end_the_oldest_does() {
         let mut world = World::new(seed);
         (0..4).for_each(|_| world.add());
         for step in 0..1_500 {
-            // At first, nodes are free to have a factory or not.
+            // In the first phase, nodes register and remove their factories at random.
             if step < 800 && step % 10 == 0 {
                 let node = world.random.usize(..world.nodes.len());
                 match world.random.u8(..3) {
