@@ -1,7 +1,9 @@
-//! What stands on a node, and uses what the node offers to everybody.
+//! Services built on top of a node: death watch, shared state, groups, singletons, entities and
+//! journals.
 //!
-//! Floor 5. `node/` knows none of the services: a node begins here, with those that all nodes have.
-//! Their messages are tells like any others, under names that begin with `tellwire.v`.
+//! The services form layer 5 and use only the general interfaces of a node. `node/` does not depend
+//! on any service, so `NodeBuilder::start` is defined here and supplies the list of services.
+//! Service messages are ordinary messages, with manifests that start with `tellwire.v`.
 
 /// Lists the message types of a service, for [`ServicePlan::codecs`].
 macro_rules! codecs {
@@ -25,7 +27,7 @@ pub mod watch;
 use crate::node::door::ServicePlan;
 use crate::node::{Node, NodeBuilder, StartError};
 
-/// The services of every node.
+/// The services that every node starts.
 const SERVICES: &[ServicePlan] = &[
     watch::SERVICE,
     watch::ENDS,
@@ -43,11 +45,14 @@ const SERVICES: &[ServicePlan] = &[
 ];
 
 impl NodeBuilder {
-    /// Binds and starts the node. Not cancel safe: a start that is dropped half way may leave
-    /// nothing or a node that ends at once.
+    /// Binds the node's address and starts the node.
+    ///
+    /// This method is not cancel safe. Dropping the future early leaves either nothing running, or
+    /// a node that stops immediately.
     ///
     /// # Errors
-    /// [`StartError`]; nothing is left running.
+    ///
+    /// Returns [`StartError`] if the node cannot be started. Nothing is left running.
     pub async fn start(self) -> Result<Node, StartError> {
         self.start_with(SERVICES).await
     }

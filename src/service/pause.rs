@@ -28,8 +28,8 @@ impl PauseDetector {
         self.pause_until(now(), tolerance)
     }
 
-    /// Returns the current gap if it is longer than `tolerance`, and starts a new measurement, so
-    /// that each pause is reported once.
+    /// Returns the current gap if the gap exceeds `tolerance`, and starts a new measurement, so
+    /// each pause is reported once.
     pub(super) fn check(&mut self, tolerance: Duration) -> Option<Duration> {
         // The clock is read once, because a pause between two readings would go unnoticed.
         let now = now();

@@ -1,83 +1,85 @@
-//! The errors of tells and asks to groups and entities.
+//! Routing errors for tells and asks to groups and entities.
 
 use crate::node::{AskError, TellError};
 
-/// Why a message was not told to any member of a group.
+/// An error from a tell to a group or an entity. The message was not sent.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AnyError {
-    /// There is no member, as far as this node knows.
+    /// The group has no members, as far as this node knows.
     #[error("nobody is in the group `{group}`{}", narrowed(.only))]
     Empty {
         /// The name of the group.
         group: String,
-        /// What it was narrowed to: roles, a data centre; empty if it was not.
+        /// A description of the roles and the data centre to which the group was restricted. Empty
+        /// if the group was not restricted.
         only: String,
     },
-    /// It is for an entity, and no member runs any of its kind, as far as this node knows.
+    /// No member hosts the entity's kind, as far as this node knows.
     #[cfg(feature = "entities")]
     #[error("{}", no_host(.kind))]
     NoHost {
-        /// The kind.
+        /// The entity kind.
         kind: String,
     },
-    /// It is for an entity whose key is empty, or longer than 512 bytes; the caller's fault.
+    /// The entity's key is empty or longer than 512 bytes. This is a programming error.
     #[cfg(feature = "entities")]
     #[error("the key of the entity has {length} bytes, and may have 1 to 512")]
     Key {
-        /// Its length in bytes.
+        /// The length of the key in bytes.
         length: usize,
     },
-    /// It was refused, by some members or the only one; this is what the last one answered.
+    /// The tell was refused. If several members were tried, this is the error for the last member.
     #[error(transparent)]
     Tell(#[from] TellError),
 }
 
-/// Why an ask to any member of a group has no reply.
+/// An error from an ask to a group or an entity.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AskAnyError {
-    /// There is no member, as far as this node knows, and nothing was done.
+    /// The group has no members, as far as this node knows. The message was not processed.
     #[error("nobody is in the group `{group}`{}", narrowed(.only))]
     Empty {
         /// The name of the group.
         group: String,
-        /// What it was narrowed to: roles, a data centre; empty if it was not.
+        /// A description of the roles and the data centre to which the group was restricted. Empty
+        /// if the group was not restricted.
         only: String,
     },
-    /// It is the group of a singleton, which did not run in that time; nothing was done.
-    /// [`Cluster::explain`](crate::node::Cluster::explain) says why.
+    /// The group belongs to a singleton that did not run before the timeout. The message was not
+    /// processed. [`Cluster::explain`](crate::node::Cluster::explain) gives the reason.
     #[error("the singleton `{name}` runs nowhere; `cluster().explain()` says why")]
     RunsNowhere {
-        /// Its name.
+        /// The name of the singleton.
         name: String,
     },
-    /// It is for an entity, and no member ran any of its kind in that time; nothing was done.
+    /// No member hosted the entity's kind before the timeout. The message was not processed.
     #[cfg(feature = "entities")]
     #[error("{}", no_host(.kind))]
     NoHost {
-        /// The kind.
+        /// The entity kind.
         kind: String,
     },
-    /// It is for an entity whose key is empty, or longer than 512 bytes; the caller's fault.
+    /// The entity's key is empty or longer than 512 bytes. This is a programming error.
     #[cfg(feature = "entities")]
     #[error("the key of the entity has {length} bytes, and may have 1 to 512")]
     Key {
-        /// Its length in bytes.
+        /// The length of the key in bytes.
         length: usize,
     },
-    /// It is for an entity that could not be reached in that time, while others of its kind run;
-    /// nothing was done.
+    /// The entity's kind has hosts, but the entity could not be reached before the timeout. The
+    /// message was not processed.
     #[cfg(feature = "entities")]
     #[error(
         "an entity of the kind `{}` moves, or its node is lost; `cluster().explain()` says more",
         crate::event::OneLine(.kind)
     )]
     NoHome {
-        /// The kind.
+        /// The entity kind.
         kind: String,
     },
-    /// What became of the ask to the last member.
+    /// The ask failed. If several members were tried, this is the error for the last member.
     #[error(transparent)]
     Ask(#[from] AskError),
 }
@@ -85,7 +87,7 @@ pub enum AskAnyError {
 debug_in_words!(AnyError, AskAnyError);
 
 impl AskAnyError {
-    /// Returns whether a member may have processed the ask, or may still do so: as
+    /// Returns whether a member may have processed the ask, or may still process it. See
     /// [`AskError::may_have_run`].
     #[must_use]
     pub fn may_have_run(&self) -> bool {

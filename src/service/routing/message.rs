@@ -1,4 +1,5 @@
-//! Abstracts over typed and already encoded messages, so that routing is written once for both.
+//! Routable messages: an abstraction over typed and already encoded messages, so that routing is
+//! written once for both.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use crate::node::core::Core;
 use crate::node::observers::Counters;
 use crate::node::{AskError, Encoded, RemoteRef, TellError};
 
-/// A message that can be told to a receiver that is chosen later.
+/// A message that can be sent to a receiver chosen later.
 pub(in crate::service) trait Message {
     /// Tells the message to `to`. With `if_ready`, fails instead of holding the message back for a
     /// slow actor.
@@ -19,7 +20,7 @@ pub(in crate::service) trait Message {
     fn buffer(&self, sender: Option<&str>) -> Result<BufferedTell, TellError>;
 }
 
-/// A message whose reply is an `R`.
+/// A message with a reply of type `R`.
 pub(in crate::service) trait Question<R>: Message {
     /// Asks `actor`, and waits up to `wait` for the reply.
     async fn ask(&self, actor: &RemoteRef, wait: Duration) -> Result<R, AskError>;

@@ -1,5 +1,5 @@
-//! Routing of messages whose receiver is chosen when they are sent. Groups and entities share this
-//! code.
+//! Message routing shared by groups and entities, where the receiver is chosen at the time of
+//! sending.
 
 mod error;
 pub(super) mod message;

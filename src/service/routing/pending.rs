@@ -80,8 +80,8 @@ impl<K: Eq + Hash> PendingQueue<K> {
         }
     }
 
-    /// Appends a tell. Returns `true` if the queue was empty, in which case the caller must start
-    /// a task that flushes the queue.
+    /// Appends a tell. Returns `true` if the queue was empty; the caller must then start a task to
+    /// flush the queue.
     pub(in crate::service) fn push(
         &self,
         key: K,

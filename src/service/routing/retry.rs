@@ -1,10 +1,11 @@
-//! Classifies failed asks, to decide whether they may be retried with another receiver.
+//! Ask retries: classifies failed asks, to decide whether they may be retried with another
+//! receiver.
 
 use super::AskAnyError;
 use crate::event::Reason;
 use crate::node::AskError;
 
-/// Why a try of an ask has failed that may have been done all the same, if one has.
+/// The error of the latest failed attempt that may nevertheless have been processed, if any.
 #[derive(Default)]
 pub(in crate::service) struct LostAsk(Option<AskError>);
 
@@ -15,13 +16,14 @@ impl LostAsk {
         }
     }
 
-    /// Returns why the last try has failed, unless that would say that none was done.
+    /// Returns `last`, unless `last` would wrongly imply that no attempt was processed. In that
+    /// case, returns the error of the earlier attempt.
     pub(in crate::service) fn or(&mut self, last: AskAnyError) -> AskAnyError {
         self.0.take().filter(|_| !last.may_have_run()).map_or(last, AskAnyError::Ask)
     }
 }
 
-/// Returns whether an ask has failed because the member is not there any more.
+/// Returns whether an ask failed because the member has stopped or is unreachable.
 pub(in crate::service) fn is_of_the_gone(why: &AskError) -> bool {
     match why {
         AskError::Unreached { .. } => true,
@@ -42,7 +44,7 @@ pub(in crate::service) fn is_of_the_gone(why: &AskError) -> bool {
     }
 }
 
-/// Returns whether the member may have handled an ask that has failed so.
+/// Returns whether the member may have started to process an ask that failed with `why`.
 pub(in crate::service) fn may_have_begun(why: &AskError) -> bool {
     use Reason::{LinkLost, NewIncarnation, NoReply};
     matches!(
