@@ -1,4 +1,4 @@
-//! Records, snapshots and retention policies, as all backends store them.
+//! Storage types shared by all backends: records, snapshots and retention policies.
 
 use std::time::Duration;
 
@@ -10,38 +10,41 @@ use crate::codec::Bytes;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Keep {
-    /// All.
+    /// Retains all records.
     #[default]
     All,
-    /// Those that some follower has not handled yet; all, if nobody has ever followed. A
-    /// [sync](crate::service::journal::Journal::sync) is no follower: nothing is kept for the other
-    /// node.
+    /// Retains records until every follower has confirmed them, and retains all records if the
+    /// journal has never had a follower.
+    ///
+    /// A [sync](crate::service::journal::Journal::sync) does not count as a follower, so no records
+    /// are retained for the other node.
     UntilConfirmed,
-    /// Those of this time, whether followers have had the others or not.
+    /// Retains records for the given duration. Older records are deleted even if a follower has not
+    /// handled them.
     For(Duration),
-    /// The last ones whose messages have so many bytes together, whether followers have had the
-    /// others or not.
+    /// Retains the newest records whose messages add up to the given number of bytes. Older records
+    /// are deleted even if a follower has not handled them.
     Bytes(u64),
 }
 
-/// A record as it is delivered to a follower. Part of the wire format.
+/// A record as delivered to a follower. Part of the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) number: u64,
-    /// Later than the time of the previous record. Distinguishes records with the same number after
-    /// a journal was restored from a backup.
+    /// The timestamp, always later than the previous record's. Distinguishes records with the same
+    /// number after a journal was restored from a backup.
     pub(crate) time: u64,
     pub(crate) format: u16,
     pub(crate) message: Bytes,
 }
 
-/// A record as it is read from a journal.
+/// A record as read from a journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stored {
     pub(crate) number: u64,
     /// Microseconds since 1970, later than the time of the previous record.
     pub(crate) time: u64,
-    /// The time of the append in the store that first had the record.
+    /// The timestamp of the append in the store where the record originated.
     pub(crate) written: u64,
     pub(crate) format: u16,
     pub(crate) message: Vec<u8>,
@@ -50,14 +53,14 @@ pub(crate) struct Stored {
 /// The stored state of a fold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Snapshot {
-    /// The last record that the state includes.
+    /// The number of the last record included in the state.
     pub(crate) number: u64,
-    /// Its [format](crate::format); empty if an earlier release wrote it.
+    /// The [format](crate::format) of the state. Empty if an earlier release wrote the snapshot.
     pub(crate) format: String,
     pub(crate) state: Vec<u8>,
 }
 
-/// A parked record: one whose follower has used up all attempts.
+/// A parked record: a record for which a follower has used up all attempts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Aside {
     pub(crate) follower: String,
@@ -67,13 +70,13 @@ pub(crate) struct Aside {
     pub(crate) record: Record,
 }
 
-/// The records that one run of a program has appended to a journal.
+/// A term: the records appended to a journal during a single run of a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Term {
     pub(crate) id: u128,
-    /// The first record of the term, or 0 if it is unknown.
+    /// The first record of the term, or 0 if unknown.
     pub(crate) first: u64,
-    /// The first record of the next term, if there is one.
+    /// The first record of the next term, if any.
     pub(crate) until: Option<u64>,
 }
 

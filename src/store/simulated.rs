@@ -1,4 +1,5 @@
-//! The seam through which the test kit puts a simulated network in front of a store in memory.
+//! Simulated database connections: lets the test kit put a simulated network in front of an
+//! in-memory store.
 
 use std::sync::Arc;
 
@@ -7,22 +8,22 @@ use async_trait::async_trait;
 use super::{Inner, Store, StoreError};
 use crate::lease::Lease;
 
-/// The way from one node to a simulated database.
+/// A node's connection to a simulated database.
 #[async_trait]
 pub(crate) trait SimulatedLink: Send + Sync {
-    /// Carries a request or an answer. Returns false if it is lost.
+    /// Transmits a request or response. Returns false if the message is lost.
     async fn cross(&self) -> bool;
     fn leases(&self) -> Arc<dyn Lease>;
 }
 
-/// A simulated link, and the store at its far end.
+/// A simulated link, and the store at the remote end.
 pub(super) struct Simulation {
     pub(super) link: Arc<dyn SimulatedLink>,
     _server: Store,
 }
 
 impl Store {
-    /// Returns a store with the same contents, which is reached through `link`.
+    /// Returns a handle to the same contents that is accessed through `link`.
     pub(crate) fn behind(&self, link: Arc<dyn SimulatedLink>) -> Self {
         let Inner { tables, writes, committed, journals, .. } = &*self.0;
         let mut inner = Inner::new(
@@ -36,7 +37,7 @@ impl Store {
         Self(Arc::new(inner))
     }
 
-    /// Crosses the simulated link, if there is one.
+    /// Crosses the simulated link, if any. Returns `StoreError::Away` if the message is lost.
     pub(crate) async fn cross_simulated_link(&self) -> Result<(), StoreError> {
         match &self.0.simulation {
             Some(simulation) if !simulation.link.cross().await => Err(StoreError::Away {

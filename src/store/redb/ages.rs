@@ -1,12 +1,18 @@
-//! How old records are, whatever one of their times says.
+//! Record ages for time-based retention, tolerant of a wrong wall clock.
 //!
-//! Times go on from the last record, so one from a clock that was ahead makes those of all later
-//! records wrong. So a record that has come while this process runs is as old as this process has
-//! known it. An earlier one is as old as its time says by the earliest time of day that any look at
-//! the clock has given, or as a mark says, which is left when times are ahead of the clock. The
-//! store keeps that look for as long as the machine runs, so a clock that was set ahead since then
-//! makes nothing old. One from a clock that was behind has the time of the record before, and is
-//! taken for as old by later processes.
+//! Timestamps never decrease, so a single timestamp from a clock that was ahead makes all later
+//! timestamps wrong. The age of a record is therefore determined as follows:
+//!
+//! - A record appended by this process is aged by the monotonic clock, from the time when the
+//!   process first saw the record.
+//! - For an earlier record, the timestamp is compared with the earliest estimate of the current
+//!   time that any clock sample supports. The store persists the sample until the machine reboots,
+//!   so setting the clock ahead in the meantime does not expire records.
+//! - While timestamps are ahead of the clock, the writer stores *age marks*: the wall-clock time at
+//!   which a record existed. A mark can expire a record regardless of the timestamp.
+//!
+//! A record appended while the clock was behind has about the same timestamp as the previous
+//! record, so later processes consider both records equally old.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,34 +24,37 @@ use super::schema::{Failure, Head};
 use super::writer::{Open, Tail, Writer};
 use crate::store::clock::{boot, micros, present, uptime};
 
-/// The time of day, by all looks at the clock of this process, and the earliest one of those before
-/// it.
+/// Bounds on the wall-clock time, derived from all clock samples of this process and the earliest
+/// sample of previous processes.
 #[derive(Default)]
 pub(super) struct Day {
-    /// The time of the first look, and the earliest and latest begin of the other clock.
+    /// The uptime at the first sample, and the earliest and latest estimate of the boot time in
+    /// microseconds since 1970.
     looks: Option<(Duration, u64, u64)>,
-    /// The begin that the store has.
+    /// The boot time estimate persisted in the store.
     pub(super) kept: Option<u64>,
 }
 
-/// What this process knows of the age of the records of one journal.
+/// The ages of a journal's records, as observed by this process.
 #[derive(Default)]
 pub(super) struct Ages {
-    /// Last records, and when each was the last one.
+    /// Samples of the journal's last record number, each with the uptime of the sample.
     seen: VecDeque<(u64, Duration)>,
-    /// The last one that was seen for as long as records are kept.
+    /// The highest record number observed at least a full retention period ago.
     old: u64,
-    /// The last one that has a mark.
+    /// The highest record number with an age mark.
     marked: u64,
 }
 
-/// The time of day at which a record was there, by its journal and its number.
+/// Age marks: maps a journal and record number to a wall-clock time at which the record existed.
 pub(super) const SEEN: TableDefinition<'_, (u32, u64), u64> = TableDefinition::new("seen");
-/// The first look at the clock and the earliest begin that one gave, while the machine runs.
+/// The persisted clock sample: maps the current boot ID to the uptime at the first sample and the
+/// earliest boot time estimate, both in microseconds.
 pub(super) const LOOKS: TableDefinition<'_, u128, (u64, u64)> = TableDefinition::new("looks");
 
 impl Writer {
-    /// Returns the first record that is younger than `time`, or the last one.
+    /// Returns the number of the first record younger than `time`, or of the last record if all
+    /// records are older.
     pub(super) fn first_young(
         &mut self,
         open: &Open<'_>,
@@ -74,9 +83,11 @@ impl Writer {
         Ok(first.max(old + 1).min(tail.last))
     }
 
-    /// Exchanges looks at the clock with the store, for the processes that open it later. One that
-    /// is behind the last record is no help to them: the clock is about to be set, or those times
-    /// are wrong.
+    /// Loads the persisted clock sample, and persists an earlier boot time estimate for processes
+    /// that open the store later.
+    ///
+    /// A sample is not persisted while the clock is behind a journal's last record, because either
+    /// the clock is about to be corrected or the timestamps are wrong.
     pub(super) fn keep_look(&mut self, open: &Open<'_>) -> Result<(), Failure> {
         let (Some(boot), Some(uptime)) = (boot(), uptime()) else { return Ok(()) };
         let mut kept = open.transaction.open_table(LOOKS)?;
@@ -96,7 +107,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes the marks of records that are gone.
+    /// Removes the age marks of the deleted records before `until`.
     pub(super) fn forget_marks(open: &Open<'_>, tail: &Tail, until: u64) -> Result<(), Failure> {
         let mut marks = open.transaction.open_table(SEEN)?;
         marks.retain_in((tail.journal, 0)..(tail.journal, until), |_, _| false)?;
@@ -104,8 +115,8 @@ impl Writer {
     }
 }
 
-/// Returns the last of the records from before this process whose time is before another one; 0 if
-/// there is none.
+/// Returns the last record that predates this process and has a timestamp before `since`. Returns
+/// `first - 1` if there is no such record.
 fn last_before(open: &Open<'_>, tail: &Tail, first: u64, since: u64) -> Result<u64, Failure> {
     let (mut low, mut high) = (first, tail.before + 1);
     while low < high {
@@ -117,13 +128,14 @@ fn last_before(open: &Open<'_>, tail: &Tail, first: u64, since: u64) -> Result<u
     Ok(low - 1)
 }
 
-/// Returns the time of day at which the other clock began, if this one is right.
+/// Estimates the boot time: the wall-clock time at which the uptime was zero, assuming that the
+/// wall clock is correct.
 fn begin(uptime: Duration) -> u64 {
     present().saturating_sub(micros(uptime))
 }
 
 impl Day {
-    /// Takes in a look of another process; returns the begin that it gave.
+    /// Merges a clock sample from a previous process, and returns the sample's boot time estimate.
     fn hear(&mut self, first: u64, begin: u64) -> u64 {
         let first = Duration::from_micros(first);
         let (other, earliest, latest) = self.looks.unwrap_or((first, begin, begin));
@@ -131,8 +143,11 @@ impl Day {
         begin
     }
 
-    /// Returns the earliest and the latest that it can be, once there was time to set a clock that
-    /// was wrong when the machine started.
+    /// Samples the clock, and returns the lower and upper bound of the current wall-clock time.
+    ///
+    /// Returns `None` until `SET_AFTER` or the retention period `time`, whichever is shorter, has
+    /// passed since the first sample. The delay allows a clock that was wrong at boot to be
+    /// corrected.
     fn look(&mut self, uptime: Duration, time: Duration) -> Option<(u64, u64)> {
         let begin = begin(uptime);
         let (first, earliest, latest) = self.looks.get_or_insert((uptime, begin, begin));
@@ -143,7 +158,7 @@ impl Day {
 }
 
 impl Ages {
-    /// Notes the last record, and returns the last one that was seen so long ago.
+    /// Samples the last record number, and returns the highest number observed at least `time` ago.
     fn look(&mut self, last: u64, uptime: Duration, time: Duration) -> u64 {
         let since = |at: Duration| uptime.saturating_sub(at);
         let is_due = |(number, at): &(u64, Duration)| *number < last && since(*at) >= time / MOST;
@@ -157,7 +172,8 @@ impl Ages {
         self.old
     }
 
-    /// Returns the last record that was seen, unless it has a mark.
+    /// Returns the most recently sampled record number unless the record already has an age mark,
+    /// and treats the record as marked from now on.
     fn unmarked(&mut self) -> Option<u64> {
         let (number, _) = self.seen.back().filter(|(number, _)| *number > self.marked)?;
         self.marked = *number;
@@ -165,7 +181,7 @@ impl Ages {
     }
 }
 
-/// The time in which a machine that has started hears from others what time it is.
+/// The time allowed for a machine to synchronize its clock after booting.
 const SET_AFTER: Duration = Duration::from_secs(300);
-/// Looks that are remembered while a record is kept, at most.
+/// The maximum number of samples per journal and retention period.
 const MOST: u32 = 1_000;

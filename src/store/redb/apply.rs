@@ -1,4 +1,4 @@
-//! What each step of a write does to the tables.
+//! Write operations: applies each `Step` of a write to the tables.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use crate::store::clock::present;
 use crate::store::{Outcome, Position, Step, snapshot_follower};
 
 impl Writer {
-    /// Does all steps, or none if what they are about was handled before.
+    /// Applies all steps, or none if a precondition fails: the record was already handled, the
+    /// shard epoch or entity version is stale, or the next record number is unexpected.
     pub(super) fn apply(
         &mut self,
         open: &mut Open<'_>,
@@ -119,7 +120,7 @@ impl Writer {
         self.note_done(open, (journal, follower), None)
     }
 
-    /// Adds to what an actor here has handled of what it follows.
+    /// Merges `more` into the stored position of a local actor.
     fn note_handled(
         &mut self,
         open: &mut Open<'_>,
@@ -144,7 +145,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Has it looked with this commit what is no longer kept.
+    /// Schedules a retention check of the journal in the current commit.
     fn tidy_soon(&mut self, open: &Open<'_>, journal: &Arc<str>) -> Result<(), Failure> {
         self.tail(open, journal)?;
         self.journals.get_mut(journal).into_iter().for_each(|tail| tail.tidied = None);
@@ -178,7 +179,8 @@ impl Writer {
         Ok(self.push(open, journal, tail, (format, None), message)?.last)
     }
 
-    /// Appends a message in a format, which another store may have written at some time.
+    /// Appends an encoded message and returns the new tail. For a record from another store,
+    /// `written` is the original timestamp.
     pub(super) fn push(
         &mut self,
         open: &mut Open<'_>,
@@ -190,7 +192,7 @@ impl Writer {
         if tail.last == tail.before {
             self.begin_term(open, &tail)?;
         }
-        // Later than the one before, also if the clock was set back.
+        // Timestamps increase strictly, even if the clock was set back.
         let present = present();
         let time = present.max(tail.head.time + 1 + tail.lead);
         let is_ahead = note_clock(journal, tail.head.time.saturating_sub(present), tail.is_ahead);
@@ -207,7 +209,8 @@ impl Writer {
         Ok(tail)
     }
 
-    /// Returns the end of a journal; its first record makes it.
+    /// Returns the tail of a journal, or allocates a journal number and an empty tail. The journal
+    /// is created in the tables with its first record.
     pub(super) fn tail_or_new(
         &mut self,
         open: &mut Open<'_>,
@@ -235,7 +238,7 @@ impl Writer {
         })
     }
 
-    /// Returns the end of a journal; none if it has no records.
+    /// Returns the tail of a journal, or `None` if the journal has no records.
     pub(super) fn tail(
         &mut self,
         open: &Open<'_>,
@@ -252,14 +255,15 @@ impl Writer {
         let Some((last, head)) = last else { return Ok(None) };
         let behind = head.time.saturating_sub(present());
         let is_ahead = note_clock(journal, behind, false);
-        // Copies of one file are told apart by their times, also where the clock is of no help.
+        // Copies of a file are distinguished by their timestamps. While the clock is behind, all
+        // copies would choose the same next timestamp, so add a random offset.
         let lead = if behind > 0 { fastrand::u64(..LONGEST_LEAD) } else { 0 };
         let tail = Tail { journal: number, last, before: last, head, lead, is_ahead, tidied: None };
         self.journals.insert(Arc::clone(journal), tail);
         Ok(Some(tail))
     }
 
-    /// Returns the number of a format, which a new one gets.
+    /// Returns the number of a format, assigning a number to a new format.
     fn format(
         &mut self,
         open: &mut Open<'_>,
@@ -278,8 +282,11 @@ fn wire_name((codec, manifest): (&str, &str)) -> String {
     format!("{codec}:{manifest}")
 }
 
-/// Returns whether the last record is so many microseconds ahead of the clock that the log has to
-/// say so, which it does once.
+/// Logs a warning when the clock falls more than `SET_BACK` behind the last record. `behind` is in
+/// microseconds.
+///
+/// Returns the next value of `was_ahead`, which suppresses further warnings until the clock has
+/// caught up.
 fn note_clock(journal: &str, behind: u64, was_ahead: bool) -> bool {
     if behind > SET_BACK && !was_ahead {
         let behind = Duration::from_micros(behind);
@@ -288,8 +295,12 @@ fn note_clock(journal: &str, behind: u64, was_ahead: bool) -> bool {
     behind > SET_BACK || was_ahead && behind > 0
 }
 
-/// Microseconds by which such a first record is later at most. Two copies then draw the same time
-/// once in a million; with more, each restart would drive the times further ahead of the clock.
+/// The upper bound, in microseconds, of the random offset added to the first timestamp of a run
+/// while the clock is behind.
+///
+/// Two copies of a file choose the same timestamp with a probability of one in a million. With a
+/// larger bound, each restart would push timestamps further ahead of the clock.
 const LONGEST_LEAD: u64 = 1_000_000;
-/// Microseconds that a clock may be behind the last record before that is said.
+/// The number of microseconds by which the clock may lag behind the last record before a warning is
+/// logged.
 pub(super) const SET_BACK: u64 = 60_000_000;

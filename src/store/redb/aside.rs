@@ -1,7 +1,8 @@
-//! What a store has beside the records of its journals: those that followers have failed with too
-//! often, and who has which of the last ones.
+//! Parked records and out-of-order acknowledgements.
 //!
-//! These tables are made when they are needed. Earlier versions of the library leave them alone.
+//! The tables hold the records for which a follower has used up all attempts, and track which of
+//! the latest records each receiver has handled. The tables are created on demand, and earlier
+//! releases ignore them.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -16,16 +17,17 @@ use crate::codec::Bytes;
 use crate::store::Record;
 use crate::store::clock::present;
 
-/// Journal, follower and number of a record.
+/// The key of a parked record: journal, follower and record number.
 type Place = (u32, &'static str, u64);
 
-/// When and why it was set aside, its format, its time, and the encoded message.
+/// Parked records. The value holds the time of parking, the reason, and the record's format,
+/// timestamp and encoded message.
 pub(super) const ASIDE: TableDefinition<'_, Place, (u64, &str, u16, u64, &[u8])> =
     TableDefinition::new("aside");
-/// Those that are to be tried again.
+/// The parked records that are queued for a retry.
 pub(super) const ASKED: TableDefinition<'_, Place, ()> = TableDefinition::new("asked");
-/// By journal and receiver, the record up to which it has all, and those that it lacks all the
-/// same.
+/// Maps a journal and receiver to the highest record handled, and the earlier records that are
+/// still outstanding.
 pub(super) const DONE: TableDefinition<'_, (u32, &str), (u64, Vec<u64>)> =
     TableDefinition::new("done");
 
@@ -46,7 +48,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Has records tried again, and returns how many are there.
+    /// Queues the parked records in `numbers` for a retry, and returns their count.
     pub(super) fn try_again(
         &mut self,
         open: &Open<'_>,
@@ -64,7 +66,7 @@ impl Writer {
         Ok(count)
     }
 
-    /// Removes records that were set aside, and returns how many.
+    /// Deletes the parked records in `numbers`, and returns their count.
     pub(super) fn discard(
         &mut self,
         open: &Open<'_>,
@@ -99,7 +101,7 @@ impl Writer {
     }
 }
 
-/// Opens a table that a store has only if it was needed before.
+/// Opens a table that is created on demand. Returns `None` if the table does not exist.
 pub(super) fn optional<K: Key + 'static, V: Value + 'static>(
     read: &ReadTransaction,
     table: TableDefinition<'_, K, V>,

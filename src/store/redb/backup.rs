@@ -1,4 +1,4 @@
-//! Backups: copies of a store that goes on meanwhile.
+//! Online backups: copying a store while the store remains in use.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -16,7 +16,7 @@ use crate::files::private;
 use crate::store::StoreError;
 
 impl Tables {
-    /// Writes a copy into a new file, as long as somebody wants it.
+    /// Writes a backup to the new file `to`. Aborts with an error once `is_wanted` returns false.
     pub(super) fn write_backup(
         &self,
         to: &Path,
@@ -36,7 +36,7 @@ impl Tables {
             name(&unfinished, &file).map_err(|error| copy.failed(&error))
         });
         written.inspect_err(|_| {
-            // A part of one would only take room.
+            // A partial backup would only waste disk space.
             drop(fs::remove_file(&unfinished));
         })
     }
@@ -44,7 +44,7 @@ impl Tables {
     fn copy_to(&self, copy: &Self, is_wanted: &dyn Fn() -> bool) -> Result<(), StoreError> {
         let mut reached = HashMap::new();
         let mut copy_all = || {
-            // What is appended meanwhile is not in it, so that it comes to an end.
+            // Read from a snapshot, so that concurrent appends cannot prolong the backup forever.
             let old = self.read_checked()?;
             while is_wanted() {
                 if self.copy_part(&old, copy, &mut reached)? {
@@ -57,7 +57,7 @@ impl Tables {
         for _ in 0..MOST_MOVES {
             let before = file()?;
             match copy_all() {
-                // The store has moved into another file, or has opened its own anew.
+                // The store has moved to another file or reopened its file, so retry.
                 Err(_) if file().is_ok_and(|now| !now.ptr_eq(&before)) => {}
                 copied => return copied,
             }
@@ -65,7 +65,8 @@ impl Tables {
         copy_all()
     }
 
-    /// Copies the next records, and with the last ones all the rest. Returns whether that was all.
+    /// Copies the next batch of records, and all other tables along with the last batch. Returns
+    /// whether the copy is complete.
     fn copy_part(
         &self,
         old: &ReadTransaction,
@@ -78,7 +79,7 @@ impl Tables {
         Ok(are_last)
     }
 
-    /// Closes the file, and makes sure that its disk has all of it.
+    /// Closes the file, and verifies that all writes reached the disk.
     fn finish(&self) -> Result<(), StoreError> {
         let state = mem::replace(&mut *self.state.write(), State::Closed(None));
         let State::Open(opened) = state else { return Err(self.error_of("its disk has failed")) };
@@ -88,11 +89,11 @@ impl Tables {
     }
 }
 
-/// How often a backup goes on in another file.
+/// The maximum number of retries after the store has moved or reopened its file during a backup.
 const MOST_MOVES: usize = 16;
 
-/// Makes an empty file, also where a crash has left a part of one; but not where another copy is
-/// being written.
+/// Creates an empty file, replacing a partial backup left by a crash. Fails if another backup is
+/// currently writing the file.
 fn make(unfinished: &PathBuf) -> Result<(), DatabaseError> {
     if let Err(DatabaseError::DatabaseAlreadyOpen) = unfinished.open() {
         return Err(DatabaseError::DatabaseAlreadyOpen);
@@ -105,11 +106,11 @@ fn make(unfinished: &PathBuf) -> Result<(), DatabaseError> {
     Ok(())
 }
 
-/// Gives a file its name for good, unless another one has that.
+/// Durably gives the finished backup its final name. Fails if a file with the name already exists.
 fn name(unfinished: &Path, to: &Path) -> io::Result<()> {
     match fs::hard_link(unfinished, to) {
         Ok(()) => fs::remove_file(unfinished)?,
-        // Some disks have no links.
+        // Some file systems do not support hard links.
         Err(_) if fs::symlink_metadata(to).is_err() => fs::rename(unfinished, to)?,
         Err(error) => return Err(error),
     }

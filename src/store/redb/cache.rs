@@ -1,4 +1,4 @@
-//! What a store says without a look at its file, so that nobody waits for the disk to hear it.
+//! In-memory metadata cache, which answers queries without blocking on the disk.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::schema_hashes::read_format;
 use crate::store::backend::{JournalCache, JournalInfo};
 use crate::store::{Position, Step, snapshot_follower};
 
-/// What the tables had when the file was opened, and what was written since.
+/// The cached metadata: loaded when the file is opened, and updated after each commit.
 #[derive(Debug, Default)]
 pub(super) struct Known(RwLock<Contents>);
 
@@ -26,11 +26,11 @@ pub(super) struct Known(RwLock<Contents>);
 pub(super) struct Contents {
     pub(super) journals: HashMap<Arc<str>, JournalInfo>,
     pub(super) formats: HashMap<u16, Arc<str>>,
-    /// What actors here have handled of what they follow.
+    /// The positions of local actors in the journals that they follow.
     pub(super) handled: HashMap<Arc<str>, Position>,
-    /// Whether these say all, where that is known.
+    /// Whether each position is exact, where known. See the module `exact`.
     pub(super) exact: HashMap<Arc<str>, bool>,
-    /// How many [changes](CHANGES) there were.
+    /// The current value of the [change counter](CHANGES).
     pub(super) changes: u64,
 }
 
@@ -51,7 +51,8 @@ impl JournalCache for Tables {
 }
 
 impl Tables {
-    /// Notes what was written, where `last` gives number and time of a journal's last record.
+    /// Updates the cache with committed steps. `last` returns the number and timestamp of a
+    /// journal's last record.
     pub(super) fn note(&self, steps: &[Step], last: impl Fn(&str) -> Option<(u64, u64)>) {
         for step in steps {
             match step {
@@ -89,7 +90,7 @@ impl Tables {
         }
     }
 
-    /// Notes what is the first record of journals that have lost some.
+    /// Updates the first record number of journals from which retention has deleted records.
     pub(super) fn note_first(&self, journals: impl IntoIterator<Item = (Arc<str>, u64)>) {
         let mut contents = self.known.contents_mut();
         for (name, first) in journals {
@@ -97,7 +98,7 @@ impl Tables {
         }
     }
 
-    /// Notes which positions were removed.
+    /// Removes evicted positions from the cache.
     pub(super) fn note_forgotten(&self, keys: impl IntoIterator<Item = String>) {
         for key in keys {
             let mut contents = self.known.contents_mut();
@@ -112,7 +113,7 @@ impl Tables {
             return;
         }
         let journal = self.with(|database| JournalInfo::find(&database.begin_read()?, name));
-        // If it cannot be read, all of it will be when the file is opened again.
+        // If the read fails, the whole cache is reloaded when the file is reopened.
         if let Ok(Some(journal)) = journal {
             self.known.contents_mut().journals.insert(Arc::clone(name), journal);
         }
@@ -129,8 +130,11 @@ impl Tables {
 }
 
 impl Contents {
-    /// Returns whether no journal lacks its last records here, as `read` shows them, and no other
-    /// change is missing. A copy that has gone on by itself has other records in their place.
+    /// Returns whether the reopened file, visible through `read`, contains everything cached in
+    /// `before`: the last record of each journal, and all counted changes.
+    ///
+    /// Timestamps are compared too, because a copy that has diverged has different records under
+    /// the same numbers.
     pub(super) fn has_all_of(
         &self,
         before: &Self,

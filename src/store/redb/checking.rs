@@ -1,8 +1,9 @@
-//! Whether a file still has what was written: all of it is held against its checksums.
+//! Integrity check: verifies the checksums of a whole file.
 //!
-//! The database does that only when it finds a file as a crash leaves it, and never when it reads.
-//! So a second one is shown such a file, which it cannot write, and is stopped once it has looked.
-//! That takes one read of what is kept, and the first one goes on meanwhile.
+//! redb verifies checksums only during crash recovery, and never on reads. The check therefore
+//! opens a second, read-only instance of redb on an image of the file that appears to have crashed,
+//! and aborts the repair after the verification. The check reads the retained data once, and the
+//! main instance remains in use meanwhile.
 
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,16 +16,17 @@ use super::io::guard::{Guard, Guarded, lay_over};
 use super::schema::{Failure, Tables, corrupted};
 use crate::store::StoreError;
 
-/// A file as one commit has left it.
+/// A read-only view of a file as of a single commit.
 #[derive(Debug, Clone)]
 pub(super) struct Image {
     guard: Arc<Guard>,
-    /// Its first page, which says where all else is.
+    /// A copy of the header page, which points to all other pages.
     head: Vec<u8>,
 }
 
 impl Tables {
-    /// Begins to read, and checks all that this read can see on the disk, also what is in memory.
+    /// Begins a read transaction, and verifies on disk all data visible to the transaction,
+    /// including pages that redb has cached.
     pub(super) fn read_checked(&self) -> Result<ReadTransaction, StoreError> {
         let (read, image) = self.with_file(|database, guard| {
             let _between_commits = database.begin_write()?;
@@ -32,7 +34,8 @@ impl Tables {
         })?;
         match image.has_whole_tables().map_err(|error| self.error(error)) {
             Ok(true) => Ok(read),
-            // So that nothing more is acknowledged which the next start would refuse.
+            // Mark the store as damaged, so that no further writes are acknowledged into a file
+            // that the next `open` would refuse.
             Ok(false) | Err(StoreError::Damaged { .. }) => {
                 self.with(|_| Err(corrupted(ALTERED.to_owned())))
             }
@@ -42,19 +45,21 @@ impl Tables {
 }
 
 impl Image {
-    /// Takes it while no commit is under way.
+    /// Captures the current header. No commit may be in progress.
     pub(super) fn of(guard: &Arc<Guard>) -> io::Result<Self> {
         let head = Guarded(Arc::clone(guard)).read(0, PAGE)?;
         Ok(Self { guard: Arc::clone(guard), head })
     }
 
-    /// Returns whether the file was not closed.
+    /// Returns whether the header marks the file as not cleanly closed.
     pub(super) fn was_in_use(&self) -> bool {
         self.head[FLAGS] & WAS_IN_USE != 0
     }
 
-    /// Checks the tables, which stay as long as somebody reads them. The pages in which the
-    /// database keeps its own notes do not.
+    /// Verifies the header and the user tables.
+    ///
+    /// An open read transaction keeps the pages of the user tables from being reused. The pages of
+    /// redb's system tables have no such protection, and are skipped.
     fn has_whole_tables(mut self) -> Result<bool, Failure> {
         let is_whole = self.has_whole_head();
         let commit = self.commit();
@@ -62,17 +67,17 @@ impl Image {
         Ok(is_whole && self.has_whole_pages()?)
     }
 
-    /// Checks what the head says of the last commit.
+    /// Verifies the header's record of the last commit.
     pub(super) fn has_whole_head(&self) -> bool {
         let mut image = self.clone();
-        // It then looks at the head alone, before it tries to write.
+        // With these flags, redb verifies only the header before attempting to write.
         image.head[FLAGS] |= WAS_IN_USE | HAS_TWO_PHASES;
         catch_unwind(AssertUnwindSafe(|| image.open(|_| {}))).is_ok_and(|opened| {
             !matches!(opened, Err(DatabaseError::Storage(StorageError::Corrupted(_))))
         })
     }
 
-    /// Checks all that the head leads to, in a file that nobody writes.
+    /// Verifies all pages reachable from the header. The pages must not be written concurrently.
     pub(super) fn has_whole_pages(mut self) -> Result<bool, Failure> {
         if self.head[self.commit()] < CHECKED_FORMAT {
             return Ok(true);
@@ -100,7 +105,7 @@ impl Image {
         builder.create_with_backend(self).map(drop)
     }
 
-    /// Returns where the head tells of the last commit.
+    /// Returns the header offset of the last commit's slot.
     fn commit(&self) -> usize {
         COMMITS[usize::from(self.head[FLAGS] & WHICH_COMMIT)]
     }
@@ -130,24 +135,24 @@ impl StorageBackend for Image {
     }
 }
 
-/// Returns whether the database has found that the last commit is not whole, and turns to the one
-/// before. It tells of this step only then.
+/// Returns whether redb found the last commit corrupt and is falling back to the previous commit.
+/// redb reports progress in this range only during a fallback.
 pub(super) fn falls_back(repair: &RepairSession) -> bool {
     (0.1..0.5).contains(&repair.progress())
 }
 
-/// Says that a checksum is wrong.
+/// The error message for a checksum mismatch.
 pub(super) const ALTERED: &str = "some of it is not what was written";
-/// The byte of the head that has these flags.
+/// The header offset of the byte containing the following flags.
 const FLAGS: usize = 9;
 const WHICH_COMMIT: u8 = 1;
 const WAS_IN_USE: u8 = 2;
 const HAS_TWO_PHASES: u8 = 4;
-/// Where the head tells of the last two commits. Each begins with the format of the file.
+/// The header offsets of the two commit slots. Each slot starts with the file format version.
 const COMMITS: [usize; 2] = [64, 192];
-/// The byte there that says whether the database has notes of its own.
+/// The offset, within a commit slot, of the byte indicating whether redb has system tables.
 const HAS_NOTES: usize = 2;
-/// The format in which stores are made. The database does not check an earlier one in this way.
+/// The redb file format of new stores. redb cannot verify earlier formats in this way.
 const CHECKED_FORMAT: u8 = 3;
-/// Bytes that are kept in memory: each page is read once.
+/// The cache size for the check, in bytes. A small cache suffices because each page is read once.
 const CACHE: usize = 1 << 20;

@@ -1,4 +1,7 @@
-//! Moving a store of which most is free into a smaller file, a part at a time, while it is in use.
+//! Online compaction: incrementally copies a mostly empty store into a smaller file.
+//!
+//! Batches of records are copied to a sibling file between commits. The other tables are copied
+//! with the last batch, and the sibling file then replaces the current file.
 //!
 //! ```text
 //! records, some between two commits ─▶ file beside ─ all the rest at last ─▶ takes the place of the present one
@@ -15,28 +18,29 @@ use super::schema::{Failure, Head, JOURNALS, RECORDS, Tables};
 use super::writer::{SPARE, Writer};
 use crate::store::StoreError;
 
-/// When a store is moved into a smaller file, and how far that is.
+/// The schedule and progress of compaction.
 #[derive(Default)]
 pub(super) struct Shrinking {
     moving: Option<Moving>,
-    /// How many records have to be removed before it is looked again whether most is free.
+    /// The value of `Writer::removed` at which to check again whether the file is mostly free
+    /// space.
     look_at: u64,
 }
 
-/// A store on its way into another file.
+/// A compaction in progress.
 struct Moving {
     to: Tables,
-    /// The last record of each journal that it has.
+    /// The last record number copied so far, by journal.
     reached: HashMap<u32, u64>,
 }
 
 impl Writer {
-    /// Brings the store a part further into a smaller file, if most of the present one is free.
-    /// Returns whether there is more to do.
+    /// Performs the next step of a compaction, starting a compaction if the file is mostly free
+    /// space. Returns whether more steps remain.
     pub(super) fn shrink(&mut self, tables: &Tables) -> bool {
         let moved = match self.shrinking.moving.take() {
             Some(moving) => {
-                // It may be in the other file then.
+                // The step may switch to the new file, whose last commit then needs sealing.
                 let moved = moving.go_on(tables);
                 self.seal_soon(tables);
                 moved
@@ -48,7 +52,7 @@ impl Writer {
             tracing::debug!(store = %tables, %error, "its file does not become smaller");
             tables.clear();
             if !matches!(error, StoreError::Full { .. }) {
-                // As for a file that is mounted alone.
+                // Never try again: the cause may be permanent, such as a bind-mounted file.
                 self.shrinking.look_at = u64::MAX;
             }
             None
@@ -56,7 +60,7 @@ impl Writer {
         self.shrinking.moving.is_some()
     }
 
-    /// Leaves the store where it is.
+    /// Cancels a running compaction, and deletes the sibling file.
     pub(super) fn stop_to_shrink(&mut self, tables: &Tables) {
         if self.shrinking.moving.take().is_some() {
             tables.clear();
@@ -66,22 +70,22 @@ impl Writer {
     fn begin_to_shrink(&mut self, tables: &Tables) -> Result<Option<Moving>, StoreError> {
         let (records, bytes) = tables.with(|database| kept(&database.begin_read()?))?;
         self.shrinking.look_at = self.removed + (records / 2).max(LEAST);
-        // On a full disk, each file gives back what it can.
+        // On a full disk, compact even a small file.
         let is_full = tables.set_aside(SPARE.start, 0)? < SPARE.start;
         let small = if is_full { 0 } else { tables.disk.small() };
         if tables.length()? < small.max(MOSTLY * (bytes + records * RECORD)) {
             return Ok(None);
         }
         tables.read_checked()?;
-        // The new file may need it.
+        // The new file may need the reserved space.
         tables.release()?;
         Ok(Some(Moving { to: tables.beside()?, reached: HashMap::new() }))
     }
 }
 
 impl Moving {
-    /// Copies the next records, and with the last ones the rest of the store, which then goes on
-    /// there.
+    /// Copies the next batch of records. After the last batch, copies the other tables, switches
+    /// the store to the new file and returns `None`.
     fn go_on(mut self, from: &Tables) -> Result<Option<Self>, StoreError> {
         let copy = |old: &Database| {
             let old = old.begin_read()?;
@@ -102,8 +106,8 @@ impl Moving {
     }
 }
 
-/// Returns how many records there are, and the bytes of their messages and of those that were set
-/// aside.
+/// Returns the number of retained records, and the total size in bytes of their messages and of the
+/// parked records.
 fn kept(read: &ReadTransaction) -> Result<(u64, u64), Failure> {
     let aside = optional(read, ASIDE)?.map(|aside| aside.stats()).transpose()?;
     let (table, mut kept) =
@@ -119,7 +123,7 @@ fn kept(read: &ReadTransaction) -> Result<(u64, u64), Failure> {
     Ok(kept)
 }
 
-/// Returns the number of a record, where it ends, and the bytes of its message.
+/// Returns a record's number, cumulative end offset (`Head::end`) and message size in bytes.
 fn place(
     (key, value): &(AccessGuard<'_, (u32, u64)>, AccessGuard<'_, &'static [u8]>),
 ) -> Option<(u64, u64, u64)> {
@@ -127,10 +131,10 @@ fn place(
     Some((key.value().1, head.end, message.len() as u64))
 }
 
-/// Records that have to be removed at least before it is looked again.
+/// The minimum number of records deleted between two checks for compaction.
 const LEAST: u64 = 16;
-/// How many times larger than what it has a file is of which most is free. A new one may have three
-/// times the bytes.
+/// The ratio of file size to data size at which compaction starts. Even a new file can be three
+/// times as large as its data.
 const MOSTLY: u64 = 8;
-/// Bytes that a record takes beside its message, roughly.
+/// The approximate storage overhead per record, in bytes.
 const RECORD: u64 = 64;

@@ -1,4 +1,6 @@
-//! Copying all that a store has into another one, a part at a time, while it is in use.
+//! Incremental copying of a live store into another store, for backups and compaction.
+//!
+//! Records are copied in batches, and all other tables are copied with the last batch.
 //!
 //! ```text
 //! records, some at a time ─▶ copy ◀─ all the rest, with the last of them
@@ -22,10 +24,11 @@ use super::terms::TERMS;
 use super::version_vector::{PARTS, RUNS};
 use crate::store::StoreError;
 
-/// Records by journal and number.
+/// A batch of raw records, keyed by journal and record number.
 type Copied = Vec<((u32, u64), Vec<u8>)>;
 
-/// Returns the next records behind those that were reached, and whether there are no more.
+/// Returns the next batch of records after the numbers in `reached`, and whether the batch is the
+/// last.
 pub(super) fn lacking(
     old: &ReadTransaction,
     reached: &HashMap<u32, u64>,
@@ -48,7 +51,8 @@ pub(super) fn lacking(
     Ok((records, true))
 }
 
-/// Adds records to a copy, and with the last ones all the rest.
+/// Commits a batch of records to the copy. For the last batch, `rest` is the transaction from which
+/// to copy the other tables.
 pub(super) fn add(
     to: &Tables,
     records: &Copied,
@@ -72,7 +76,8 @@ fn insert(new: &WriteTransaction, records: &Copied) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Copies all but the records, and removes those that are gone since they were copied.
+/// Copies all tables except the records, and removes records that retention has deleted since they
+/// were copied.
 fn copy_rest(old: &ReadTransaction, new: &WriteTransaction) -> Result<(), Failure> {
     copy(old, new, ABOUT)?;
     copy(old, new, JOURNALS)?;
@@ -131,5 +136,5 @@ fn copy<K: Key + 'static, V: Value + 'static>(
     Ok(())
 }
 
-/// Bytes of records that are copied at a time.
+/// The size of a batch of records, in bytes.
 const PART: usize = 1 << 20;

@@ -1,7 +1,8 @@
-//! What another store lacks of a journal: the records behind those that it has.
+//! Sync deltas: reads the records of a journal that another store lacks.
 //!
-//! Runs of different writers alternate in a journal. Here, A and B have two runs each, and the
-//! other store has `{A: 1, B: 2}`:
+//! Runs of different writers alternate in a journal, and the missing records are read run by run in
+//! journal order. In this example, A and B have two runs each, and the other store has the version
+//! vector `{A: 1, B: 2}`:
 //!
 //! ```text
 //! this journal:  A1 A2 ╎ B1 B2 ╎ A3 ╎ B3 B4
@@ -19,41 +20,45 @@ use crate::codec::Bytes;
 use crate::store::delta::{PassedRecord, RecordId};
 use crate::store::{Passed, Progress};
 
-/// What another store is to get: of each part, the records behind one number and up to another.
+/// The range of records to send: for each part, the records after `behind`, up to and including
+/// `until`.
 #[derive(Clone, Copy)]
 pub(super) struct Wanted<'a> {
     pub(super) behind: &'a HashMap<u128, u64>,
     pub(super) until: &'a HashMap<u128, u64>,
 }
 
-/// The records that are wanted, in the order of this journal, up to the first one that is not.
+/// An iterator over the wanted records in journal order. Stops at the first record beyond
+/// `Wanted::until`.
 struct Records<'a> {
     view: &'a View,
     wanted: Wanted<'a>,
-    /// Where each part goes on; what comes first in the journal is read first.
+    /// A cursor for each part, ordered so that the earliest position in the journal is read first.
     next: BinaryHeap<Reverse<PartCursor>>,
-    /// The run that is being read.
+    /// The run currently being read.
     reading: Option<(PartCursor, RecordRange)>,
 }
 
-/// Records as they lie in their table, each behind its journal and its place there.
+/// A range of the `records` table, keyed by journal and record number.
 type RecordRange = Range<'static, (u32, u64), &'static [u8]>;
 
-/// How far a part has been read.
+/// The read position in a part.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct PartCursor {
-    /// Where in the journal it goes on. First, as the cursors are in this order.
+    /// The journal number of the next record. Must be the first field, because the derived ordering
+    /// sorts cursors by position.
     at: u64,
     index: u32,
     part: u128,
     run: Run,
-    /// The last record that the other store has, or gets.
+    /// The last record that the other store already has or is about to receive.
     reached: RecordId,
 }
 
 impl View {
     pub(super) fn lacking(&self, wanted: Wanted<'_>, most: usize) -> Result<Vec<Passed>, Failure> {
-        // Of a part that was split since, nobody knows what is lacking, and who has seen that.
+        // If a part was split after the range was determined, the missing records are unknown, as
+        // are the records of other writers that depend on them.
         if self.progress().any(|(_, it)| wanted.has(it.part, it.last + 1)) {
             return Ok(Vec::new());
         }
@@ -95,7 +100,8 @@ impl Wanted<'_> {
 }
 
 impl Records<'_> {
-    /// Returns the next record, with its part and the record before it there.
+    /// Returns the next record, together with its part and the ID of the preceding record in the
+    /// part.
     fn read(&mut self) -> Result<Option<(u128, RecordId, PassedRecord)>, Failure> {
         loop {
             if let Some((part, records)) = &mut self.reading {
@@ -132,7 +138,8 @@ impl Iterator for Records<'_> {
 }
 
 impl PartCursor {
-    /// Goes on to the record at a place in the journal, and returns it.
+    /// Advances the cursor to the record with journal number `at`, and returns the record in its
+    /// sync representation.
     fn pass(&mut self, at: u64, value: &[u8]) -> Result<PassedRecord, Failure> {
         let Some((head, message)) = Head::of(value) else {
             return Err(corrupted(format!("record {at} is too short")));
@@ -147,5 +154,5 @@ impl PartCursor {
     }
 }
 
-/// Bytes that a record takes beside its message, roughly.
+/// The approximate overhead per transferred record, in bytes.
 const RECORD: usize = 8;

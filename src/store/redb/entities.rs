@@ -1,8 +1,8 @@
-//! The tables for entity states and shard epochs.
+//! Entity states and shard epochs.
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `stays` | kind, shard | the number of the last stay of the shard |
+//! | `stays` | kind, shard | the shard's current epoch |
 //! | `states` | kind, slot, key | the name of the format, and the encoded state |
 
 use std::ops::RangeInclusive;
@@ -20,11 +20,12 @@ use crate::store::{KeptState, Outcome, Step, StoreError, Version, slot_of};
 pub(super) const STAYS: TableDefinition<'_, (&str, u16), u64> = TableDefinition::new("stays");
 pub(super) const ENTITIES: TableDefinition<'_, (&str, u16, &str), (&str, &[u8])> =
     TableDefinition::new("states");
-/// As the first version had them, by kind and key.
+/// The legacy table of entity states, keyed by kind and key without a slot.
 const WITHOUT_SLOTS: TableDefinition<'_, (&str, &str), (&str, &[u8])> =
     TableDefinition::new("entities");
 
-/// Gives the states of the first version their slots; returns whether there were any.
+/// Migrates entity states from the legacy table to the table with slots. Returns whether the legacy
+/// table existed.
 pub(super) fn enter_slots(database: &Database) -> Result<bool, Failure> {
     if optional(&database.begin_read()?, WITHOUT_SLOTS)?.is_none() {
         return Ok(false);
@@ -44,7 +45,8 @@ pub(super) fn enter_slots(database: &Database) -> Result<bool, Failure> {
 }
 
 impl Open<'_> {
-    /// Refuses what comes from an earlier stay than the last one.
+    /// Checks the step's epoch, which acts as a fencing token. Returns a refusal if a later epoch
+    /// has begun, or if an entity write uses an epoch that has not begun.
     pub(super) fn check_stay(&self, step: &Step) -> Result<Option<Outcome>, Failure> {
         let (kind, shard, number, is_begun) = match step {
             Step::Stay { kind, shard, number } => (kind, *shard, *number, false),
@@ -68,7 +70,7 @@ impl Open<'_> {
         Ok(version.unwrap_or(Version::NONE) != *base)
     }
 
-    /// Notes a stay, or the state of an entity.
+    /// Stores a shard's epoch, or writes or deletes an entity's state.
     pub(super) fn keep_entity(&self, step: &Step) -> Result<(), Failure> {
         match step {
             Step::Stay { kind, shard, number } => {
@@ -93,7 +95,7 @@ impl Open<'_> {
 }
 
 impl Tables {
-    /// Returns the state of an entity; none if it has none.
+    /// Returns the stored state of an entity, if any.
     pub(crate) fn entity(
         &self,
         kind: &str,
@@ -110,8 +112,8 @@ impl Tables {
         })
     }
 
-    /// Returns keys of entities by their slots, from behind one in the first slot on, up to so
-    /// many.
+    /// Returns up to `most` entity keys from `slots`, ordered by slot and key. In the first slot,
+    /// the listing starts after the key `behind`.
     pub(crate) fn keys(
         &self,
         kind: &str,

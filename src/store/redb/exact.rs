@@ -1,13 +1,16 @@
-//! Whether a store knows all that the actors here have handled of what they follow. If it does, and
-//! a journal believes that one has come further, the store was put back from a backup.
+//! Exact positions, used to detect that a follower's store was restored from a backup.
+//!
+//! A position is *exact* if the position covers everything that the local actor has handled. If a
+//! journal's confirmed offset is ahead of an exact position, the follower's store must have been
+//! restored.
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `exact` | as in `handled` | whether the actor has come no further than its position there |
+//! | `exact` | as in `handled` | whether the actor has handled nothing beyond its position in `handled` |
 //!
-//! A transaction notes what an actor does together with its position. Other positions are noted
-//! from time to time, so a crash leaves some that are not exact. In a backup that is put back all
-//! are: what was done since is gone.
+//! A transaction commits an actor's work together with the position. Other positions are saved only
+//! periodically, so they can lag after a crash. In a restored backup all positions are exact,
+//! because any later work is lost.
 
 use std::sync::Arc;
 
@@ -21,7 +24,7 @@ use crate::store::StoreError;
 pub(super) const EXACT: TableDefinition<'_, &str, bool> = TableDefinition::new("exact");
 
 impl Tables {
-    /// Has the next one who opens this store know that it is a backup which was put back.
+    /// Marks the store as a backup, so that the next `open` detects the restore.
     pub(super) fn mark_as_backup(&self) -> Result<(), StoreError> {
         self.write(|database| {
             let write = database.begin_write()?;
@@ -32,7 +35,7 @@ impl Tables {
 }
 
 impl Contents {
-    /// Notes another position of an actor.
+    /// Updates the cached exactness after an actor's position has changed.
     pub(super) fn note_exact(&mut self, key: &Arc<str>, by_transaction: bool) {
         let known = self.exact.get(key).copied();
         if let Some(exact) = next(known, by_transaction).filter(|next| known != Some(*next)) {
@@ -42,7 +45,7 @@ impl Contents {
 }
 
 impl<'a> Open<'a> {
-    /// Notes another position of an actor.
+    /// Updates the stored exactness after an actor's position has changed.
     pub(super) fn note_exact(&mut self, key: &str, by_transaction: bool) -> Result<(), Failure> {
         let table = self.exact()?;
         let known = table.get(key)?.map(|it| it.value());
@@ -61,8 +64,8 @@ impl<'a> Open<'a> {
     }
 }
 
-/// Notes in a backup that was put back, when it is opened for the first time, that all its
-/// positions are exact. Returns whether it is such a one.
+/// Marks all positions as exact when a restored backup is opened for the first time. Returns
+/// whether the store is such a backup.
 pub(super) fn enter_backup(database: &Database) -> Result<bool, Failure> {
     if database.begin_read()?.open_table(ABOUT)?.get(BACKUP)?.is_none() {
         return Ok(false);
@@ -79,8 +82,10 @@ pub(super) fn enter_backup(database: &Database) -> Result<bool, Failure> {
     Ok(true)
 }
 
-/// Returns whether a position is exact, by whether the one before was, if that is known. An actor
-/// that does some of its work outside of transactions never has one again.
+/// Returns whether a new position is exact, given the exactness of the previous position, if known.
+///
+/// Once an actor that uses transactions handles a record outside a transaction, the position is
+/// never exact again.
 fn next(known: Option<bool>, by_transaction: bool) -> Option<bool> {
     match known {
         Some(is_exact) => Some(is_exact && by_transaction),
@@ -88,7 +93,7 @@ fn next(known: Option<bool>, by_transaction: bool) -> Option<bool> {
     }
 }
 
-/// What `about` has in a backup that nobody has opened.
+/// The key in `about` that marks a backup until the first `open`.
 const BACKUP: &str = "backup";
 
 #[cfg(test)]
@@ -113,7 +118,7 @@ mod tests {
                 behind: 0,
             }];
             writer.write_all(&tables, &mut vec![Write { steps, done: None }]);
-            // What the file has, also after it has moved.
+            // The file must match the cache, even after being copied to a new file.
             let copy = tables.beside().unwrap();
             let old = tables.with(|database| Ok(database.begin_read()?)).unwrap();
             add(&copy, &Vec::new(), Some(&old)).unwrap();
@@ -123,7 +128,7 @@ mod tests {
         };
         assert_eq!(note(2, 1, false), None);
         assert_eq!(note(2, 2, true), Some(2));
-        // The same one once more, when the actor has returned.
+        // The same position is saved again after the handler returns.
         assert_eq!(note(2, 2, false), Some(2));
         assert_eq!(note(2, 3, false), None);
         assert_eq!(note(2, 4, true), None);

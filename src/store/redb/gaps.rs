@@ -1,10 +1,10 @@
-//! The records that actors here have gone past without handling them.
+//! Gaps in positions: the records that local actors have skipped without handling them.
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `gaps` | as in `handled` | the first and the last number of each row of such records |
+//! | `gaps` | as in `handled` | the first and last record number of each skipped range |
 //!
-//! The table is made when it is needed. Earlier versions of the library leave it alone.
+//! The table is created on demand, and earlier releases ignore the table.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::store::{Gaps, Position};
 pub(super) const GAPS: TableDefinition<'_, &str, Gaps> = TableDefinition::new("gaps");
 
 impl<'a> Open<'a> {
-    /// Returns how far an actor has come; none if it has handled nothing.
+    /// Returns the position of an actor, or `None` if the actor has handled no records.
     pub(super) fn position(&mut self, key: &str) -> Result<Option<Position>, Failure> {
         let Some(last) = self.handled.get(key)?.map(|it| it.value()) else { return Ok(None) };
         let gaps = self.gaps()?.get(key)?.map(|it| it.value()).unwrap_or_default();
@@ -35,7 +35,7 @@ impl<'a> Open<'a> {
 }
 
 impl Contents {
-    /// Adds to what an actor has handled.
+    /// Merges `more` into the cached position of an actor.
     pub(super) fn note_handled(&mut self, key: &Arc<str>, more: &Position, by_transaction: bool) {
         let position = self.handled.entry(Arc::clone(key)).or_default();
         let before = position.last;

@@ -1,4 +1,4 @@
-//! Reads of records, formats, snapshots and terms.
+//! Journal reads: records, formats, snapshots and terms.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ impl LogStorage for Tables {
         after: u64,
         most: (usize, usize),
     ) -> Result<Vec<Stored>, StoreError> {
-        // Taken before the transaction starts, so that the transaction contains this record.
+        // Read the number before the transaction starts, so that the transaction contains the
+        // record.
         let last = self.last(journal);
         let records = self.with(|database| {
             let read = database.begin_read()?;
@@ -49,8 +50,8 @@ impl LogStorage for Tables {
             if before < last { Err(missing(before)) } else { Ok(records) }
         })?;
         for records in records.chunk_by(|one, next| one.format == next.format) {
-            // Fill the cache, because the caller looks up formats where it must not block. That
-            // lookup reports any error again.
+            // Fill the cache, because the caller looks up formats in a context that must not block.
+            // The caller's lookup reports any error again.
             drop(self.format(records[0].format));
         }
         Ok(records)

@@ -1,7 +1,7 @@
-//! Taking records that other stores have written.
+//! Sync merge: appends records from other stores, and resolves forks.
 //!
-//! Two stores, A and B, each with a part of its own. Numbers count within a part; the journal has
-//! its own order:
+//! Each store writes to its own *part* of a journal. Records are numbered within their part, and
+//! each store's journal has its own order. For example, with two stores A and B:
 //!
 //! ```text
 //! store A: A1 A2 A3 B1        store B: B1 B2 A1
@@ -9,16 +9,17 @@
 //! A takes B2                  B takes A2 A3
 //! ```
 //!
-//! If a file is copied, and both copies go on, they write different records under the same numbers.
-//! Here that is A4, at two times:
+//! If a file is copied and both copies are appended to, the copies write different records under
+//! the same numbers. Here, both copies have written a record A4:
 //!
 //! ```text
 //! original: A1 A2 A3 A4 A5          A4 was written at 10:05
 //! copy:     A1 A2 A3 A4             A4 was written at 10:07
 //! ```
-//! The next sync sees that by the times, and gives the later end to a part of its own, F: a fork.
-//! Its id follows from its first record, so that all stores come to the same one. Then each takes
-//! what it lacks:
+//!
+//! The next sync detects the fork by comparing timestamps, and moves the later branch to a new part
+//! F. The ID of F is derived from the branch's first record, so all stores compute the same ID.
+//! Each store then receives the records that it lacks:
 //!
 //! ```text
 //! original: A1 A2 A3 A4 A5 F4       {A: 5, F: 4}, goes on with A6
@@ -36,31 +37,32 @@ use super::writer::{Open, Tail, Writer};
 use crate::store::delta::{MOST_NUMBER, RecordId};
 use crate::store::{Outcome, Passed, begin_of, part_of};
 
-/// The parts of one journal, while they change.
+/// The parts of a journal, opened for modification.
 struct Parts<'a> {
     journal: u32,
     by_index: BTreeMap<u32, Part>,
     indices: HashMap<u128, u32>,
-    /// The numbers with which parts begin that were split from others.
+    /// The first record numbers of the parts created by forks.
     begins: HashSet<u64>,
     changed: BTreeSet<u32>,
     parts: Table<'a, (u32, u32), (u128, u64, u64, u64)>,
     runs: Table<'a, (u32, u32, u64), (u64, u64, u64)>,
 }
 
-/// How far the records of other stores are appended to a journal.
+/// The progress of a merge into a journal.
 struct Merge<'a> {
     journal: &'a Arc<str>,
-    /// The numbers here of the formats that the records have.
+    /// The local format numbers, indexed by the format field of the incoming records.
     formats: &'a [u16],
     tail: Tail,
     new: u64,
-    /// Whether there is one that does not follow on what is here.
+    /// Whether an incoming record did not continue the local history.
     differs: bool,
 }
 
 impl<'a> Parts<'a> {
-    /// Reads them, and notes whose the last records are: what comes next may be another one's.
+    /// Loads the parts, and stores the trailing local records as an explicit run, because the next
+    /// record may belong to another writer.
     fn open(transaction: &'a WriteTransaction, tail: &Tail, store: u128) -> Result<Self, Failure> {
         let (table, runs) = (transaction.open_table(PARTS)?, transaction.open_table(RUNS)?);
         let by_index = parts(&table, tail.journal, store)?;
@@ -74,14 +76,14 @@ impl<'a> Parts<'a> {
         {
             parts.add(OWN, run)?;
             parts.set(OWN, Part { last: run.last_id(), covered: tail.last, ..own });
-            // With the run, whatever becomes of the rest.
+            // Save the part together with the run, even if the caller saves nothing later.
             parts.save()?;
         }
         Ok(parts)
     }
 
-    /// Returns a run with one more record, which is at `at` in the journal; a new one if that does
-    /// not follow.
+    /// Extends `run` with the record `id`, whose journal number is `at`. If the record is not
+    /// consecutive, stores `run` and returns a new run.
     fn go_on(
         &mut self,
         part: u32,
@@ -100,7 +102,8 @@ impl<'a> Parts<'a> {
         }
     }
 
-    /// Notes a run; as one with that before, if there is nothing between the two.
+    /// Stores a run, merging the run with the part's previous run if both are adjacent in the
+    /// journal.
     fn add(&mut self, part: u32, run: Run) -> Result<(), Failure> {
         let mut whole = run;
         let before = self.runs.remove((self.journal, part, run.first - 1))?;
@@ -119,7 +122,7 @@ impl<'a> Parts<'a> {
         Ok(())
     }
 
-    /// Returns a part and its index, which a new one gets.
+    /// Returns the index and state of a part, assigning an index to a new part.
     fn find(&mut self, id: u128) -> (u32, Part) {
         let known = self.indices.get(&id).and_then(|index| self.by_index.get_key_value(index));
         if let Some((index, part)) = known {
@@ -128,7 +131,7 @@ impl<'a> Parts<'a> {
         let index = self.by_index.keys().next_back().map_or(OWN, |last| *last) + 1;
         let part = Part { id, last: RecordId::NONE, covered: 0 };
         self.set(index, part);
-        // To be saved once it has records.
+        // A new part is saved only once the part has records.
         self.changed.remove(&index);
         (index, part)
     }
@@ -140,7 +143,7 @@ impl<'a> Parts<'a> {
         self.changed.insert(index);
     }
 
-    /// Puts a part at an index, in place of what was there.
+    /// Replaces the part at `index`, including its runs.
     fn put(
         &mut self,
         index: u32,
@@ -149,13 +152,13 @@ impl<'a> Parts<'a> {
     ) -> Result<(), Failure> {
         self.take(index)?;
         runs.into_iter().try_for_each(|run| self.insert(index, run))?;
-        // That is about the own records, whose index is always the same.
+        // `covered` belongs to the local part, whose index never changes.
         let covered = self.by_index.get(&index).map_or(0, |before| before.covered);
         self.set(index, Part { id, last, covered });
         Ok(())
     }
 
-    /// Removes the runs of a part, and returns them.
+    /// Removes and returns the runs of a part.
     fn take(&mut self, part: u32) -> Result<Vec<Run>, Failure> {
         let range = (self.journal, part, 0)..=(self.journal, part, u64::MAX);
         let runs = self.runs.range(range)?;
@@ -167,8 +170,8 @@ impl<'a> Parts<'a> {
         Ok(taken)
     }
 
-    /// Returns whether a part has this very record, as far as that can be told: the time is 0 of
-    /// one that is gone.
+    /// Returns whether the part's record with the same number has the same timestamp. A deleted
+    /// record has the timestamp 0, which matches any timestamp.
     fn has(&self, open: &Open<'_>, index: u32, record: RecordId) -> Result<bool, Failure> {
         let here = match self.by_index.get(&index) {
             Some(part) if part.last.number == record.number => part.last.time,
@@ -177,13 +180,13 @@ impl<'a> Parts<'a> {
         Ok(record.time == 0 || here == 0 || record.time == here)
     }
 
-    /// Returns the time of a record of a part; 0 if it is gone.
+    /// Returns the timestamp of a record in a part, or 0 if the record was deleted.
     fn time_of(&self, open: &Open<'_>, index: u32, number: u64) -> Result<u64, Failure> {
         time_of(&self.runs, &open.records, (self.journal, index), number)
     }
 
-    /// Returns whether a record that is to be added to a part is here already, in another one: so
-    /// it is while another sync has found that two stores have gone on with copies of one file.
+    /// Returns whether an incoming record for `part` already exists in a different part. Such a
+    /// duplicate occurs when another sync has already detected a fork.
     fn has_elsewhere(
         &self,
         open: &Open<'_>,
@@ -223,8 +226,8 @@ impl<'a> Parts<'a> {
 }
 
 impl Writer {
-    /// Appends what the journal lacks of other writers, up to the first record that does not follow
-    /// on what it has.
+    /// Appends the missing records of other writers, stopping at the first record that does not
+    /// continue the local history.
     pub(super) fn merge(
         &mut self,
         open: &mut Open<'_>,
@@ -240,7 +243,7 @@ impl Writer {
         for passed in passed {
             self.merge_part(open, &mut parts, &mut merge, passed)?;
             if merge.differs {
-                // Who has written the rest may have seen what was left out.
+                // The remaining records may causally depend on the omitted records.
                 break;
             }
         }
@@ -254,7 +257,8 @@ impl Writer {
         Ok(Outcome::Merged { new, differs })
     }
 
-    /// Appends records of one writer, up to the first one that does not follow on what is here.
+    /// Appends the records of a single writer, stopping at the first record that does not continue
+    /// the local history.
     fn merge_part(
         &mut self,
         open: &mut Open<'_>,
@@ -291,9 +295,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Gives the records of a part behind one to a part of their own, whose id is `new`: two stores
-    /// have gone on with copies of one file, and these are the later ones. If they are this store's
-    /// own, it goes on with the new part.
+    /// Resolves a fork by moving the records of `part` after the number `after` to the new part
+    /// `new`.
+    ///
+    /// The moved records are the later of two branches written by copies of the same file. If this
+    /// store wrote the records, the store appends to the new part from now on.
     pub(super) fn split(
         &mut self,
         open: &mut Open<'_>,
@@ -308,7 +314,7 @@ impl Writer {
         if old.last.number <= after || index == new_index {
             return Ok(());
         }
-        // It may have been split, and have got other records, since that was found out.
+        // Since the fork was detected, the part may have been split and received different records.
         if new != part_of(after + 1, parts.time_of(open, index, after + 1)?) {
             return Ok(());
         }
@@ -321,8 +327,8 @@ impl Writer {
             parts.put(OWN, (new, old.last), moved)?;
         } else {
             parts.put(index, (part, last), kept)?;
-            // The store may have got them from another one already, which knew of the split: then
-            // once will do.
+            // The new part may already have arrived from a store that knew of the fork. Keep only a
+            // single copy of the records in this case.
             if known.last.number == 0 {
                 parts.put(new_index, (new, old.last), moved)?;
             }
@@ -330,7 +336,7 @@ impl Writer {
         parts.save()
     }
 
-    /// Forgets whose the records before one were, once those are gone.
+    /// Removes the runs that end before `first_kept`, after retention has deleted their records.
     pub(super) fn forget_runs(
         open: &Open<'_>,
         tail: &Tail,

@@ -1,7 +1,7 @@
-//! The backend for a file or memory, built on the embedded database redb.
+//! File and in-memory storage backend, built on the embedded database redb.
 //!
-//! [`schema`] lists the tables. One thread writes them ([`writer`]), and [`recovery`] opens the
-//! file, initially and after each disk failure.
+//! [`schema`] lists the tables. A single thread writes the tables ([`writer`]), and [`recovery`]
+//! opens the file, initially and after each disk failure.
 
 mod ages;
 mod apply;

@@ -1,11 +1,12 @@
-//! How a store gets from its file into another one that lies beside it, and then has its name: a
-//! smaller one, or a copy of one that the disk has failed to write.
+//! Atomic file replacement: moves a store into a sibling file, which then takes over the name.
+//!
+//! The sibling file is either a compacted copy, or a copy made after a failed write.
 //!
 //! ```text
 //! file beside ─ written, checked, synced ─▶ has the name ─ folder synced ─▶ records may come
 //! ```
-//! Until the name is there, the present file stays as it is: whoever ends in the middle begins
-//! anew.
+//!
+//! The current file stays unchanged until the rename, so an interrupted move simply starts over.
 
 use super::io::guard::Guard;
 use super::recovery::{Opened, State};
@@ -13,28 +14,28 @@ use super::schema::Tables;
 use crate::store::StoreError;
 
 impl Tables {
-    /// Makes an empty store beside this one, which may take its place.
+    /// Creates an empty store in a sibling file, which can later replace this store's file.
     pub(super) fn beside(&self) -> Result<Self, StoreError> {
-        // Nobody else makes one there meanwhile.
+        // Hold the lock so that recovery cannot create a sibling file concurrently.
         let _state = self.state.read();
         let place = self.disk.beside().map_err(|error| self.failed(&error))?;
         Self::closed(self.path.clone(), place).begin()
     }
 
-    /// Removes what lies beside this one.
+    /// Removes the sibling file.
     pub(super) fn clear(&self) {
         let _state = self.state.read();
         self.disk.clear();
     }
 
-    /// Goes on in the file beside the present one, which has the same in it.
+    /// Switches the store to the sibling file, which must have the same contents.
     pub(super) fn go_on_in(&self, beside: Self) -> Result<(), StoreError> {
         let State::Open(beside) = beside.state.into_inner() else {
             return Err(self.error_of("its disk has failed"));
         };
         let mut state = self.state.write();
         if let State::Open(former) = &*state {
-            // What somebody has put there stays.
+            // Never overwrite a different file that has been put at the path.
             let is_there = former.guard.check_place(&*self.disk);
             is_there.map_err(|error| self.failed(&error))?;
         }
@@ -42,12 +43,12 @@ impl Tables {
         if let (Ok(()), State::Open(former)) = (&replaced, &*state) {
             former.guard.retire();
         }
-        // After an error, whichever is in the place then.
+        // After an error, the next access opens whichever file is at the path.
         *state = if replaced.is_ok() { State::Open(beside) } else { State::Closed(None) };
         replaced.map_err(|error| self.failed(&error))
     }
 
-    /// Moves the store into a copy of its file, of which the disk may lack some.
+    /// Moves the store into a copy of its file, because the disk may lack part of the original.
     pub(super) fn renew(&self, former: &Guard) -> Result<(Opened, u128), StoreError> {
         let mut bytes = 0;
         self.start_in_copy(former, &mut bytes).map_err(|error| {
@@ -71,7 +72,7 @@ impl Tables {
     }
 }
 
-/// Why a store moves into a copy of its file.
+/// The error prefix explaining why the store must move into a copy of its file.
 const FAILED: &str = "its disk has failed to write, so it has to move into a new file";
-/// Bytes that the first changes to a copy may take.
+/// The additional disk space, in bytes, allowed for the first changes to a copy.
 const ROOM: u64 = 1 << 20;

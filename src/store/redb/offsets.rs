@@ -65,7 +65,7 @@ impl OffsetStorage for Tables {
             }
             Ok(all)
         })?;
-        // Fill the cache, because the caller looks up formats where it must not block.
+        // Fill the cache, because the caller looks up formats in a context that must not block.
         all.iter().for_each(|aside| drop(self.format(aside.record.format)));
         Ok(all)
     }
@@ -98,7 +98,7 @@ impl OffsetStorage for Tables {
                 Record { number, time, format, message: Bytes(message.to_vec()) }
             }))
         })?;
-        // Fill the cache, because the caller looks up formats where it must not block.
+        // Fill the cache, because the caller looks up formats in a context that must not block.
         record.iter().for_each(|record| drop(self.format(record.format)));
         Ok(record)
     }

@@ -1,9 +1,11 @@
-//! Which positions a store forgets. Whoever may send to an actor can make up journals for it to
-//! follow, and each leaves a position.
+//! Position eviction: bounds the storage used by follower positions.
 //!
-//! The bound is one for each actor: who fills it could send that actor any record twice anyhow, and
-//! takes nothing from actors that are closed to it. What an actor has noted in a transaction stays,
-//! as what it has written with that does.
+//! Any peer allowed to send to an actor can invent journals for the actor to follow, and each
+//! journal leaves a position.
+//!
+//! The limit applies per actor. A peer that exhausts the limit could send the actor duplicate
+//! records anyway, and cannot affect actors that are closed to the peer. Positions written by
+//! transactions are never evicted, just like the data committed with them.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -16,14 +18,14 @@ use crate::store::clock::present;
 use crate::store::position::{BESIDE_KEY, ROOM_OF_ACTOR, warn_of_forgotten};
 
 impl Writer {
-    /// Forgets the positions for which their actors have no room.
+    /// Evicts the oldest positions of each actor that exceeds its limit.
     pub(super) fn trim_positions(&mut self, open: &mut Open<'_>) -> Result<(), Failure> {
         let mut all = Vec::new();
         for position in open.handled.iter()? {
             let (key, last) = position?;
             all.push((key.value().to_owned(), last.value().0));
         }
-        // Or times far ahead would hold their places for ever.
+        // Evict future timestamps first, or such positions would never be evicted.
         let present = present();
         all.sort_by_key(|(_, time)| (*time > present, Reverse(*time)));
         let (mut taken, mut count) = (HashMap::<_, usize>::new(), 0);
@@ -65,10 +67,11 @@ pub(super) mod tests {
     use crate::store::backend::OffsetStorage;
     use crate::store::{Step, Write};
 
-    /// How many positions [`too_many`] has beyond the room of their actor.
+    /// The number of positions by which [`too_many`] exceeds the actor's limit.
     const BEYOND: usize = 3;
 
-    /// Returns positions, and the keys of those that are to be forgotten. `end` follows each path.
+    /// Returns steps that write too many positions, and the keys expected to be evicted. `end` is
+    /// appended to each actor path.
     pub(crate) fn too_many(end: &str) -> (Vec<Step>, Vec<Arc<str>>) {
         let key = |number: usize, actor: &str| -> Arc<str> {
             format!("{number:016x}{:016x}\0{number:01000}\0/user/{actor}{end}", 0).into()
@@ -81,7 +84,8 @@ pub(super) mod tests {
         let keys = Vec::from_iter((0..fitting + BEYOND).map(|number| key(number, "open")));
         let mut steps = vec![note(&keys[0], present() + 3_600_000_000, false)];
         steps.extend(keys.iter().zip(10..).skip(1).map(|(key, time)| note(key, time, false)));
-        // Older than all: one of another actor, and one of a transaction.
+        // The two oldest positions must survive: the first belongs to another actor, and the second
+        // to a transaction.
         steps.push(note(&key(0, "closed"), 1, false));
         steps.push(note(&key(keys.len(), "open"), 1, true));
         (steps, keys[..BEYOND].to_vec())

@@ -1,12 +1,15 @@
-//! How a store comes from its file, and again after each failure of the disk.
+//! Opening and recovery: opens a store's file, and reopens the file after each disk failure.
+//!
+//! An I/O failure closes the file, and the next access reopens the file. Corruption is permanent.
 //!
 //! ```text
 //!   Closed, until somebody asks ──▶ Open ── what it reads makes no sense ──▶ Damaged, for good
 //!                       ▲             │
 //!                       └─ a failure ─┘
 //! ```
-//! Nothing is written to a file before it has proved to be this store, and as whole as the first
-//! write can tell.
+//!
+//! Nothing is written to a file until the file has been identified as this store, and has proved
+//! intact as far as the first write can tell.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -34,33 +37,34 @@ use super::version_vector::{PARTS, RUNS};
 use crate::files::private;
 use crate::store::StoreError;
 
-/// Whether the file is at hand.
+/// The state of a store's file.
 #[derive(Debug)]
 pub(super) enum State {
     Open(Opened),
-    /// Maybe with what has kept it from being opened, and until when nobody tries again.
+    /// The file is closed. After a failed attempt to reopen the file, holds the error and the end
+    /// of the backoff.
     Closed(Option<(StoreError, Instant)>),
     Damaged(StoreError),
 }
 
 #[derive(Debug)]
 pub(super) struct Opened {
-    /// None only while it is being closed.
+    /// `None` only during `drop`.
     database: Option<Database>,
     pub(super) guard: Arc<Guard>,
-    /// Held by the first write, which shows whether the file is whole: nobody may see what it has
-    /// written before the disk has it.
+    /// Held exclusively by the first write, which shows whether the file is intact. Readers must
+    /// not see the changes of the first write before the changes are on disk.
     proof: RwLock<()>,
 }
 
-/// Where a store lies that ends with the process.
+/// The `Disk` of an in-memory store.
 #[derive(Debug)]
 struct Memory;
 
 impl Tables {
-    /// Opens the file of a store, or makes it.
+    /// Opens the file of a store, creating the file if necessary.
     pub(in crate::store) fn open(path: &Path) -> Result<Self, StoreError> {
-        // The program may go on in another folder.
+        // The program may change its working directory later.
         let place = path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let tables = Self::closed(Some(path.to_owned()), Box::new(place));
         let is_new = fs::metadata(path).map_or(true, |file| file.len() == 0);
@@ -76,7 +80,7 @@ impl Tables {
 
     pub(in crate::store) fn in_memory() -> Self {
         let closed = || Self::closed(None, Box::new(Memory));
-        // Memory does not fail; if it did, each call would say so.
+        // Opening memory cannot fail. If opening failed anyway, each call would report the error.
         closed().begin().unwrap_or_else(|_| closed())
     }
 
@@ -89,14 +93,14 @@ impl Tables {
     /// Opens the file for the first time.
     pub(super) fn begin(mut self) -> Result<Self, StoreError> {
         let (opened, id) = self.start()?;
-        // What a crash may have left.
+        // Remove any sibling file left by a crash.
         self.disk.clear();
         (self.state, self.id) = (RwLock::new(State::Open(opened)), id);
         Ok(self)
     }
 
-    /// Returns whether there is a file. A link that leads to none is no place for a new one: it may
-    /// lead to a disk that is not there yet.
+    /// Returns whether the file exists. A dangling symbolic link is an error, because the target
+    /// may be on a disk that is not mounted yet.
     fn is_there(&self, path: &Path) -> Result<bool, StoreError> {
         match (fs::metadata(path), fs::read_link(path)) {
             (Ok(_), _) => Ok(true),
@@ -109,14 +113,14 @@ impl Tables {
         }
     }
 
-    /// Makes the file under another name first, so that a crash or a full disk leaves no half of
-    /// one.
+    /// Creates the file under a temporary name and then renames the file, so that a crash or a full
+    /// disk cannot leave a partial store.
     fn make(&self, path: &Path) -> Result<(), StoreError> {
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
         if folder.is_some_and(|folder| !folder.exists()) {
             return Err(self.error_of("its folder does not exist"));
         }
-        // A name that nobody gives to a file of his own.
+        // The suffix is unlikely to collide with a user's file.
         let new = with_end(path, ".unfinished");
         let make = || {
             let file = private().create(true).truncate(false).open(&new);
@@ -125,49 +129,49 @@ impl Tables {
         };
         let made = make().or_else(|error| match error {
             StoreError::InUse { .. } => Err(error),
-            // The rest of one that was never finished.
+            // The temporary file is left over from an interrupted attempt.
             _ => fs::remove_file(&new).map_or(Err(error), |()| make()),
         })?;
-        // As long as it is open here, no other process makes one.
+        // While the temporary file is open here, no other process can create the store.
         let is_there = self.is_there(path)?;
         let kept = if is_there { fs::remove_file(&new) } else { fs::rename(&new, path) };
-        // One that was faster has moved this very file.
+        // A faster process may already have renamed the same temporary file.
         let kept = kept.or_else(|error| if path.exists() { Ok(()) } else { Err(error) });
         kept.and_then(|()| keep_name(path)).map_err(|error| self.failed(&error))?;
         drop(made);
         Ok(())
     }
 
-    /// Opens the file, and returns the id of its store. If the system may show some of it that the
-    /// disk lacks, the store first moves into a new one.
+    /// Opens the file, and returns the database and the store ID. If the page cache may hold data
+    /// that the disk lacks, the store first moves into a copy.
     fn start(&self) -> Result<(Opened, u128), StoreError> {
         let guard = Guard::open(&*self.disk).map_err(|error| self.error(error))?;
         self.note_unsynced(&guard);
         if self.is_unsynced(&guard) { self.renew(&guard) } else { self.start_in(guard) }
     }
 
-    /// Notes what is known of a file that is about to be closed, or opened.
+    /// Remembers the unsynced state of a file that is being opened or closed.
     fn note_unsynced(&self, guard: &Guard) {
         let mut unsynced = self.unsynced.lock();
-        // The later one of two counts.
+        // If both the store and the file know of a failure, the later mount takes precedence.
         let is_over = |since: Mount| since.is_over(guard.mount());
         *unsynced = unsynced.filter(|since| !is_over(*since)).or(guard.unsynced()).or(*unsynced);
     }
 
-    /// Returns whether the system may show something that the disk lacks.
+    /// Returns whether the page cache may hold data that the disk lacks.
     fn is_unsynced(&self, guard: &Guard) -> bool {
         self.unsynced.lock().is_some_and(|since| !since.is_over(guard.mount()))
     }
 
-    /// Opens the store in a file that is whole, or in a copy of one that is not.
+    /// Opens the store in the given file: either the original, or a copy made after a failed write.
     pub(super) fn start_in(&self, guard: Guard) -> Result<(Opened, u128), StoreError> {
         let guard = Arc::new(guard);
-        // A file that something else has written may make the database panic.
+        // A file written by another program can make redb panic.
         let started = catch_unwind(AssertUnwindSafe(|| self.start_with(&guard)));
         let started = started.unwrap_or_else(|_| Err(self.damaged("it cannot be read")));
         started.map_err(|error| {
             self.note_unsynced(&guard);
-            // Whatever the database makes of a failure, the disk has said why.
+            // Prefer the original I/O error to redb's interpretation of the failure.
             match guard.failure() {
                 Some(failure) => self.failed(failure),
                 None if matches!(error, StoreError::Damaged { .. }) => {
@@ -184,7 +188,8 @@ impl Tables {
         if length == 0 && self.id != 0 {
             return Err(self.error_of("it is empty"));
         }
-        // First: the database writes the head anew, with a checksum of whatever it has found there.
+        // Verify the header first, because redb rewrites the header with a valid checksum over any
+        // corrupt contents.
         let image = (length >= PAGE as u64).then(|| Image::of(guard)).transpose();
         let image = image.map_err(|error| self.failed(&error))?;
         let has_whole_head = image.as_ref().is_none_or(Image::has_whole_head);
@@ -194,24 +199,24 @@ impl Tables {
         let [is_repaired, has_fallen_back] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         let (repaired, fallen_back) = (Arc::clone(&is_repaired), Arc::clone(&has_fallen_back));
         let mut builder = Database::builder();
-        // The third format of the file is the one that later versions of the database read.
+        // Later versions of redb read file format 3.
         builder.create_with_file_format_v3(true).set_cache_size(CACHE);
         builder.set_repair_callback(move |repair| {
             repaired.store(true, Ordering::Relaxed);
             fallen_back.fetch_or(falls_back(repair), Ordering::Relaxed);
         });
         let mut database = builder.create_with_backend(file).map_err(|error| self.error(error))?;
-        // It has checked all of the file itself.
+        // During a repair, redb has already verified the whole file.
         let is_whole = length == 0 || is_repaired.load(Ordering::Relaxed);
         let was_tried = guard.was_tried().map_err(|error| self.failed(&error))?;
         let has_failed = self.unsynced.lock().is_some();
-        // Otherwise it is the file itself, of which the system shows what the disk has.
+        // If the file is not a copy, the file is the original and the page cache matches the disk.
         let is_copy = self.is_unsynced(guard);
         let is_checked = is_whole || has_failed || length <= self.disk.small() || was_tried;
         let is_whole = match (is_whole, is_checked) {
             (true, _) => Ok(true),
             (_, true) => database.check_integrity().map_err(Failure::from),
-            // By its checksums alone, for which it is read only once.
+            // Verify only the checksums, which needs a single pass over the file.
             _ => image.map_or(Ok(false), Image::has_whole_pages),
         };
         if !is_whole.map_err(|error| self.error(error))? {
@@ -245,13 +250,16 @@ impl Tables {
                  before it was acknowledged, unless the disk has damaged it since"
             );
         }
-        // Nobody hears of a record before it is sure to stay.
+        // Update the cache last, so that no record becomes visible before the record is durable.
         *self.known.contents_mut() = contents;
         Ok((opened, id))
     }
 
-    /// Checks whose the file is, and returns its id, and whether it was changed: a new store gets
-    /// an id, one of an earlier format what that lacks, and a backup a note that it was put back.
+    /// Verifies the store's format version and ID, and returns the ID and whether the file was
+    /// modified.
+    ///
+    /// A new store receives an ID, a store in an earlier format is upgraded, and a backup is marked
+    /// as restored.
     fn identify(&self, opened: &Opened) -> Result<(u128, bool), StoreError> {
         let said = |error: Failure| self.error(error);
         let is_new =
@@ -280,7 +288,7 @@ impl Tables {
         }
     }
 
-    /// Reads, and once more if the disk fails.
+    /// Runs a read, retrying once after a disk failure.
     pub(super) fn with<T>(
         &self,
         read: impl Fn(&Database) -> Result<T, Failure>,
@@ -288,7 +296,7 @@ impl Tables {
         self.with_file(|database, _| read(database))
     }
 
-    /// The same, for who needs the file too.
+    /// Runs a read like `with`, and also passes the file to the closure.
     pub(super) fn with_file<T>(
         &self,
         read: impl Fn(&Database, &Arc<Guard>) -> Result<T, Failure>,
@@ -303,7 +311,7 @@ impl Tables {
         })
     }
 
-    /// Writes. After a failure, what was to be written may be there all the same.
+    /// Runs a write. If an error is returned, the changes may nevertheless have been committed.
     pub(super) fn write<T>(
         &self,
         write: impl FnOnce(&Database) -> Result<T, Failure>,
@@ -320,13 +328,13 @@ impl Tables {
         self.once(write).map_err(|(error, _)| error)
     }
 
-    /// Takes so many bytes of the disk for when there are no others, or as many as it gets; returns
-    /// how many it has. The next commit leaves `kept` of them.
+    /// Grows the disk space reserve to `bytes`, or as far as possible, and returns the size of the
+    /// reserve. The next commit may use all but `kept` bytes of the reserve.
     pub(super) fn set_aside(&self, bytes: u64, kept: u64) -> Result<u64, StoreError> {
         self.once(|opened| Ok(opened.guard.set_aside(bytes, kept))).map_err(|(error, _)| error)
     }
 
-    /// Gives back to the disk what was set aside.
+    /// Releases the disk space reserve.
     pub(super) fn release(&self) -> Result<(), StoreError> {
         let release = |opened: &Opened| {
             opened.guard.release();
@@ -335,14 +343,15 @@ impl Tables {
         self.once(release).map_err(|(error, _)| error)
     }
 
-    /// Returns the length of the file.
+    /// Returns the length of the file in bytes.
     pub(super) fn length(&self) -> Result<u64, StoreError> {
         let length = |opened: &Opened| Ok(Guarded(Arc::clone(&opened.guard)).len()?);
         self.once(length).map_err(|(error, _)| error)
     }
 
-    /// Does something with the file at hand. With an error comes whether the disk has failed, so
-    /// that the file is closed.
+    /// Runs an operation without retrying, reopening the file first if necessary.
+    ///
+    /// The flag returned with an error is true if a disk failure has closed the file.
     fn once<T>(
         &self,
         act: impl FnOnce(&Opened) -> Result<T, Failure>,
@@ -362,7 +371,7 @@ impl Tables {
         let is_damaged = matches!(error, StoreError::Damaged { .. });
         if is_damaged {
             opened.guard.stop();
-            // Also if it was a read that has found it.
+            // Report the corruption even if a read discovered it.
             self.health.note(Some(error.clone()));
         } else if opened.guard.failure().is_none() {
             return Err((error, false));
@@ -372,7 +381,7 @@ impl Tables {
         Err((error, !is_damaged))
     }
 
-    /// Opens the file again if it is closed.
+    /// Reopens the file if the file is closed and the backoff has elapsed.
     fn reopen(&self) -> Result<(), StoreError> {
         if matches!(&*self.state.read(), State::Open(_)) {
             return Ok(());
@@ -391,7 +400,8 @@ impl Tables {
                 Ok(())
             }
             Err(error) => {
-                // It may take long each time, and a copy takes room that others may need.
+                // Back off, because each attempt can be slow, and a copy takes disk space that
+                // other programs may need.
                 let times = if self.unsynced.lock().is_some() { REST } else { 1 };
                 let until = Instant::now() + began.elapsed() * times;
                 *state = State::Closed(Some((error.clone(), until)));
@@ -400,7 +410,7 @@ impl Tables {
         }
     }
 
-    /// Closes the file after a failure, unless it was opened again since.
+    /// Closes the file after a failure, unless the file has been reopened in the meantime.
     fn close(&self, next: State) {
         let mut state = self.state.write();
         if let State::Open(opened) = &*state {
@@ -424,7 +434,7 @@ impl Opened {
 impl Drop for Opened {
     fn drop(&mut self) {
         let database = self.database.take();
-        // One that has panicked may do so again.
+        // A database that has panicked may panic again when dropped.
         drop(catch_unwind(AssertUnwindSafe(|| drop(database))));
     }
 }
@@ -449,9 +459,9 @@ impl Disk for Memory {
     fn clear(&self) {}
 }
 
-/// Returns the version of a store, and its id, which is 0 if it has none.
+/// Returns the format version and the ID of a store. The ID is 0 if missing.
 fn about(database: &Database) -> Result<(Option<u32>, u128), Failure> {
-    // A database of another program has no such table.
+    // Another program's database does not have this table.
     let about = database.begin_read()?.open_table(ABOUT)?;
     let (version, id) = (about.get("version")?, about.get("id")?);
     let version = version.and_then(|it| it.value().try_into().ok()).map(u32::from_le_bytes);
@@ -459,7 +469,7 @@ fn about(database: &Database) -> Result<(Option<u32>, u128), Failure> {
     Ok((version, id))
 }
 
-/// Gives a store what it lacks: a new one all, one of an earlier format some tables.
+/// Initializes a new store, or upgrades a store in an earlier format by adding the missing tables.
 fn furnish(database: &Database) -> Result<(), Failure> {
     let write = database.begin_write()?;
     {
@@ -467,7 +477,7 @@ fn furnish(database: &Database) -> Result<(), Failure> {
         about.insert("version", &VERSION.to_le_bytes()[..])?;
         let has_id = about.get("id")?.is_some_and(|id| id.value().iter().any(|byte| *byte != 0));
         if !has_id {
-            // Stores are told apart by it.
+            // The ID distinguishes stores, so use the operating system's random source.
             let mut id = [0; 16];
             getrandom::fill(&mut id).map_err(io::Error::other)?;
             about.insert("id", &id[..])?;
@@ -484,7 +494,7 @@ fn furnish(database: &Database) -> Result<(), Failure> {
     Ok(write.commit()?)
 }
 
-/// How many times as long as a try to move into a new file it takes until the next one.
+/// The backoff after a failed move into a copy, as a multiple of the duration of the attempt.
 const REST: u32 = 9;
-/// Bytes of the file that are kept in memory; the system has a cache of its own.
+/// The size of redb's cache in bytes. The operating system's page cache applies in addition.
 const CACHE: usize = 64 << 20;

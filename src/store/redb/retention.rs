@@ -1,4 +1,4 @@
-//! Removing what is no longer kept: a part with each commit, and the rest some time later.
+//! Journal retention: deletes expired records incrementally, during commits and on a timer.
 
 use std::collections::HashSet;
 use std::mem;
@@ -12,10 +12,11 @@ use super::writer::{Open, Tail, Writer};
 use crate::store::{Keep, Step, Write, clock};
 
 impl Writer {
-    /// Removes what is no longer kept: no more than twice as many records as were appended and
-    /// some, so that no commit takes long for it.
+    /// Applies the retention policies as part of a commit.
     ///
-    /// A journal with few new records has its turn some time later, with all that comes until then.
+    /// To keep commits short, each pass deletes at most twice as many records as were appended
+    /// since the previous pass, plus a constant. A journal with few new records is deferred to the
+    /// next timed check, which handles the accumulated records together.
     pub(super) fn tidy(&mut self, open: &mut Open<'_>, writes: &[Write]) -> Result<(), Failure> {
         let now = clock::now();
         let is_due = self.look.take_if(|look| *look <= now).is_some();
@@ -36,8 +37,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns the policies that a commit applies. Between timed checks these are only those of the
-    /// journals that it writes, so that its cost does not grow with the number of journals.
+    /// Returns the policies that a commit applies. Between timed checks, only the journals written
+    /// by the commit are included, so that the cost does not grow with the number of journals.
     fn policies_to_apply(
         &mut self,
         writes: &[Write],
@@ -66,8 +67,8 @@ impl Writer {
             .collect()
     }
 
-    /// Removes up to so many records; returns when there may be more to remove, if it does not take
-    /// a write for that.
+    /// Deletes up to `most` expired records. Returns the delay until the next check, or `None` if
+    /// only a write can expire more records.
     fn remove(
         &mut self,
         open: &mut Open<'_>,
@@ -84,7 +85,8 @@ impl Writer {
         };
         let until = kept.min(first + most);
         if until > first {
-            // In one call, each would take new pages until all are removed.
+            // Delete records individually. A range deletion would allocate new pages for each
+            // record until the whole range is deleted.
             for number in first..until {
                 open.records.remove((tail.journal, number))?;
             }
@@ -103,7 +105,7 @@ impl Writer {
         })
     }
 
-    /// Returns whether somebody follows whom the tables do not know yet.
+    /// Returns whether the journal has a follower whose offset is not in the tables yet.
     fn has_new_follower(&self, open: &Open<'_>, name: &str, tail: &Tail) -> Result<bool, Failure> {
         for follower in self.used.holders(name) {
             if open.confirmed.get((tail.journal, &*follower))?.is_none() {
@@ -118,7 +120,7 @@ impl Writer {
         self.look = Some(self.look.map_or(look, |other| other.min(look)));
     }
 
-    /// Returns the first record that is to be kept; the last one always is.
+    /// Returns the number of the first record to retain. The last record is always retained.
     fn first_kept(open: &Open<'_>, tail: &Tail, keep: Keep, first: u64) -> Result<u64, Failure> {
         let is_kept: Box<dyn Fn(Head) -> bool> = match keep {
             Keep::All | Keep::For(_) => return Ok(first),
@@ -148,8 +150,8 @@ impl Writer {
 }
 
 impl Keep {
-    /// Returns how long it may take until what is no longer kept has gone, so that one look finds
-    /// much.
+    /// Returns the maximum delay before expired records are deleted. The delay lets each check
+    /// delete a larger batch.
     fn pause(self) -> Duration {
         match self {
             Self::For(time) => time.clamp(SHORTEST_PAUSE, PAUSE),
@@ -158,11 +160,12 @@ impl Keep {
     }
 }
 
-/// The time from a write to the look at what is no longer kept, if little is written.
+/// The delay between a write and the retention check, if few records are written.
 pub(super) const PAUSE: Duration = Duration::from_secs(60);
-/// The same for journals whose records are kept for less.
+/// The minimum delay between retention checks, for journals with a short retention period.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
-/// Records and bytes after which it is looked at once.
+/// The number of appended records, or of appended bytes, that triggers an immediate retention
+/// check.
 const TIDY_EVERY: (u64, u64) = (1_024, 1 << 20);
 
 #[cfg(test)]
@@ -203,7 +206,7 @@ mod tests {
         }
     }
 
-    /// A journal whose records are kept for an hour, and when each was appended in truth.
+    /// A journal with a retention period of an hour, and the true append time of each record.
     struct Hour {
         tables: Tables,
         writer: Writer,
@@ -224,7 +227,7 @@ mod tests {
             hour
         }
 
-        /// Has another process go on with the store.
+        /// Simulates a restart of the process with the same store.
         fn restart(&mut self) {
             self.writer = Writer::default();
             let keep = Keep::For(Self::KEPT);
@@ -249,7 +252,8 @@ mod tests {
             }
         }
 
-        /// Checks that no young record is gone, and no old one there; but for the last one.
+        /// Asserts that no young record was deleted, and that no old record remains except the
+        /// last.
         fn check(&self) {
             let first = self.tables.read("hour", 0, (1, 1)).unwrap()[0].number;
             let age =
@@ -278,8 +282,8 @@ mod tests {
                         hour.check();
                         clock::testing::set_ahead(0);
                     }
-                    // Another process takes a record from a clock that was behind for as old as the
-                    // one before.
+                    // After a restart, a record appended while the clock was behind counts as being
+                    // as old as the previous record.
                     let is_behind = ahead < 0 && (1_000..1_100).contains(&minute);
                     if restarts && minute % 50 == 0 && !is_behind {
                         hour.restart();
@@ -300,8 +304,8 @@ mod tests {
             if is_new_boot {
                 clock::testing::reboot();
             }
-            // Each sees only the clock that is ahead; a machine that has just started, until
-            // somebody sets it.
+            // Each process sees only the clock that is ahead, as on a freshly booted machine before
+            // the clock is corrected.
             for _ in 0..4 {
                 hour.restart();
                 hour.append();

@@ -1,28 +1,29 @@
-//! What stands in a store, in format 2. Format 1 had no `snapshots`, `parts` and `runs`.
+//! Database schema of store format 2. Format 1 lacks the tables `snapshots`, `parts` and `runs`.
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `about` | `version`, `id`, `changes` | the format's version, a random number, and [a count](CHANGES) |
-//! | `journals` | name | number, and the format of its first record |
+//! | `about` | `version`, `id`, `changes` | the format version, the random store ID, and the [change counter](CHANGES) |
+//! | `journals` | name | the journal number, and the format of the first record |
 //! | `formats` | number | `codec:manifest` |
-//! | `records` | journal, number | time, size of all up to here, format, the encoded message |
-//! | `confirmed` | journal, whole path of a follower | the last record that it has handled |
-//! | `handled` | what an actor here follows | time and number of the last record that it has handled |
-//! | `snapshots` | journal, name | the last record that a folded state has, and the encoded state |
-//! | `parts`, `runs` | | whose the records are: [`version_vector`](super::version_vector) |
-//! | `aside`, `asked`, `done` | | what followers have failed with, and who has what: [`aside`](super::aside) |
-//! | `skipped` | | followers that have gone on without some records: [`skipped`](super::skipped) |
-//! | `exact` | | whether `handled` says all: [`exact`](super::exact) |
-//! | `seen`, `looks` | | how old records are whose times are wrong: [`ages`](super::ages) |
-//! | `stays`, `states` | | states of entities: [`entities`](super::entities) |
-//! | `terms` | | which run of a program has appended a record: [`terms`](super::terms) |
+//! | `records` | journal, number | timestamp, cumulative message size, format, encoded message |
+//! | `confirmed` | journal, full path of a follower | the follower's offset: the last record handled |
+//! | `handled` | position key of a local actor | the timestamp and number of the last record handled |
+//! | `snapshots` | journal, name | the last record included in a fold's state, and the encoded state |
+//! | `parts`, `runs` | | the writer of each record: [`version_vector`](super::version_vector) |
+//! | `aside`, `asked`, `done` | | parked records and out-of-order acknowledgements: [`aside`](super::aside) |
+//! | `skipped` | | the parked records that a follower skipped last: [`skipped`](super::skipped) |
+//! | `exact` | | whether a position in `handled` is exact: [`exact`](super::exact) |
+//! | `gaps` | | the records that local actors skipped: `gaps` |
+//! | `seen`, `looks` | | the ages of records with wrong timestamps: [`ages`](super::ages) |
+//! | `stays`, `states` | | shard epochs and entity states: [`entities`](super::entities) |
+//! | `terms` | | the program run that appended each record: [`terms`](super::terms) |
 //! | `state schemas`, `snapshot schemas` | | schema hashes: [`schema_hashes`](super::schema_hashes) |
 //!
-//! The tables of the last seven lines are there only if they were needed.
+//! The tables from `aside` onwards are created on demand.
 //!
-//! A record that another store has written has the time there behind the format, whose highest bit
-//! says so. A journal always keeps its last record, which has the number and the time that the next
-//! one follows.
+//! In a record from another store, the highest bit of the format is set, and the original timestamp
+//! follows the format. A journal always retains its last record, from which the number and
+//! timestamp of the next record are derived.
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -43,42 +44,44 @@ use crate::store::health::Health;
 
 /// The tables of an open store.
 pub(crate) struct Tables {
-    /// None in memory.
+    /// `None` for an in-memory store.
     pub(super) path: Option<PathBuf>,
     pub(super) disk: Box<dyn Disk>,
     pub(super) state: RwLock<State>,
-    /// The mount in which the disk has missed some of what the file seems to have, since that was
-    /// open the last time.
+    /// The mount during which a write failed to reach the disk. Cleared when the file is reopened
+    /// successfully.
     pub(super) unsynced: Mutex<Option<Mount>>,
     pub(super) known: Known,
     pub(crate) health: Arc<Health>,
-    /// Whether the file was refused to become larger, though the disk may have room.
+    /// Whether the file hit a file size limit, which can happen even if the disk has free space.
     pub(super) has_outgrown: AtomicBool,
-    /// Counts the writes by which something is to be tried again.
+    /// The number of writes that have queued parked records for a retry.
     pub(super) asked_times: AtomicU64,
-    /// Random, drawn when the store was made.
+    /// The random store ID, generated when the store was created.
     pub(crate) id: u128,
 }
 
-/// What the database reports.
+/// A boxed redb error.
 #[derive(Debug)]
 pub(super) struct Failure(Box<redb::Error>);
 
-/// The front of the value of a record; the encoded message follows.
+/// The header of a stored record, which precedes the encoded message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) time: u64,
-    /// Bytes of all messages up to this one, those that are gone included.
+    /// The cumulative size in bytes of all messages up to and including this record, counting
+    /// deleted records too.
     pub(super) end: u64,
     pub(super) format: u16,
-    /// The time at which its writer has written it, which may be another store.
+    /// The timestamp assigned by the record's original writer, which may be another store.
     pub(super) written: u64,
 }
 
 pub(super) const ABOUT: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("about");
-/// The key there of the number of commits that have changed something [beside the
-/// records](crate::store::Write::is_counted). Only a running store goes by it, so earlier versions
-/// need not count.
+/// The key in `about` of the change counter: the number of commits with changes [other than
+/// records](crate::store::Write::is_counted).
+///
+/// Only a running store compares the counter, so earlier releases need not maintain the value.
 pub(super) const CHANGES: &str = "changes";
 pub(super) const JOURNALS: TableDefinition<'_, &str, (u32, &str)> =
     TableDefinition::new("journals");
@@ -91,7 +94,7 @@ pub(super) const SNAPSHOTS: TableDefinition<'_, (u32, &str), (u64, &[u8])> =
     TableDefinition::new("snapshots");
 
 impl Tables {
-    /// Says what the database has reported.
+    /// Converts a redb error into a `StoreError`.
     pub(super) fn error(&self, error: impl Into<Failure>) -> StoreError {
         match *error.into().0 {
             redb::Error::DatabaseAlreadyOpen => StoreError::InUse { path: self.path() },
@@ -103,7 +106,7 @@ impl Tables {
         }
     }
 
-    /// Says what the system has reported.
+    /// Converts an I/O error into a `StoreError`.
     pub(super) fn failed(&self, error: &io::Error) -> StoreError {
         if error.kind() == ErrorKind::FileTooLarge {
             self.has_outgrown.store(true, Ordering::Relaxed);
@@ -158,11 +161,12 @@ impl<E: Into<redb::Error>> From<E> for Failure {
 
 impl Head {
     const LENGTH: usize = 18;
-    /// Set in the number of a format if the time of the writer follows.
+    /// The bit in the format number indicating that the original writer's timestamp follows.
     const FOREIGN: u16 = 1 << 15;
     pub(super) const MOST_FORMATS: u16 = Self::FOREIGN;
 
-    /// Splits the value of a record.
+    /// Splits a stored value into the header and the message. Returns `None` if the value is too
+    /// short.
     pub(super) fn of(value: &[u8]) -> Option<(Self, &[u8])> {
         let (time, rest) = value.split_first_chunk()?;
         let (end, rest) = rest.split_first_chunk()?;
@@ -177,7 +181,7 @@ impl Head {
         Some((Self { time, end, format: format & !Self::FOREIGN, written }, message))
     }
 
-    /// Writes the value of a record.
+    /// Encodes the header and the message into `value`, replacing the previous contents.
     pub(super) fn write(self, message: &[u8], value: &mut Vec<u8>) {
         value.clear();
         value.reserve(Self::LENGTH + message.len());
@@ -196,8 +200,8 @@ pub(super) fn corrupted(why: String) -> Failure {
     redb::Error::Corrupted(why).into()
 }
 
-/// Fails if records are missing between one and the next one that was found: only the first ones of
-/// a journal are ever removed.
+/// Fails if records are missing between `before` and `next`. Retention deletes only from the start
+/// of a journal, so any other gap is corruption.
 pub(super) fn check_next(
     records: &impl ReadableTable<(u32, u64), &'static [u8]>,
     (journal, before): (u32, u64),
@@ -215,7 +219,7 @@ pub(super) fn missing(before: u64) -> Failure {
     corrupted(format!("the record behind {before} is missing"))
 }
 
-/// Returns the number of a journal that has records.
+/// Returns the number of a journal, or `None` if the journal has no records.
 pub(super) fn number_of(read: &ReadTransaction, journal: &str) -> Result<Option<u32>, Failure> {
     Ok(read.open_table(JOURNALS)?.get(journal)?.map(|it| it.value().0))
 }
@@ -229,5 +233,5 @@ impl fmt::Display for Tables {
     }
 }
 
-/// The version of the tables above.
+/// The current store format version.
 pub(super) const VERSION: u32 = 2;

@@ -1,14 +1,15 @@
-//! Schema hashes in a file. The tables that earlier releases read hold only wire names.
+//! Schema hashes in the file store. The tables that earlier releases read hold only wire names.
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `about` | `schema <number of a format>` | the hashes of the records in that format |
-//! | `state schemas` | kind, key | a digest of the state, and its hashes |
-//! | `snapshot schemas` | journal, name | a digest of the snapshot, and its whole format |
+//! | `about` | `schema <number of a format>` | the hashes of the records in the format |
+//! | `state schemas` | kind, key | a digest of the state, and the state's hashes |
+//! | `snapshot schemas` | journal, name | a digest of the snapshot, and the snapshot's full format |
 //!
-//! The file stays in format 2, so that a rollback can open it. An earlier release overwrites states
-//! and snapshots without updating these tables; the digest then differs and the entry is ignored.
-//! Its backups and compactions omit the two tables, which leaves the data readable but unchecked.
+//! The file stays in format 2, so that an earlier release can open the file after a rollback. An
+//! earlier release overwrites states and snapshots without updating these tables; the digest then
+//! differs and the entry is ignored. Backups and compactions by an earlier release omit the two
+//! tables, leaving the data readable but unchecked.
 
 use std::io;
 
@@ -20,7 +21,7 @@ use super::writer::Open;
 use crate::format;
 use crate::hash;
 
-/// A table that annotates values which are overwritten in place.
+/// A table of annotations for values that are overwritten in place.
 type Annotations = TableDefinition<'static, (&'static str, &'static str), (u64, &'static str)>;
 
 pub(super) const STATE_SCHEMAS: Annotations = TableDefinition::new("state schemas");
@@ -30,13 +31,14 @@ pub(super) const SNAPSHOT_SCHEMAS: Annotations = TableDefinition::new("snapshot 
 #[derive(Clone, Copy)]
 pub(super) struct Value<'a> {
     pub(super) key: (&'a str, &'a str),
-    /// What the row holds beside the bytes.
+    /// The contents of the row other than `bytes`.
     pub(super) header: &'a [u8],
     pub(super) bytes: &'a [u8],
 }
 
 impl Value<'_> {
-    /// Stores the annotation of this version, or removes that of the previous one.
+    /// Stores the annotation of this version, or removes the previous annotation if `annotation` is
+    /// `None`.
     pub(super) fn annotate(
         self,
         write: &WriteTransaction,
@@ -51,7 +53,7 @@ impl Value<'_> {
         Ok(())
     }
 
-    /// Returns the annotation, unless it was stored for another version.
+    /// Returns the annotation, unless the annotation was stored for another version of the value.
     pub(super) fn annotation(
         self,
         read: &ReadTransaction,
@@ -68,12 +70,12 @@ impl Value<'_> {
 }
 
 impl Open<'_> {
-    /// Returns the number of a record format, and assigns one to a new format.
+    /// Returns the number of a record format, assigning a number to a new format.
     pub(super) fn format_number(&mut self, format: &str) -> Result<u16, Failure> {
         let (wire_name, hashes) = format::split(format);
         if hashes.is_some() {
-            // Earlier releases write with the lowest number of a wire name, so that one has no
-            // hash.
+            // Earlier releases write with the lowest number of a wire name, so the lowest number
+            // must have no hash.
             self.format_number(wire_name)?;
         }
         let mut about = self.transaction.open_table(ABOUT)?;

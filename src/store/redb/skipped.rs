@@ -1,11 +1,12 @@
-//! Followers that go on without some records, and those that go back to some.
+//! Skipping parked records, and rewinding a follower's offset.
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `skipped` | journal, follower | how far it was before the last records that were set aside in a row, and the last one of these |
+//! | `skipped` | journal, follower | the offset before the latest sequence of consecutively parked records, and the last record of the sequence |
 //!
-//! The store of a follower knows nothing of records that were set aside. If these are the last
-//! ones, it looks like one that was put back from a backup.
+//! A follower's own store does not know about parked records. If the latest records were parked,
+//! the follower's store lags behind the offset, and without this table would appear to have been
+//! restored from a backup.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -19,8 +20,8 @@ pub(super) const SKIPPED: TableDefinition<'_, (u32, &str), (u64, u64)> =
     TableDefinition::new("skipped");
 
 impl Writer {
-    /// Notes that a follower has gone on from the first of these records behind the last one
-    /// without handling any between.
+    /// Records that a follower's offset advanced from the start to the end of `numbers` without any
+    /// record being handled.
     pub(super) fn skip(
         &mut self,
         open: &Open<'_>,
@@ -36,8 +37,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Has a follower get all records behind one again. Those of them that were set aside come with
-    /// the others, if the journal still has them.
+    /// Rewinds a follower's offset to `number`, so that all later records are redelivered.
+    ///
+    /// Later parked records are unparked and redelivered with the other records, if the journal
+    /// still retains them.
     pub(super) fn go_back(
         &mut self,
         open: &mut Open<'_>,

@@ -1,4 +1,5 @@
-//! A disk that does not answer. The thread that writes waits, so another one has to say so.
+//! Watchdog for a hanging disk. The writer thread is blocked during a stall, so a second thread
+//! reports the condition.
 
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
@@ -10,7 +11,7 @@ use crate::store::StoreError;
 use crate::store::clock::now;
 use crate::store::health::Health;
 
-/// Looks how long the thread that writes has been at the same thing.
+/// Tracks how long the writer thread's current operation has been running.
 pub(super) struct Stall<'a> {
     health: &'a Health,
     error: StoreError,
@@ -18,7 +19,8 @@ pub(super) struct Stall<'a> {
 }
 
 impl<'a> Stall<'a> {
-    /// Has `error` be the trouble of a store while some of its work takes too long.
+    /// Runs `work` with a watchdog thread, which reports `error` to `health` while an operation
+    /// takes too long.
     pub(super) fn watch(health: &'a Health, error: StoreError, work: impl FnOnce(&Self)) {
         let stall = &Self { health, error, since: Mutex::default() };
         thread::scope(|scope| {
@@ -28,7 +30,7 @@ impl<'a> Stall<'a> {
                     stall.look();
                 }
             };
-            // Without it, the store is written all the same.
+            // If the watchdog thread cannot be spawned, the store still works.
             drop(
                 thread::Builder::new().name("tellwire-stall".to_owned()).spawn_scoped(scope, look),
             );
@@ -36,7 +38,7 @@ impl<'a> Stall<'a> {
         });
     }
 
-    /// Does something with the disk.
+    /// Runs a disk operation under the watchdog, and clears a reported stall afterwards.
     pub(super) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
         let begun = now();
         *self.since.lock() = Some(begun);
@@ -49,7 +51,7 @@ impl<'a> Stall<'a> {
     }
 
     fn look(&self) {
-        // Under the lock, so that it is not said of what has just ended.
+        // Hold the lock, so that an operation that has just finished is not reported.
         let since = self.since.lock();
         if since.is_some_and(|since| now() >= since + LONGEST) {
             self.health.note(Some(self.error.clone()));
@@ -57,7 +59,7 @@ impl<'a> Stall<'a> {
     }
 }
 
-/// How long the disk may take before that is said.
+/// The duration after which a disk operation is reported as stalled.
 const LONGEST: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 

@@ -1,14 +1,14 @@
-//! Which run of a program has appended a record: its term.
+//! Terms: identify the program run that appended each record.
 //!
-//! Followers know records by that, and by their numbers and times. A journal that went back to a
-//! backup appends records with the numbers of lost ones, and if its clock is behind, with earlier
-//! times too. But it does so in another term.
+//! Followers identify a record by term, number and timestamp. A journal restored from a backup
+//! reuses the numbers of the lost records, and even uses earlier timestamps if the clock is behind.
+//! The new records are still distinguishable, because they belong to a new term.
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `terms` | journal, first record | id: the first half is that of the store's id, the rest is random |
+//! | `terms` | journal, first record | the term ID: the upper half of the store ID, followed by 64 random bits |
 //!
-//! Records before the first term go by the id of the store.
+//! Records before the first term use the store ID as their term ID.
 
 use std::io;
 
@@ -20,7 +20,7 @@ use super::writer::{Open, Tail, Writer};
 pub(super) const TERMS: TableDefinition<'_, (u32, u64), u128> = TableDefinition::new("terms");
 
 impl Writer {
-    /// Notes that all records behind the last one are of this run.
+    /// Starts this run's term in a journal, beginning with the next record.
     pub(super) fn begin_term(&mut self, open: &Open<'_>, tail: &Tail) -> Result<(), Failure> {
         if self.term == 0 {
             let mut random = [0; 8];
@@ -32,7 +32,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes the terms all of whose records are gone.
+    /// Removes the terms whose records have all been deleted.
     pub(super) fn forget_terms(
         open: &Open<'_>,
         tail: &Tail,
@@ -45,8 +45,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Forgets the oldest position of an actor in a journal that has had many terms, before it gets
-    /// another one.
+    /// Evicts an actor's oldest position in a journal if the actor already has `MOST_TERMS`
+    /// positions there. Called before adding a position for a new term.
     pub(super) fn make_room_for_term(
         &mut self,
         open: &mut Open<'_>,
@@ -54,7 +54,7 @@ impl Writer {
     ) -> Result<(), Failure> {
         let (Some(store), Some(place)) = (key.get(..16), key.get(32..)) else { return Ok(()) };
         let (mut count, mut oldest) = (0, None::<(u64, String)>);
-        // All digits are before the letter.
+        // All hexadecimal digits sort before `g`.
         for position in open.handled.range(store..&*format!("{store}g"))? {
             let (other, value) = position?;
             if other.value().get(32..) == Some(place) {
@@ -72,7 +72,7 @@ impl Writer {
     }
 }
 
-/// The part of the id of a term that says whose it is.
+/// The bits of a term ID that identify the store.
 const OF_STORE: u128 = !0 << 64;
-/// Terms of one journal in which it is known how far an actor has come.
+/// The maximum number of terms per journal for which an actor's position is stored.
 const MOST_TERMS: usize = 10_000;

@@ -1,15 +1,17 @@
-//! The version vector of a journal: how far a store has the records of each writer, so that two
-//! stores can tell each other what the other one lacks.
+//! Version vectors: track the last record that a store has from each writer of a journal, so that
+//! two stores can compute which records the other lacks.
 //!
-//! Each store appends to a part of its own. A record has a number there too, which is the same in
-//! every store that has it.
+//! Each store appends to its own *part* of the journal. In addition to its journal number, a record
+//! has a number within its part, which is the same in every store. A *run* is a sequence of records
+//! from the same part that are also consecutive in the journal.
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `parts` | journal, index | id, last number, its time, and for the own part the record up to which `runs` tell whose they are |
-//! | `runs` | journal, index, last number | first number, the record that is the first one, time of the last |
+//! | `parts` | journal, index | ID, last number, timestamp of the last record, and for the local part the last journal number covered by `runs` |
+//! | `runs` | journal, index, last number | first number, journal number of the first record, timestamp of the last record |
 //!
-//! All records behind those in `runs` are the store's own, so that an append has nothing to note.
+//! All records after the last run implicitly belong to the local part, so an append need not update
+//! either table.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -21,31 +23,31 @@ use crate::store::backend::SyncStorage;
 use crate::store::delta::RecordId;
 use crate::store::{Passed, Progress, StoreError};
 
-/// What `parts` says of a part.
+/// A row of the `parts` table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Part {
     pub(super) id: u128,
     pub(super) last: RecordId,
-    /// Of the own part alone.
+    /// The last journal number covered by `runs`. Used only for the local part.
     pub(super) covered: u64,
 }
 
-/// Records of one part that follow each other in the journal too.
+/// A sequence of records from the same part that are also consecutive in the journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Run {
     pub(super) first: u64,
     pub(super) last: u64,
-    /// The number in the journal of the first one.
+    /// The journal number of the first record.
     pub(super) at: u64,
-    /// The time of the last one.
+    /// The timestamp of the last record.
     pub(super) time: u64,
 }
 
-/// A journal as one read sees it.
+/// A consistent view of a journal within a read transaction.
 pub(super) struct View {
     pub(super) journal: u32,
     parts: BTreeMap<u32, Part>,
-    /// The own records that `runs` does not have.
+    /// The trailing local records, which are not stored in `runs`.
     tail: Option<Run>,
     runs: ReadOnlyTable<(u32, u32, u64), (u64, u64, u64)>,
     pub(super) records: ReadOnlyTable<(u32, u64), &'static [u8]>,
@@ -100,7 +102,7 @@ impl Tables {
 }
 
 impl View {
-    /// Returns none if the journal has no records.
+    /// Opens a view, or returns `None` if the journal has no records.
     fn of(database: &Database, journal: &str, store: u128) -> Result<Option<Self>, Failure> {
         let read = database.begin_read()?;
         let Some(journal) = number_of(&read, journal)? else { return Ok(None) };
@@ -121,7 +123,7 @@ impl View {
         self.parts.iter().map(progress).filter(|(_, progress)| progress.last > 0)
     }
 
-    /// Returns the run that has a record of a part, or else the next one.
+    /// Returns the run containing record `number` of a part, or else the part's next run.
     pub(super) fn run(&self, part: u32, number: u64) -> Result<Option<Run>, Failure> {
         let runs = (self.journal, part, number)..=(self.journal, part, u64::MAX);
         let run = self.runs.range(runs)?.next().transpose()?;
@@ -138,7 +140,8 @@ impl View {
 }
 
 impl Part {
-    /// Returns the own records behind those in `runs`, if the journal ends with `last`.
+    /// Returns the implicit run of trailing local records, given the number and timestamp of the
+    /// journal's last record.
     pub(super) fn tail(&self, last: u64, time: u64) -> Option<Run> {
         let own = last.checked_sub(self.covered).filter(|own| *own > 0)?;
         let before = self.last.number;
@@ -155,7 +158,7 @@ impl Run {
         RecordId { number: self.last, time: self.time }
     }
 
-    /// Returns what of it is up to a record; none if it begins later.
+    /// Returns the prefix of the run up to and including `last`, or `None` if the run starts later.
     pub(super) fn up_to(&self, last: RecordId) -> Option<Self> {
         match last.number {
             number if number >= self.last => Some(*self),
@@ -164,24 +167,25 @@ impl Run {
         }
     }
 
-    /// Returns what of it is behind a record; none if it ends there, or before.
+    /// Returns the suffix of the run after `number`, or `None` if the run ends at or before
+    /// `number`.
     pub(super) fn behind(&self, number: u64) -> Option<Self> {
         let first = self.first.max(number.saturating_add(1));
         let rest = || Self { first, at: self.at + (first - self.first), ..*self };
         (first <= self.last).then(rest)
     }
 
-    /// Returns where in the journal the last record is.
+    /// Returns the journal number of the last record.
     pub(super) fn end(&self) -> u64 {
         self.at + (self.last - self.first)
     }
 
-    /// Returns the number in its part of a record of the journal.
+    /// Converts a journal number into the record's number within its part.
     pub(super) fn number(&self, at: u64) -> u64 {
         self.first + (at - self.at)
     }
 
-    /// Returns the time of a record in it; 0 if it is gone.
+    /// Returns the timestamp of a record in the run, or 0 if the record was deleted.
     fn time_of(
         &self,
         records: &impl ReadableTable<(u32, u64), &'static [u8]>,
@@ -196,7 +200,7 @@ impl Run {
     }
 }
 
-/// Returns the time of a record of a part by its number there; 0 if it is gone.
+/// Returns the timestamp of record `number` of a part, or 0 if the record was deleted.
 pub(super) fn time_of(
     runs: &impl ReadableTable<(u32, u32, u64), (u64, u64, u64)>,
     records: &impl ReadableTable<(u32, u64), &'static [u8]>,
@@ -212,7 +216,7 @@ pub(super) fn time_of(
     }
 }
 
-/// Reads the parts of a journal; the own one is among them also before it is noted.
+/// Reads the parts of a journal. The local part is always included, even if not stored yet.
 pub(super) fn parts(
     table: &impl ReadableTable<(u32, u32), (u128, u64, u64, u64)>,
     journal: u32,
@@ -227,7 +231,7 @@ pub(super) fn parts(
     Ok(parts)
 }
 
-/// The index of the part that the store itself appends to.
+/// The index of the local part, to which this store appends.
 pub(super) const OWN: u32 = 0;
 
 #[cfg(test)]

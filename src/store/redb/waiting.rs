@@ -1,4 +1,4 @@
-//! How the thread that writes waits: for writes, though not for ever if something else is due.
+//! Blocking receive with a deadline, for the writer thread.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -7,11 +7,13 @@ use std::time::Instant;
 
 use tokio::sync::mpsc;
 
-/// Wakes a thread that is parked.
+/// A waker that unparks a thread.
 struct Unpark(Thread);
 
-/// Waits for writes and takes up to `most` of them, or none if a time comes first. Returns false
-/// once nobody can write any more.
+/// Waits for writes, and moves up to `most` of them into `gathered`. Returns early without writes
+/// at the deadline `until`.
+///
+/// Returns false once the channel is closed and empty.
 pub(super) fn receive<T>(
     writes: &mut mpsc::Receiver<T>,
     gathered: &mut Vec<T>,

@@ -1,4 +1,5 @@
-//! The thread that writes: one commit for all that has gathered since the last one.
+//! Writer thread with group commit: all writes queued since the previous commit share a
+//! transaction.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -21,77 +22,87 @@ use super::waiting::receive;
 use crate::store::clock::now;
 use crate::store::{Journals, Keep, Outcome, Step, StoreError, Write};
 
-/// What the thread remembers of the tables.
+/// The state of the writer thread, including data cached from the tables.
 #[derive(Default)]
 pub(super) struct Writer {
     /// The id of the store.
     pub(super) store: u128,
-    /// What the records of this run are known by; 0 until there are any.
+    /// The term ID of this run, or 0 before the first append.
     pub(super) term: u128,
     pub(super) journals: HashMap<Arc<str>, Tail>,
-    /// The highest number that a journal was given; 0 until one is made. Each entity may have a
-    /// journal, so they are not looked through for each new one.
+    /// The highest journal number assigned, or 0 until this writer creates a journal. Cached to
+    /// avoid a table scan for each new journal, since every entity may have a journal.
     pub(super) highest: u32,
     pub(super) formats: HashMap<(&'static str, &'static str), u16>,
     /// The retention policies other than [`Keep::All`].
     pub(super) keeps: HashMap<Arc<str>, Keep>,
-    /// Whether the next commit applies all policies, and not only those of the journals it writes.
+    /// Whether the next commit applies all retention policies, instead of only the policies of the
+    /// written journals.
     pub(super) tidies_all: bool,
-    /// When to look what is no longer kept, also if nobody writes; none if all is kept until then.
+    /// The time of the next retention check, which runs even without writes. `None` if no records
+    /// can expire before the next write.
     pub(super) look: Option<Instant>,
-    /// Who follows in this process.
+    /// The journals and followers in use in this process.
     pub(super) used: Arc<Journals>,
-    /// When to commit once more, if nobody has by then. After a crash, the database takes damage in
-    /// the last commit for a write that was cut short, and goes back to the one before: that has to
-    /// have all that was acknowledged.
+    /// The time of the sealing commit, an extra commit made unless another commit happens first.
+    ///
+    /// After a crash, redb treats corruption in the last commit as a torn write and falls back to
+    /// the previous commit. Sealing ensures that the previous commit also contains all acknowledged
+    /// writes.
     seal: Option<Instant>,
-    /// Room for the value of a record.
+    /// A reusable buffer for encoding a record.
     pub(super) value: Vec<u8>,
-    /// What nobody waits for, and could not be written yet, by whom it is about.
+    /// Failed background writes to retry with the next commit. Only the latest step per follower or
+    /// position is kept.
     later: HashMap<(Arc<str>, Option<Arc<str>>), Step>,
-    /// Records that were removed.
+    /// The total number of records deleted.
     pub(super) removed: u64,
-    /// The first records of journals that have lost some with this commit.
+    /// The new first record number of each journal from which the current commit deletes records.
     pub(super) firsts: HashMap<Arc<str>, u64>,
-    /// The keys of the positions that this commit removes.
+    /// The keys of the positions that the current commit removes.
     pub(super) forgotten: HashSet<String>,
-    /// Commits until there is room where the last ones were.
+    /// The number of commits still needed before the pages of deleted records can be reused.
     unripe: u8,
-    /// The room of the smallest commit that had to take what was set aside, or more. As long as
-    /// nothing is removed, the file has none for such ones, and it is for the disk to have it.
+    /// The reserve size requested by the smallest commit that used the reserve or failed on a full
+    /// disk.
+    ///
+    /// Until records are deleted, the file has no free pages for commits of this size, so the disk
+    /// must provide the space.
     too_much: Option<u64>,
-    /// The room of the smallest commit for which the file was refused to become larger. As long as
-    /// nothing is removed, smaller ones do not show whether it may.
+    /// The reserve size requested by the smallest commit that hit the file size limit.
+    ///
+    /// Until records are deleted, the success of a smaller commit does not show that the limit has
+    /// been lifted.
     outgrown: Option<u64>,
     pub(super) shrinking: Shrinking,
     pub(super) day: Day,
-    /// By the number of the journal.
+    /// The record ages, by journal number.
     pub(super) ages: HashMap<u32, Ages>,
-    /// Marks that were left of how old records are.
+    /// The total number of age marks and clock samples written.
     pub(super) marks: u64,
-    /// Counts the writes, before anybody hears what has become of them: whoever looks then finds
-    /// what there is.
+    /// A counter of completed writes. Incremented before callers receive their results, so that the
+    /// counter already reflects every acknowledged write.
     commits: watch::Sender<u64>,
 }
 
-/// The end of a journal.
+/// The cached state of a journal's end.
 #[derive(Clone, Copy)]
 pub(super) struct Tail {
     pub(super) journal: u32,
     pub(super) last: u64,
-    /// The last one that was there when this process began to write.
+    /// The last record number from before this process started writing.
     pub(super) before: u64,
     pub(super) head: Head,
-    /// Microseconds that the next record is later at least.
+    /// An extra offset for the next record's timestamp, in microseconds. See `LONGEST_LEAD`.
     pub(super) lead: u64,
-    /// Whether the log has said that its time is ahead of the clock.
+    /// Whether a warning has been logged that the timestamps are ahead of the clock.
     pub(super) is_ahead: bool,
-    /// The last record and its end when it was last looked what is no longer kept; none if that is
-    /// due.
+    /// The last record's number and `Head::end` at the previous retention check, or `None` if a
+    /// check is due.
     pub(super) tidied: Option<(u64, u64)>,
 }
 
-/// The tables that a commit writes.
+/// The open tables of a write transaction.
 pub(super) struct Open<'a> {
     pub(super) transaction: &'a WriteTransaction,
     pub(super) journals: Table<'a, &'static str, (u32, &'static str)>,
@@ -99,13 +110,13 @@ pub(super) struct Open<'a> {
     pub(super) records: Table<'a, (u32, u64), &'static [u8]>,
     pub(super) confirmed: Table<'a, (u32, &'static str), u64>,
     pub(super) handled: Table<'a, &'static str, (u64, u64)>,
-    /// None until it is needed.
+    /// Opened on first use.
     pub(super) exact: Option<Table<'a, &'static str, bool>>,
-    /// The same.
+    /// Opened on first use.
     pub(super) gaps: Option<Table<'a, &'static str, Vec<(u64, u64)>>>,
 }
 
-/// Writes until nobody can write any more.
+/// Runs the writer loop until all senders are dropped.
 pub(in crate::store) fn run(
     tables: &Tables,
     used: Arc<Journals>,
@@ -123,7 +134,7 @@ pub(in crate::store) fn run(
             gather(&mut writes, &mut gathered, before);
             before = gathered.len();
             stall.during(|| writer.write_all(tables, &mut gathered));
-            // A part at least, and more as long as nobody wants to write.
+            // Run at least one compaction step, and continue while no writes are waiting.
             while stall.during(|| writer.shrink(tables))
                 && gathered.is_empty()
                 && !writes.is_closed()
@@ -134,13 +145,13 @@ pub(in crate::store) fn run(
     });
     writer.stop_to_shrink(tables);
     if !writer.later.is_empty() {
-        // What nobody waits for can be found out again.
+        // Ignore errors, because lost background writes can be reconstructed.
         drop(writer.try_all(tables, &[]));
     }
 }
 
-/// Waits a moment for as many writes as there were the last time: those who had to wait for that
-/// commit are likely to come again.
+/// Waits briefly for as many writes as the previous commit had, because the callers of the previous
+/// commit are likely to write again.
 fn gather(writes: &mut mpsc::Receiver<Write>, gathered: &mut Vec<Write>, before: usize) {
     for _ in 0..MOMENTS {
         if gathered.len() >= before {
@@ -155,26 +166,28 @@ fn gather(writes: &mut mpsc::Receiver<Write>, gathered: &mut Vec<Write>, before:
 }
 
 impl Writer {
-    /// Has the last commit followed by another one soon.
+    /// Schedules the sealing commit.
     pub(super) fn seal_soon(&mut self, tables: &Tables) {
         self.seal = tables.disk.until_sealed().map(|wait| now() + wait);
     }
 
-    /// Returns when there is something to do, also if nobody writes.
+    /// Returns the deadline of the next retention check or sealing commit.
     fn due(&self) -> Option<Instant> {
         self.look.into_iter().chain(self.seal).min()
     }
 
-    /// Forgets what may never have come about, and has it tried again some time.
+    /// Discards cached state that may reflect a failed commit, and schedules a new retention check.
     fn forget(&mut self) {
         (self.journals, self.formats, self.look, self.ages) = Default::default();
         (self.day.kept, self.highest, self.tidies_all) = (None, 0, true);
         self.look_after(now(), PAUSE);
     }
 
-    /// Writes all at once. On a full disk, what takes no room comes first, then what keeps a
-    /// follower from the next record, and the rest as soon as records that are no longer kept have
-    /// made some.
+    /// Commits all writes together, and sends the results to the callers.
+    ///
+    /// On a full disk, the writes are retried in order of priority: first writes that need no
+    /// space, then writes that park records and thereby unblock followers, and finally the other
+    /// writes once retention has freed space.
     pub(super) fn write_all(&mut self, tables: &Tables, writes: &mut Vec<Write>) {
         for step in writes.iter().flat_map(|write| &write.steps) {
             if let Step::Keep { journal, keep } = step {
@@ -210,12 +223,12 @@ impl Writer {
         self.answer(growing, &written);
     }
 
-    /// Notes what keeps the store from being written, and has it tried again soon, also if nobody
-    /// writes.
+    /// Updates the store's health with the result of a commit. While an error persists, schedules a
+    /// retry that runs even without writes.
     fn note(&mut self, tables: &Tables, written: &Result<Vec<Outcome>, StoreError>) {
         let mut trouble = written.as_ref().err().cloned();
         if trouble.is_none() {
-            // There may be room for this write, but for none that is larger.
+            // A small write can succeed while larger writes still fail.
             trouble = tables.health.trouble().filter(|before| match before {
                 StoreError::Full { .. } => !self.has_room(tables),
                 _ => self.outgrown.is_some(),
@@ -224,21 +237,21 @@ impl Writer {
         if let Some(error) = &trouble {
             self.look = Some(now() + TRY_EVERY);
             if !matches!(error, StoreError::Full { .. }) {
-                // Only a commit shows whether the disk takes one.
+                // Force a commit, because only a commit shows whether the disk works again.
                 self.unripe = self.unripe.max(1);
             }
         }
         tables.health.note(trouble);
     }
 
-    /// Returns whether the disk has room for the smallest commit that it had none for.
+    /// Returns whether the disk now has space for the smallest commit that previously lacked space.
     fn has_room(&self, tables: &Tables) -> bool {
         let is_there = |least| tables.set_aside(least, 0).is_ok_and(|aside| aside >= least);
         self.too_much.is_none_or(is_there)
     }
 
-    /// Commits until there is room where records were removed; returns false if none was lacking
-    /// for that.
+    /// Makes empty commits until the pages of deleted records can be reused. Returns false if no
+    /// commits were needed, or if a commit failed.
     fn ripen(&mut self, tables: &Tables) -> bool {
         let is_unripe = self.unripe > 0;
         while self.unripe > 0 {
@@ -249,13 +262,14 @@ impl Writer {
         is_unripe
     }
 
-    /// Writes all in one commit, or nothing.
+    /// Commits the writes atomically in a single transaction.
     fn try_all(&mut self, tables: &Tables, writes: &[Write]) -> Result<Vec<Outcome>, StoreError> {
-        // The database would have to be opened again, and checked, if the disk had no room for a
-        // commit.
+        // Reserve space first. If the disk filled up during the commit, the database would have to
+        // be reopened and checked.
         let bytes: usize = writes.iter().flat_map(|write| &write.steps).map(Step::size).sum();
         let wanted = SPARE.end.min(SPARE.start + 2 * bytes as u64);
-        // What removes records must find some room, however often the disk was full before.
+        // Keep part of the reserve for commits that delete records, however often the disk has been
+        // full.
         let sets_aside = !writes.is_empty() && writes.iter().all(Write::sets_aside);
         let grows = !sets_aside && writes.iter().any(Write::grows);
         let kept = match (grows, sets_aside) {
@@ -263,7 +277,7 @@ impl Writer {
             (_, true) => SPARE.start / 4,
             _ => 0,
         };
-        // A file that has failed is opened again, which commits too.
+        // Cancel the sealing commit on failure, because reopening the file also commits.
         let aside = tables.set_aside(wanted, kept).inspect_err(|_| self.seal = None)?;
         if grows && aside < wanted && self.too_much.is_some_and(|least| wanted >= least) {
             return Err(StoreError::Full { path: tables.path() });
@@ -300,7 +314,7 @@ impl Writer {
         written
     }
 
-    /// Has it known what was written.
+    /// Updates the metadata cache with the committed writes.
     fn tell<'a>(
         &mut self,
         tables: &Tables,
@@ -327,12 +341,13 @@ impl Writer {
         for (index, write) in writes.into_iter().enumerate() {
             let outcome = match written {
                 Ok(outcomes) => Ok(outcomes[index]),
-                // The file does not know of it.
+                // Retention policies are not stored in the file, so the failure does not affect
+                // them.
                 Err(_) if write.is_to_keep() => Ok(Outcome::Written(0)),
                 Err(error) => Err(error.clone()),
             };
             match write.done {
-                // Who has given up needs no answer.
+                // The caller may have stopped waiting.
                 Some(done) => drop(done.send(outcome)),
                 None if outcome.is_err() => {
                     let steps = write.steps.into_iter();
@@ -389,7 +404,7 @@ impl Writer {
     }
 }
 
-/// Notes the smallest of all that were refused.
+/// Lowers `least` to `refused`, or sets `least` if unset.
 fn lower(least: &mut Option<u64>, refused: u64) {
     *least = Some(least.map_or(refused, |least| least.min(refused)));
 }
@@ -398,15 +413,16 @@ fn is_full<T>(written: &Result<T, StoreError>) -> bool {
     matches!(written, Err(StoreError::Full { .. }))
 }
 
-/// A small part of what a commit takes.
+/// The polling interval while gathering writes, a small fraction of the duration of a commit.
 const MOMENT: Duration = Duration::from_micros(20);
 const MOMENTS: u32 = 3;
-/// Writes that share one commit at most.
+/// The maximum number of writes in a group commit.
 const MOST_TOGETHER: usize = 4_096;
-/// The next commit frees the pages of what one has removed, and that behind it can use them.
+/// The number of commits before deleted pages are reusable: the next commit frees the pages, and
+/// the following commit can use them.
 const RIPE_AFTER: u8 = 2;
-/// Bytes of the disk that are set aside for the commit that finds it full: the first ones, and as
-/// many more as it may need for its records.
+/// The size range in bytes of the disk space reserve, for a commit that finds the disk full. The
+/// reserve is the minimum plus the space that the commit's records may need, up to the maximum.
 pub(super) const SPARE: Range<u64> = 1 << 20..16 << 20;
-/// The time between two tries if the store cannot be written.
+/// The retry interval while the store cannot be written.
 const TRY_EVERY: Duration = Duration::from_secs(1);

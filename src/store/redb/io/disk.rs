@@ -1,13 +1,16 @@
-//! The disk under a store, taken for what a peer is: it fails, fills up, lies, goes away and comes
-//! back.
+//! Disk abstraction and file utilities.
+//!
+//! Like a peer, the disk is not trusted: a disk can fail, fill up, return wrong data, disappear and
+//! reappear. File access passes through these layers:
 //!
 //! ```text
 //! database ──▶ Guard ──▶ Verified ──▶ file of a Disk
 //! ```
-//! After a sync that has failed, Linux shows what it could not write as if it were written, and
-//! forgets it when it needs the memory. To write it again in its place does not help: on ext4, a
-//! block whose first write has failed has zeros after the next mount, whatever was synced there
-//! since. So nothing may build on such a file, but only on a copy.
+//!
+//! After a failed fsync, Linux keeps serving the unwritten data from the page cache, and discards
+//! the data under memory pressure. Rewriting the data in place does not help: on ext4, a block
+//! whose first write failed reads as zeros after the next mount, regardless of later fsyncs. The
+//! store must therefore continue in a copy of such a file.
 
 use std::fmt;
 use std::fs::{self, File, Metadata};
@@ -21,42 +24,47 @@ use redb::{DatabaseError, StorageBackend};
 use super::mount::Mount;
 use crate::files::{inherit, private};
 
-/// Where the file of a store lies.
+/// The location of a store's file, and the file system operations on the location.
 pub(crate) trait Disk: fmt::Debug + Send + Sync {
-    /// Opens the file that is there, for one user at a time. It makes none.
+    /// Opens the existing file for exclusive use. Never creates the file.
     fn open(&self) -> Result<Box<dyn StorageBackend>, DatabaseError>;
 
-    /// Opens an empty file beside it that has no name, and so ends with the process.
+    /// Opens an empty anonymous file in the same directory. The file disappears when the process
+    /// exits.
     fn nameless(&self) -> io::Result<Box<dyn StorageBackend>>;
 
-    /// Makes an empty file beside it, which may take its place. Only who has the file open may do
-    /// that.
+    /// Creates an empty sibling file that can later replace the store's file. The caller must have
+    /// the store's file open.
     fn beside(&self) -> io::Result<Box<dyn Disk>>;
 
-    /// Puts the file beside it in its place, for good.
+    /// Durably replaces the store's file with the sibling file.
     fn replace(&self) -> io::Result<()>;
 
-    /// Removes what is left of a file beside it.
+    /// Removes any leftover sibling file.
     fn clear(&self);
 
-    /// Returns which file lies there; none where nobody can take it away.
+    /// Returns the metadata identifying the file currently at the path, or `None` if the file
+    /// cannot be moved or deleted.
     fn place(&self) -> io::Result<Option<Metadata>> {
         Ok(None)
     }
 
-    /// Returns since when the system remembers what was written there.
+    /// Returns the identity of the current file system mount, which bounds the lifetime of the page
+    /// cache.
     fn mount(&self) -> Mount {
         Mount::default()
     }
 
-    /// Returns the time from the last write to one more commit, by which damage in that write is
-    /// told from a crash in its middle; none where nothing outlives a crash.
+    /// Returns the delay between the last write and the sealing commit, or `None` if no data
+    /// survives a crash.
+    ///
+    /// The sealing commit lets recovery distinguish corruption of the last write from a torn write.
     fn until_sealed(&self) -> Option<Duration> {
         None
     }
 
-    /// Returns the bytes of a small file: which of its pages are free is checked each time too, and
-    /// it does not become smaller.
+    /// Returns the size in bytes up to which a file counts as small. For a small file, each `open`
+    /// also verifies the free page list, and the file is normally not compacted.
     fn small(&self) -> u64 {
         8 << 20
     }
@@ -67,7 +75,7 @@ impl Disk for PathBuf {
         let file = File::options().read(true).write(true).open(self)?;
         let opened = file.metadata()?;
         let file = FileBackend::new(file)?;
-        // Who had it open may have moved it into a smaller one just now.
+        // The previous holder of the lock may have just replaced the file through compaction.
         if is_same(&opened, &fs::metadata(self)?) {
             Ok(Box::new(file))
         } else {
@@ -87,7 +95,7 @@ impl Disk for PathBuf {
 
     fn beside(&self) -> io::Result<Box<dyn Disk>> {
         let beside = with_end(self, MOVING);
-        // What a crash has left there may have any mode.
+        // Remove any file left by a crash, whose permissions are unknown.
         self.clear();
         let file = private().create_new(true).open(&beside)?;
         if !inherit(&file, self)? {
@@ -104,13 +112,13 @@ impl Disk for PathBuf {
     }
 
     fn clear(&self) {
-        // There mostly is none.
+        // Usually the file does not exist.
         drop(fs::remove_file(with_end(self, MOVING)));
     }
 
     fn place(&self) -> io::Result<Option<Metadata>> {
         let there = fs::metadata(self)?;
-        // One that is mounted alone is seen until it is not mounted any more, and then it is lost.
+        // A deleted file that is bind-mounted remains visible until unmounted, and is then lost.
         #[cfg(unix)]
         if std::os::unix::fs::MetadataExt::nlink(&there) == 0 {
             return Err(io::Error::new(ErrorKind::NotFound, "the file was removed"));
@@ -128,14 +136,15 @@ impl Disk for PathBuf {
     }
 }
 
-/// Makes sure that the name of a file outlives a crash of the machine, as its content does.
+/// Fsyncs the parent directory, so that the file's name survives a machine crash.
 pub(crate) fn keep_name(path: &Path) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    // Elsewhere, folders cannot be opened like files.
+    // Only Unix can open a directory like a file.
     if cfg!(unix) { File::open(folder.unwrap_or(Path::new(".")))?.sync_all() } else { Ok(()) }
 }
 
-/// Returns whether it is one file, where one that is open can be replaced.
+/// Returns whether both metadata values describe the same file. Always true on platforms other than
+/// Unix.
 pub(crate) fn is_same(one: &Metadata, other: &Metadata) -> bool {
     #[cfg(unix)]
     {
@@ -146,25 +155,27 @@ pub(crate) fn is_same(one: &Metadata, other: &Metadata) -> bool {
     true
 }
 
-/// Returns the path of the file with a longer name, where links lead to the file itself.
+/// Resolves symbolic links in `path`, and appends the suffix `end` to the file name.
 pub(crate) fn with_end(path: &Path, end: &str) -> PathBuf {
     let mut name = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned()).into_os_string();
     name.push(end);
     name.into()
 }
 
-/// Returns whether something has failed for want of room.
+/// Returns whether the error was caused by a full disk or an exceeded quota.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
-/// Reads, and once more if that fails.
+/// Reads from the file, retrying once on failure.
 pub(crate) fn read(file: &dyn StorageBackend, at: u64, length: usize) -> io::Result<Vec<u8>> {
     file.read(at, length).or_else(|_| file.read(at, length))
 }
 
-/// What is noted in the file of a database, for this process and those after it: the first page has
-/// room behind what the database writes.
+/// A marker in the database file, visible to this process and later processes: an offset and the
+/// bytes to write there.
+///
+/// Markers use the unused space after redb's header in the first page.
 pub(crate) struct Mark(u64, &'static [u8]);
 
 impl Mark {
@@ -184,9 +195,11 @@ impl Mark {
     }
 }
 
-/// Returns the length of the file of a database. What says that may be on the disk without the end
-/// of the file, if the power has gone while that grew; the database knows how to go on without what
-/// was there. A file that something else has cut off is refused here: the database would panic.
+/// Returns the length of a database file.
+///
+/// After a power failure while the file was growing, the header can state a greater length than the
+/// file has. redb recovers without the missing end, so the stated length is returned in this case.
+/// A file truncated by another program is refused, because redb would panic.
 pub(crate) fn length(file: &dyn StorageBackend) -> io::Result<u64> {
     let there = file.len()?;
     let head = read(file, 0, PAGE.min(usize::try_from(there).unwrap_or(PAGE)))?;
@@ -197,8 +210,8 @@ pub(crate) fn length(file: &dyn StorageBackend) -> io::Result<u64> {
     let was_in_use = head.starts_with(b"redb") && head[9] & 2 != 0;
     let (page, about, last) = (number(&head, 12), number(&head, 16), number(&head, 28));
     let (pages, said) = (pages(&head), said_length(&head));
-    // One region at least doubles, and several grow by whole ones. Otherwise the end was cut off by
-    // something else.
+    // A single region at least doubles in size, and a file with several regions grows by whole
+    // regions. Any other difference means that another program truncated the file.
     let has_grown = last == 0 || pages + 1 + about >= 2 * u128::from(there) / page.max(1);
     match head.starts_with(b"redb") && said > there {
         true if was_in_use && has_grown && said - there <= GROWTH => Ok(said),
@@ -207,7 +220,7 @@ pub(crate) fn length(file: &dyn StorageBackend) -> io::Result<u64> {
     }
 }
 
-/// Returns the length that the first page of a database says its file has.
+/// Returns the file length stated in the database header.
 pub(crate) fn said_length(head: &[u8]) -> u64 {
     u64::try_from(pages(head) * number(head, 12)).unwrap_or(u64::MAX)
 }
@@ -221,14 +234,15 @@ fn number(head: &[u8], at: usize) -> u128 {
     u32::from_le_bytes(head[at..].first_chunk().copied().unwrap_or_default()).into()
 }
 
-/// Says that so many bytes are there of a file that had more.
+/// Returns the error for a truncated file, which has `there` of the expected `said` bytes.
 pub(crate) fn cut_off(there: u64, said: u64) -> io::Error {
     let why = format!("it ends too early: {there} of {said} bytes are there");
     io::Error::new(ErrorKind::UnexpectedEof, why)
 }
 
-/// Copies all of a file into an empty one, and syncs that. Counts the bytes that this takes, also
-/// those for which there is no room.
+/// Copies a whole file into an empty file, and fsyncs the copy.
+///
+/// Adds the required disk space to `bytes`. The count is complete even if the disk fills up.
 pub(crate) fn copy(
     from: &dyn StorageBackend,
     to: &dyn StorageBackend,
@@ -240,7 +254,7 @@ pub(crate) fn copy(
     for at in (0..length).step_by(PART) {
         let rest = usize::try_from(length - at).unwrap_or(PART);
         let part = read(from, at, rest.min(PART))?;
-        // What was never written has no place on the disk, and needs none.
+        // Leave holes for data that was never written, which needs no disk space.
         if part.chunks(PAGE).all(is_zero) {
             continue;
         }
@@ -248,7 +262,8 @@ pub(crate) fn copy(
         if full.is_none() {
             match to.write(at, &part) {
                 Err(error) if is_full(&error) => {
-                    // Others may need the room until this is all counted.
+                    // Free the space now, because other programs may need it while the count
+                    // continues.
                     to.set_len(0)?;
                     full = Some(error);
                 }
@@ -263,16 +278,16 @@ fn is_zero(page: &[u8]) -> bool {
     page == &[0; PAGE][..page.len()]
 }
 
-/// How the name of a file beside another one ends. Nobody gives it to a file of his own.
+/// The suffix of the sibling file, chosen to avoid collisions with user files.
 const MOVING: &str = ".unfinished-move";
-/// Long enough that a busy store never waits for it.
+/// The delay before the sealing commit. Long enough that a busy store never needs the extra commit.
 const UNTIL_SEALED: Duration = Duration::from_millis(500);
-/// Bytes of a page.
+/// The page size in bytes.
 pub(crate) const PAGE: usize = 4_096;
-/// Bytes by which a file may grow at once.
+/// The maximum number of bytes by which a file can grow at once.
 const GROWTH: u64 = 16 << 30;
-/// Bytes that are copied at a time.
+/// The number of bytes copied at a time.
 const PART: usize = 64 << 10;
-/// The first write to it is being tried. If that is so when it is opened, the last process has died
-/// of it.
+/// Marks that the first write to the file is in progress. If the marker is present on opening, the
+/// previous process died during the write.
 pub(crate) const TRIED: Mark = Mark(PAGE as u64 - 16, b"is tried");

@@ -1,5 +1,7 @@
-//! The file of a database as the database sees it. What goes wrong on the disk is kept from it as
-//! far as that can be; after the first failure that cannot, it gets no further.
+//! Fault isolation between redb and the disk.
+//!
+//! The guard hides disk failures from redb where possible. After the first failure that cannot be
+//! hidden, the guard rejects all further I/O.
 
 use std::borrow::Cow;
 use std::fs::Metadata;
@@ -14,37 +16,37 @@ use super::disk::{Disk, TRIED, copy, cut_off, is_full, is_same, length, read};
 use super::mount::Mount;
 use super::verified::Verified;
 
-/// A file, from its opening to its first failure.
+/// An open database file, usable until the first I/O failure.
 #[derive(Debug)]
 pub(crate) struct Guard {
     file: Box<dyn StorageBackend>,
-    /// Which one it is; none if nobody can take it away.
+    /// The identity of the file, or `None` if the file cannot be moved or deleted.
     place: Option<Metadata>,
-    /// How long it was made last.
+    /// The expected length of the file, as last set.
     length: AtomicU64,
-    /// What is not written yet, as long as the file has not proved to be whole.
+    /// Changes buffered in memory until the file has proved to be intact.
     draft: RwLock<Option<Draft>>,
     spare: Mutex<Spare>,
     failure: OnceLock<io::Error>,
-    /// Since when the system remembers what was written there.
+    /// The file system mount through which the file was opened.
     mount: Mount,
-    /// The mount in which the disk has missed some of what the file seems to have. The file says so
-    /// as well, if it can.
+    /// The mount during which a write failed to reach the disk, so that the page cache may differ
+    /// from the disk. Also recorded in the file, if possible.
     unsynced: Mutex<Option<Mount>>,
 }
 
-/// What the database is given.
+/// The storage backend passed to redb.
 #[derive(Debug)]
 pub(crate) struct Guarded(pub(crate) Arc<Guard>);
 
-/// The first write to a file.
+/// A guard that keeps the `TRIED` marker in the file during the first write.
 pub(crate) struct Trial<'a>(&'a Guard);
 
-/// Changes to a file, in their order.
+/// Buffered changes to a file, in order.
 #[derive(Debug)]
 struct Draft {
     changes: Vec<Change<'static>>,
-    /// The length of the file with them.
+    /// The length of the file with the changes applied.
     length: u64,
 }
 
@@ -55,26 +57,27 @@ enum Change<'a> {
     Sync,
 }
 
-/// Room on the disk that nobody else can take.
+/// Reserved disk space, held in an anonymous file so that other programs cannot use the space.
 #[derive(Debug)]
 struct Spare {
-    /// None where no file can be without a name.
+    /// `None` if anonymous files are unavailable.
     file: Option<Box<dyn StorageBackend>>,
     length: u64,
-    /// Bytes that are not to be given back yet.
+    /// The number of bytes that must not be released yet.
     kept: u64,
 }
 
 impl Guard {
-    /// Opens the file.
+    /// Opens the file, and checks whether an earlier write failed to reach the disk.
     pub(crate) fn open(disk: &dyn Disk) -> Result<Self, DatabaseError> {
-        // Looked at first: the file may be of a later mount, but never of an earlier one.
+        // Read the mount first, so that the file can belong to a later mount but never to an
+        // earlier mount.
         let mount = disk.mount();
         let (place, file) = (disk.place()?, Box::new(Verified::new(disk.open()?)));
-        // This also tells of what the system could not write while nobody asked.
+        // The fsync also reports earlier background writeback errors.
         let has_lost = file.sync_data(false).is_err();
         let noted = Mount::unsynced(&*file)?;
-        // An earlier version does not say in which mount it was. It may have been this one.
+        // Earlier releases do not record the mount, so assume the current mount.
         if has_lost || noted.is_some_and(|since| !since.is_known()) {
             note_unsynced(&*file, mount);
         }
@@ -85,8 +88,8 @@ impl Guard {
         Ok(Self { file, place, length, draft, spare, failure, mount, unsynced })
     }
 
-    /// Copies all of another file into this one, which is empty, and counts the bytes that this
-    /// takes.
+    /// Copies the whole file of `from` into this empty file, and adds the required disk space to
+    /// `bytes`.
     pub(crate) fn copy(&mut self, from: &Self, bytes: &mut u64) -> io::Result<()> {
         copy(&*from.file, &*self.file, bytes)?;
         *self.draft.get_mut() = Some(Draft::of(&*self.file)?);
@@ -94,23 +97,23 @@ impl Guard {
         Ok(())
     }
 
-    /// Has the file take the place of the one that it lies beside, for good.
+    /// Durably replaces the store's file with this sibling file.
     pub(crate) fn replace(&self, disk: &dyn Disk) -> io::Result<()> {
         self.file.sync_data(false)?;
-        // Until its name is sure to outlive a crash, nobody may build on it either.
+        // Until the rename is durable, the new file must not be trusted either.
         self.mount.note(&*self.file)?;
         disk.replace()?;
         Mount::clear_note(&*self.file)
     }
 
-    /// Notes that the disk has all of the file after all.
+    /// Clears the unsynced marker, after a check has shown that the disk has the whole file.
     pub(crate) fn prove(&self) -> io::Result<()> {
         Mount::clear_note(&*self.file)?;
         *self.unsynced.lock() = None;
         Ok(())
     }
 
-    /// Writes what was kept back, and from then on each change at once.
+    /// Flushes the buffered changes, and writes all further changes directly.
     pub(crate) fn settle(&self) -> io::Result<()> {
         if !self.is_draft() {
             return Ok(());
@@ -123,31 +126,32 @@ impl Guard {
         Ok(())
     }
 
-    /// Notes in the file that a write is tried, until that is dropped. Damage may end the process.
+    /// Marks the file until the returned `Trial` is dropped, because corruption can abort the
+    /// process during the first write.
     pub(crate) fn begin_trial(&self) -> Trial<'_> {
-        // If it cannot be noted, the next process finds out by itself.
+        // If the marker cannot be written, the next process discovers any corruption independently.
         drop(TRIED.put_on(&*self.file));
         Trial(self)
     }
 
-    /// Returns whether a process has died of the first write.
+    /// Returns whether an earlier process died during its first write.
     pub(crate) fn was_tried(&self) -> io::Result<bool> {
         TRIED.is_on(&*self.file)
     }
 
-    /// Keeps the database from reading and writing anything more of a file that is damaged.
+    /// Rejects all further I/O because the file is corrupt.
     pub(crate) fn stop(&self) {
         drop(self.failure.set(ErrorKind::InvalidData.into()));
     }
 
-    /// The same for one that the store has left. A backup may still read it, and must not take that
-    /// for damage.
+    /// Rejects all further I/O because the store has moved to another file. A backup may still be
+    /// reading this file, and must not mistake the error for corruption.
     pub(crate) fn retire(&self) {
         drop(self.failure.set(io::Error::other("the store has moved into another file")));
     }
 
-    /// Fails if the path leads to another file or to nothing: what is written to one without a name
-    /// is lost.
+    /// Fails if the path now refers to a different file or to no file, because writes to an
+    /// unlinked file are lost.
     pub(crate) fn check_place(&self, disk: &dyn Disk) -> io::Result<()> {
         let Some(file) = &self.place else { return Ok(()) };
         self.noted(match disk.place() {
@@ -155,13 +159,13 @@ impl Guard {
                 Err(io::Error::new(ErrorKind::NotFound, "another file lies in its place"))
             }
             Err(error) if is_nowhere(&error) => Err(error),
-            // The program may have given up the right to look there.
+            // Ignore other errors: the program may have dropped the permission to access the path.
             _ => Ok(()),
         })
     }
 
-    /// Fails if somebody has cut off the file: the next write would make it as long as it was, with
-    /// zeros in between.
+    /// Fails if another program has truncated the file. The next write would otherwise extend the
+    /// file again and fill the gap with zeros.
     pub(crate) fn check_length(&self) -> io::Result<()> {
         if self.place.is_none() {
             return Ok(());
@@ -170,22 +174,22 @@ impl Guard {
         self.noted(if there < said { Err(cut_off(there, said)) } else { Ok(()) })
     }
 
-    /// Returns whether nothing was written yet.
+    /// Returns whether changes are still being buffered instead of written.
     pub(crate) fn is_draft(&self) -> bool {
         self.draft.read().is_some()
     }
 
-    /// Returns since when the system remembers what was written to the file.
+    /// Returns the file system mount through which the file was opened.
     pub(crate) fn mount(&self) -> Mount {
         self.mount
     }
 
-    /// Returns the mount in which the disk has missed some of what the file seems to have.
+    /// Returns the mount during which a write failed to reach the disk, if any.
     pub(crate) fn unsynced(&self) -> Option<Mount> {
         *self.unsynced.lock()
     }
 
-    /// Says how much of the file is there, if its end is missing.
+    /// Returns an error stating the actual and expected length, if the file is truncated.
     pub(crate) fn cut_off(&self) -> Option<io::Error> {
         let (there, said) = (self.file.len().ok()?, length(&*self.file).ok()?);
         (said > there).then(|| cut_off(there, said))
@@ -195,15 +199,15 @@ impl Guard {
         self.failure.get()
     }
 
-    /// Takes so many bytes of the disk for when there are no others, or as many as it gets; returns
-    /// how many it has. What comes next leaves `kept` of them.
+    /// Grows the disk space reserve to `bytes`, or as far as possible, and returns the size of the
+    /// reserve. Subsequent writes may use all but `kept` bytes of the reserve.
     pub(crate) fn set_aside(&self, bytes: u64, kept: u64) -> u64 {
         let mut spare = self.spare.lock();
         spare.kept = kept;
         spare.grow(bytes)
     }
 
-    /// Gives all of that back to the disk.
+    /// Releases the whole disk space reserve.
     pub(crate) fn release(&self) {
         let mut spare = self.spare.lock();
         spare.kept = 0;
@@ -223,7 +227,8 @@ impl Guard {
         self.noted(match change {
             Change::Write(at, bytes) => self.fit(|| self.file.write(*at, bytes)),
             Change::Length(length) => {
-                // Shorter at first, so that nobody takes it for cut off meanwhile.
+                // Lower the expected length first, so that a concurrent check does not report a
+                // truncation.
                 self.length.fetch_min(*length, Ordering::AcqRel);
                 self.fit(|| self.file.set_len(*length))
                     .inspect(|()| self.length.store(*length, Ordering::Release))
@@ -235,7 +240,8 @@ impl Guard {
         })
     }
 
-    /// Does what needs room, with some that was set aside if there is no other.
+    /// Runs an operation that needs disk space, releasing reserved space and retrying while the
+    /// disk is full.
     fn fit(&self, act: impl Fn() -> io::Result<()>) -> io::Result<()> {
         loop {
             match act() {
@@ -252,7 +258,7 @@ impl Guard {
     fn noted<T>(&self, outcome: io::Result<T>) -> io::Result<T> {
         outcome.map_err(|error| {
             let kind = error.kind();
-            // The first failure is the cause of the others.
+            // Keep only the first failure, which is the cause of any later failures.
             drop(self.failure.set(error));
             kind.into()
         })
@@ -261,7 +267,7 @@ impl Guard {
 
 impl Drop for Trial<'_> {
     fn drop(&mut self) {
-        // If it stays, that costs a check.
+        // A leftover marker only costs an extra integrity check.
         drop(TRIED.take_off(&*self.0.file));
     }
 }
@@ -316,7 +322,7 @@ impl Draft {
         });
     }
 
-    /// Reads what the file would say with the changes.
+    /// Reads from the file as if the buffered changes had been applied.
     fn read(&self, file: &dyn StorageBackend, at: u64, length: usize) -> io::Result<Vec<u8>> {
         if at + length as u64 > self.length {
             return Err(ErrorKind::UnexpectedEof.into());
@@ -343,7 +349,7 @@ impl Spare {
         let Some(file) = &self.file else { return u64::MAX };
         while self.length < length {
             if file.write(self.length, &[0; STEP]).is_err() {
-                // Some of it may be there.
+                // Undo a partial write.
                 drop(file.set_len(self.length));
                 break;
             }
@@ -352,7 +358,8 @@ impl Spare {
         self.length
     }
 
-    /// Gives some back to the disk, if there is more than has to be kept.
+    /// Releases `STEP` bytes if the reserve is larger than `kept`. Returns whether space was
+    /// released.
     fn give(&mut self) -> bool {
         let length = self.length.saturating_sub(STEP as u64);
         let is_given =
@@ -362,8 +369,8 @@ impl Spare {
     }
 }
 
-/// Copies bytes that begin at `from` of a file into those that begin at `at`, where the two
-/// overlap.
+/// Copies the overlapping range of `over` into `bytes`. `bytes` starts at the file offset `at`, and
+/// `over` at the file offset `from`.
 pub(crate) fn lay_over(bytes: &mut [u8], at: u64, over: &[u8], from: u64) {
     let (start, skipped) = (to_usize(from.saturating_sub(at)), to_usize(at.saturating_sub(from)));
     if let (Some(bytes), Some(over)) = (bytes.get_mut(start..), over.get(skipped..)) {
@@ -372,9 +379,9 @@ pub(crate) fn lay_over(bytes: &mut [u8], at: u64, over: &[u8], from: u64) {
     }
 }
 
-/// Notes in a file that the disk may lack some of it, for the processes after this one.
+/// Writes the unsynced marker, which tells later processes that the disk may lack part of the file.
 fn note_unsynced(file: &dyn StorageBackend, since: Mount) {
-    // If it cannot be written, this process knows it all the same.
+    // If the marker cannot be written, at least this process remembers the failure.
     drop(since.note(file));
 }
 
@@ -386,5 +393,5 @@ fn to_usize(length: u64) -> usize {
     usize::try_from(length).unwrap_or(usize::MAX)
 }
 
-/// Bytes that are set aside, and given back, at a time.
+/// The granularity in bytes for reserving and releasing disk space.
 const STEP: usize = 64 << 10;

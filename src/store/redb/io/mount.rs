@@ -1,7 +1,7 @@
-//! Since when a system remembers what was written to a disk.
+//! Mount identity: detects whether a file system has been remounted.
 //!
-//! After a failed write, it shows what the disk does not have, until the file system is mounted
-//! anew. From then on, it shows what the disk has.
+//! After a failed write, the page cache can return data that never reached the disk. Only after the
+//! next remount or reboot do reads reflect the contents of the disk.
 
 use std::io;
 #[cfg(target_os = "linux")]
@@ -13,30 +13,32 @@ use super::disk::{PAGE, read};
 #[cfg(target_os = "linux")]
 use crate::store::clock;
 
-/// One mount of a file system. What the system does not say is 0.
+/// Identifies a file system mount. A field is 0 if the operating system does not provide the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Mount {
-    /// The run of the machine.
+    /// The boot ID of the machine.
     pub(crate) boot: u128,
-    /// Which mount it is in that run.
+    /// The number of the mount, unique within a boot.
     pub(crate) number: u64,
 }
 
 impl Mount {
-    /// Returns the mount that a file is reached through.
+    /// Returns the mount that contains `path`.
     #[cfg(target_os = "linux")]
     pub(crate) fn of(path: &Path) -> Self {
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         let path = fs::canonicalize(path).unwrap_or_default();
         let Some((device, kind)) = find(&mounts, &path) else { return Self::default() };
-        // Another machine remembers what is written to its disk, whatever this one does.
+        // A network file system has a cache on the server, which survives a local remount or
+        // reboot.
         if !LOCAL.contains(&kind) {
             return Self::default();
         }
         Self { boot: boot().unwrap_or(0), number: number(device, kind).unwrap_or(0) }
     }
 
-    /// Returns whether all that the system remembered in this mount is surely forgotten.
+    /// Returns whether `present` is certainly a different mount, so that the page cache of this
+    /// mount has been discarded.
     pub(crate) fn is_over(self, present: Self) -> bool {
         let is_other = |one: u128, other: u128| one != 0 && other != 0 && one != other;
         is_other(self.boot, present.boot) || is_other(self.number.into(), present.number.into())
@@ -46,7 +48,7 @@ impl Mount {
         self != Self::default()
     }
 
-    /// Says what a store can do that has no room to move.
+    /// Returns the remedy to suggest when the disk has no space for a copy of the file.
     pub(crate) fn way_out(self) -> &'static str {
         match self {
             Self { number: 1.., .. } => "mount the disk anew, as a restart of the machine does",
@@ -55,7 +57,8 @@ impl Mount {
         }
     }
 
-    /// Returns the mount in which the disk has missed some of a file, if that is noted there.
+    /// Reads the unsynced marker, and returns the mount during which a write failed to reach the
+    /// disk.
     pub(crate) fn unsynced(file: &dyn StorageBackend) -> io::Result<Option<Self>> {
         if file.len()? < PAGE as u64 {
             return Ok(None);
@@ -67,8 +70,8 @@ impl Mount {
         Ok(note.ends_with(UNSYNCED).then_some(Self { boot, number }))
     }
 
-    /// Notes in the file of a database that the disk may lack some of it since this mount, for the
-    /// processes after this one.
+    /// Writes the unsynced marker, which tells later processes that a write during this mount may
+    /// not have reached the disk.
     pub(crate) fn note(self, file: &dyn StorageBackend) -> io::Result<()> {
         if file.len()? < PAGE as u64 || read(file, 0, 4)? != b"redb" {
             return Ok(());
@@ -76,13 +79,14 @@ impl Mount {
         write(file, self, UNSYNCED)
     }
 
-    /// Takes that note away.
+    /// Removes the unsynced marker.
     pub(crate) fn clear_note(file: &dyn StorageBackend) -> io::Result<()> {
         if Self::unsynced(file)?.is_some() { write(file, Self::default(), &[0; 8]) } else { Ok(()) }
     }
 }
 
-/// Writes all of the note at once: an old mount beside a new mark would say that all is well.
+/// Writes the mount and the marker in a single write. An old mount next to a new marker would
+/// wrongly suggest that the file system has been remounted since the failure.
 fn write(file: &dyn StorageBackend, mount: Mount, mark: &[u8]) -> io::Result<()> {
     let between = read(file, NOTE + 24, 8)?;
     let (boot, number) = (mount.boot.to_le_bytes(), mount.number.to_le_bytes());
@@ -90,7 +94,7 @@ fn write(file: &dyn StorageBackend, mount: Mount, mark: &[u8]) -> io::Result<()>
     file.write(NOTE, &note).or_else(|_| file.write(NOTE, &note))
 }
 
-/// Finds the device and the type of the file system that a path is on.
+/// Returns the device and file system type of `path`, given the contents of `mountinfo`.
 #[cfg(target_os = "linux")]
 fn find<'a>(mounts: &'a str, path: &Path) -> Option<(&'a str, &'a str)> {
     let mounts = mounts.lines().filter_map(|line| {
@@ -102,12 +106,12 @@ fn find<'a>(mounts: &'a str, path: &Path) -> Option<(&'a str, &'a str)> {
             .fold(at.to_owned(), |at, (code, letter)| at.replace(code, letter));
         path.starts_with(&at).then_some((at.len(), (device, kind.split(' ').next()?)))
     });
-    // Of two at one place, the later one hides the other.
+    // Of two mounts at the same mount point, the later mount hides the earlier.
     mounts.max_by_key(|(length, _)| *length).map(|(_, found)| found)
 }
 
-/// Returns the run of the machine. Containers that make up one of their own come and go while it
-/// goes on.
+/// Returns the machine's boot ID. Returns `None` in a container with a boot ID of its own, which
+/// changes without a reboot of the machine.
 #[cfg(target_os = "linux")]
 fn boot() -> Option<u128> {
     let device = |path| fs::metadata(path).ok().map(|file| file.dev());
@@ -115,28 +119,29 @@ fn boot() -> Option<u128> {
     clock::boot().filter(|_| is_own)
 }
 
-/// Returns the number that the kernel has given to a file system when it was mounted, and gives to
-/// no other one until the machine is started again. Further places for it, as in containers, change
-/// nothing.
+/// Returns a number that the kernel assigns to a file system at mount time and does not reuse until
+/// the next reboot. Additional mount points, as in containers, do not change the number.
 #[cfg(target_os = "linux")]
 fn number(device: &str, kind: &str) -> Option<u64> {
     let link = fs::read_link(format!("/sys/dev/block/{device}")).ok()?;
-    // The disk of a loop device is a file, of which the system may remember more.
+    // A loop device is backed by a file, whose page cache can outlive the mount.
     let name = link.file_name()?.to_str().filter(|name| !name.starts_with("loop"))?;
     let mounted = fs::metadata(format!("/sys/fs/{kind}/{name}")).ok()?;
     (mounted.dev() == fs::metadata("/sys").ok()?.dev()).then(|| mounted.ino())
 }
 
-/// File systems whose disks belong to this machine.
+/// The file system types that are backed by local disks.
 #[cfg(target_os = "linux")]
 const LOCAL: &[&str] = &[
     "bcachefs", "btrfs", "exfat", "ext2", "ext3", "ext4", "f2fs", "jfs", "ntfs3", "overlay",
     "vfat", "xfs", "zfs",
 ];
-/// Where the note is: at the end of the first page, around the mark of a write that is tried.
+/// The offset of the unsynced marker, at the end of the first page. The `TRIED` marker lies between
+/// the mount and `UNSYNCED`.
 const NOTE: u64 = (PAGE - LENGTH) as u64;
 const LENGTH: usize = 40;
-/// The disk may lack some of what the file seems to have. Earlier versions note only that.
+/// Marks that the disk may lack data present in the page cache. Earlier releases write only these
+/// bytes, without the mount.
 const UNSYNCED: &[u8] = b"unsynced";
 
 #[cfg(test)]
@@ -176,7 +181,7 @@ mod tests {
             assert_eq!(Mount::unsynced(&file).unwrap(), Some(mount));
             Mount::clear_note(&file).unwrap();
         }
-        // As an earlier version does.
+        // Write the marker without a mount, as earlier releases do.
         file.write(PAGE as u64 - 8, UNSYNCED).unwrap();
         assert_eq!(Mount::unsynced(&file).unwrap(), Some(Mount::default()));
         assert!(TRIED.is_on(&file).unwrap());

@@ -1,10 +1,13 @@
-//! A file that gives back what it was given, or says that it is damaged: [`Verified`].
+//! Page checksums for detecting corruption while a file is open: [`Verified`].
 //!
-//! The database looks at no checksum when it reads, and gives a new one to whatever it writes anew.
-//! So damage that comes while the file is open would be read as records, or made to last. Here each
-//! page has a checksum in memory, from when it was written or first read: all that is kept is read
-//! when the file is opened, and is [checked](crate::store::redb::checking) then. That takes 1 MiB
-//! for each GiB.
+//! redb verifies no checksums on reads, and computes a new checksum for each page that it rewrites.
+//! Corruption that occurs while the file is open would therefore be delivered as records, or made
+//! permanent.
+//!
+//! This layer keeps a checksum of each page in memory, computed when the page is written or first
+//! read. The first read can be trusted because all retained data is read and
+//! [checked](crate::store::redb::checking) when the file is opened. The checksums take 1 MiB of
+//! memory per GiB of file.
 
 use std::io::{self, ErrorKind};
 
@@ -14,11 +17,12 @@ use redb::StorageBackend;
 use super::disk::PAGE;
 use crate::store::redb::checking::ALTERED;
 
-/// A file with the checksums of its pages.
+/// A file whose reads are verified against in-memory page checksums.
 #[derive(Debug)]
 pub(crate) struct Verified {
     file: Box<dyn StorageBackend>,
-    /// By the number of the page. Locked while the file changes, so that the two agree.
+    /// The checksums, indexed by page number. Locked during writes, so that the checksums and the
+    /// file stay consistent.
     sums: Mutex<Vec<u32>>,
 }
 
@@ -40,7 +44,7 @@ impl StorageBackend for Verified {
         if agree(&mut sums, &found) {
             return Ok(bytes);
         }
-        // It may have been written meanwhile.
+        // A concurrent write may have changed the page, so read again under the lock.
         let bytes = self.file.read(at, length)?;
         match agree(&mut sums, &sums_of(at, &bytes)) {
             true => Ok(bytes),
@@ -70,7 +74,8 @@ impl StorageBackend for Verified {
     }
 }
 
-/// Returns the pages that some bytes of the file lie in, each with its checksum if it is whole.
+/// Returns the number and checksum of each page that overlaps `bytes`, which start at the offset
+/// `at`. A partially covered page has the checksum `NONE`.
 fn sums_of(at: u64, bytes: &[u8]) -> Vec<(usize, u32)> {
     let rest_of_page = PAGE - usize::try_from(at % PAGE as u64).unwrap_or(0);
     let (first, others) = bytes.split_at(rest_of_page.min(bytes.len()));
@@ -82,7 +87,8 @@ fn sums_of(at: u64, bytes: &[u8]) -> Vec<(usize, u32)> {
     (page_of(at)..).zip(parts.map(sum)).collect()
 }
 
-/// Returns whether what was found is what is known, and notes it where nothing is.
+/// Returns whether the checksums in `found` match the known checksums, and stores the checksums of
+/// pages read for the first time.
 fn agree(sums: &mut Vec<u32>, found: &[(usize, u32)]) -> bool {
     found.iter().filter(|(_, sum)| *sum != NONE).all(|(page, sum)| {
         let known = entry(sums, *page);
@@ -102,7 +108,8 @@ fn page_of(at: u64) -> usize {
     usize::try_from(at / PAGE as u64).unwrap_or(usize::MAX)
 }
 
-/// Stands for a page that was neither read nor written yet.
+/// The placeholder for a page that has been neither read nor written.
 const UNREAD: u32 = 0;
-/// Stands for one that has no checksum until all of it is written: a part of it has changed.
+/// The placeholder for a partially changed page, which has no checksum until the whole page is
+/// written.
 const NONE: u32 = 1;

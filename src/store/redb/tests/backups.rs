@@ -1,4 +1,4 @@
-//! Copies of a store that is in use.
+//! Tests of online backups.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -60,7 +60,7 @@ fn a_backup_that_cannot_be_made_says_why_and_leaves_nothing() {
     assert_eq!(fs::read(&there).unwrap(), b"something else");
     let refused = back_up(&desk, &folder.path().join("missing/backup")).unwrap_err().to_string();
     assert!(refused.contains("missing/backup"), "{refused}");
-    // What a crash has left of another one is no hindrance.
+    // A partial backup left by a crash does not block a new backup.
     fs::write(folder.path().join("backup.unfinished"), "half").unwrap();
     desk.disk.world().is_there = false;
     desk.append(300).unwrap_err();
@@ -97,7 +97,7 @@ fn a_backup_has_the_states_of_entities_and_who_may_write_them() {
     assert!(matches!(copy.write(vec![keep(6)]), Err(StoreError::Refused { highest: 5 })));
 }
 
-/// With `WRITE_GOLDEN`, the test writes the backup.
+/// Set `WRITE_GOLDEN` to regenerate the golden backup.
 #[test]
 fn backups_of_earlier_versions_say_how_far_followers_were() {
     let (folder, golden) = (tempfile::tempdir().unwrap(), "tests/golden/store-2-backup.lz4");
@@ -136,7 +136,7 @@ fn backups_of_earlier_versions_say_how_far_followers_were() {
     }
 }
 
-/// With `WRITE_GOLDEN`, the test writes the backup.
+/// Set `WRITE_GOLDEN` to regenerate the golden backup.
 #[test]
 fn backups_of_earlier_versions_say_which_records_followers_went_past() {
     let (folder, golden) = (tempfile::tempdir().unwrap(), "tests/golden/store-2-gaps.lz4");
@@ -157,7 +157,7 @@ fn backups_of_earlier_versions_say_which_records_followers_went_past() {
     }
 }
 
-/// Has a store move into a new file with what one has.
+/// Moves `tables` into a new file with the contents of `from`.
 fn move_on(tables: &Tables, from: &Tables) {
     let (old, beside) = (from.read_checked().unwrap(), tables.beside().unwrap());
     let (records, _) = lacking(&old, &HashMap::new()).map_err(|it| tables.error(it)).unwrap();
@@ -171,7 +171,8 @@ fn a_backup_goes_on_however_often_the_store_moves() {
     let (file, journal) = (folder.path().join("store"), "journal".into());
     Desk { disk: Double::new(0), store: Store::open(&file).unwrap(), journal }
         .append_each(20, 20_000);
-    // Else the move would read into memory what the backup is to miss.
+    // Copy from a twin, because the move would otherwise cache the pages that the backup should
+    // fail to read.
     let twin = folder.path().join("twin");
     fs::copy(&file, &twin).unwrap();
     let (tables, twin) = (Tables::open(&file).unwrap(), Tables::open(&twin).unwrap());

@@ -1,5 +1,4 @@
-//! Days in the life of a store, drawn from a seed: whatever its disk does, what was acknowledged
-//! stays.
+//! Randomized durability test: acknowledged writes survive any seeded sequence of disk faults.
 
 use std::collections::{BTreeMap, HashSet};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -14,13 +13,14 @@ use crate::testkit::cluster::Seeds;
 struct Day {
     rng: fastrand::Rng,
     desk: Desk,
-    /// What has happened.
+    /// The events so far, printed on failure.
     log: Vec<String>,
-    /// Messages that were acknowledged or read, by their numbers.
+    /// The messages that were acknowledged or read, by record number.
     appended: BTreeMap<u64, Vec<u8>>,
-    /// Those that were refused, which may be there all the same.
+    /// The messages whose append failed, but which may have been committed anyway.
     refused: HashSet<Vec<u8>>,
-    /// The last record that was confirmed, and the last one that may be.
+    /// The lower and upper bound of the stored offset: the last successful confirmation, and the
+    /// last attempted confirmation.
     confirmed: (u64, u64),
 }
 
@@ -40,7 +40,8 @@ impl Day {
     fn new(seed: u64) -> Self {
         let (rng, desk) = (fastrand::Rng::with_seed(seed), Desk::new(seed));
         desk.disk.world().size = 2_000;
-        // So that it becomes smaller now and then, and is not always checked.
+        // Lower the threshold, so that the file is sometimes compacted and not always fully
+        // checked.
         desk.disk.world().small = 64 << 10;
         let (appended, refused) = Default::default();
         Self { rng, desk, log: Vec::new(), appended, refused, confirmed: (0, 0) }
@@ -52,10 +53,10 @@ impl Day {
         }
         self.disturb("all is well", |world, _| {
             world.mend();
-            // For a copy of all.
+            // Leave enough space for a full copy.
             world.size *= 2;
         });
-        // A failure from before may come to light yet, and it is not tried again at once.
+        // An earlier failure may still surface, and the store backs off before retrying.
         let append = |_| {
             self.append() || {
                 thread::sleep(Duration::from_millis(1));
@@ -147,7 +148,7 @@ impl Day {
         self.confirmed = (if confirmed.is_ok() { number } else { self.confirmed.0 }, number);
     }
 
-    /// Opens the store in another process; once all is well, if need be.
+    /// Opens the store as a new process, clearing all faults first if necessary.
     fn open(&mut self) {
         let opened = open(&self.desk.disk).or_else(|error| {
             self.log.push(format!("not opened: {error}"));
@@ -182,7 +183,7 @@ impl Day {
                 None => self.refused.remove(&message),
             };
             assert!(is_right, "record {number} is another one");
-            // Who has read it has handled it, maybe.
+            // A reader may have handled the record, so the record must not change from now on.
             self.appended.insert(number, message);
         }
         let confirmed = self.desk.store.tables().confirmed(&self.desk.journal, "follower");

@@ -1,5 +1,7 @@
-//! A disk that fails, fills up, goes away, comes back, and forgets what was not synced, whenever a
-//! test wants it.
+//! Simulated disk with fault injection.
+//!
+//! On a test's request, the disk fails, fills up, disappears, reappears, or loses data that was not
+//! fsynced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -13,12 +15,12 @@ use redb::{DatabaseError, StorageBackend};
 use crate::store::redb::io::disk::Disk;
 use crate::store::redb::io::mount::Mount;
 
-/// A disk with the file of a store, or the place beside that. Clones are the same.
+/// A simulated location of a store's file or its sibling file. Clones share the same disk.
 #[derive(Debug, Clone)]
 pub(super) struct Double {
     world: Arc<Mutex<World>>,
     is_beside: bool,
-    /// Who uses it; a dead one opens nothing.
+    /// The process using the disk. A dead process cannot open files.
     process: u32,
 }
 
@@ -26,55 +28,56 @@ pub(super) struct Double {
 pub(super) struct World {
     rng: fastrand::Rng,
     files: BTreeMap<u32, File>,
-    /// The file that has the name, and the one beside it.
+    /// The file at the store's path. `beside` is the sibling file.
     pub(super) named: u32,
     beside: Option<u32>,
-    /// The file that had the name, if it may have that again after a crash.
+    /// The file previously at the store's path, if a power failure could still undo the rename.
     former: Option<u32>,
     last: u32,
-    /// Pages that the disk has, and those that belong to others.
+    /// The capacity of the disk in pages. `others` counts the pages used by other programs.
     pub(super) size: usize,
     pub(super) others: usize,
-    /// Bytes that a file may have.
+    /// The maximum file size in bytes.
     pub(super) largest: usize,
-    /// Bytes of a small file.
+    /// The value returned by `Disk::small`.
     pub(super) small: u64,
     pub(super) is_there: bool,
-    /// Counts the mounts.
+    /// The number of mounts so far.
     mounts: u64,
-    /// Counts the processes: all but the last one are dead.
+    /// The number of the current process. All earlier processes are dead.
     process: u32,
-    /// How many calls go well before one fails; none if no one is to.
+    /// The number of calls that succeed before a call fails, or `None` for no failure.
     pub(super) reads: Option<u32>,
     pub(super) writes: Option<u32>,
     pub(super) syncs: Option<u32>,
-    /// The same for a call in which the process is killed.
+    /// The number of calls that succeed before the process is killed, or `None` for no kill.
     pub(super) calls: Option<u32>,
-    /// How many reads fail from now on.
+    /// The number of upcoming reads that fail.
     pub(super) bad_reads: u32,
-    /// Bytes that were read.
+    /// The total number of bytes read.
     pub(super) read: usize,
-    /// A thread that is not to wait for the disk, and whether it has.
+    /// A thread that must not block on the disk. `has_waited` is set if the thread accesses the
+    /// disk.
     pub(super) hurried: Option<ThreadId>,
     pub(super) has_waited: bool,
 }
 
 #[derive(Debug, Clone, Default)]
 struct File {
-    /// What processes see.
+    /// The contents in the page cache, as seen by processes.
     memory: Vec<u8>,
-    /// What is left without power.
+    /// The contents that survive a power failure.
     disk: Vec<u8>,
-    /// Pages that were written since the disk got them.
+    /// The pages modified since their last writeback.
     dirty: BTreeSet<usize>,
-    /// Pages that have a place on the disk.
+    /// The pages with allocated disk space.
     placed: BTreeSet<usize>,
-    /// Pages that were written there at least once.
+    /// The pages written to disk at least once.
     written: BTreeSet<usize>,
-    /// Pages of which the first write has failed. Until the disk is mounted again, the system takes
-    /// their places for written, and the disk does not, whatever comes there.
+    /// The pages whose first writeback failed. Until the next mount, the kernel treats their blocks
+    /// as written, but later writes to the blocks never persist.
     barren: BTreeSet<usize>,
-    /// Whether the system could not write a page while nobody asked, and has not said so yet.
+    /// Whether a writeback error has occurred and has not been reported yet.
     has_lost: bool,
     is_open: bool,
 }
@@ -114,7 +117,7 @@ impl Double {
         Self { world: Arc::new(Mutex::new(world)), is_beside: false, process: 0 }
     }
 
-    /// Returns the disk as the process sees it that lives.
+    /// Returns the disk as seen by the current process.
     pub(super) fn of_living(&self) -> Self {
         Self { process: self.world().process, ..self.clone() }
     }
@@ -159,7 +162,7 @@ impl Disk for Double {
         let mut world = World::reach(&self.world, self.process)?;
         let beside = world.beside.take().ok_or(ErrorKind::NotFound)?;
         let former = mem::replace(&mut world.named, beside);
-        // The sync of the folder.
+        // Simulate the fsync of the directory.
         let fails = fails(&mut world.syncs);
         world.former = fails.then_some(former);
         if fails { Err(failure()) } else { Ok(()) }
@@ -181,7 +184,7 @@ impl Disk for Double {
 }
 
 impl World {
-    /// Returns the disk for a call of a process, as long as both are there.
+    /// Locks the disk for a call by `process`. Fails if the disk is gone or the process is dead.
     fn reach(world: &Mutex<Self>, process: u32) -> io::Result<MutexGuard<'_, Self>> {
         let mut world = world.lock();
         world.has_waited |= world.hurried == Some(thread::current().id());
@@ -191,13 +194,13 @@ impl World {
         if world.is_there && world.process == process { Ok(world) } else { Err(failure()) }
     }
 
-    /// Has no more go wrong.
+    /// Clears the scheduled faults, frees the space of other programs, and reattaches the disk.
     pub(super) fn mend(&mut self) {
         (self.reads, self.writes, self.syncs, self.calls) = (None, None, None, None);
         (self.others, self.is_there) = (0, true);
     }
 
-    /// Ends the process as `kill -9` does: the system still has all that it has written.
+    /// Kills the process like `kill -9`: the page cache retains everything that the process wrote.
     pub(super) fn kill(&mut self) {
         (self.process, self.calls) = (self.process + 1, None);
         let named = [Some(self.named), self.beside, self.former];
@@ -205,7 +208,7 @@ impl World {
         self.files.values_mut().for_each(|file| file.is_open = false);
     }
 
-    /// Of what was not synced, each sector is there or not.
+    /// Simulates a power failure: each sector that was not fsynced is randomly kept or lost.
     pub(super) fn cut_power(&mut self) {
         self.kill();
         if let Some(former) = self.former.take().filter(|_| self.rng.bool()) {
@@ -229,7 +232,7 @@ impl World {
         self.mount();
     }
 
-    /// Mounts the disk anew, once what was written is there, as far as it gets there.
+    /// Remounts the disk, after writing back all dirty pages that can be written.
     pub(super) fn mount_again(&mut self) {
         for file in self.files.values_mut() {
             assert!(!file.is_open, "a disk in use cannot be unmounted");
@@ -241,7 +244,7 @@ impl World {
         self.mount();
     }
 
-    /// Has the system know only what the disk has.
+    /// Starts a new mount, resetting the page cache to the contents of the disk.
     fn mount(&mut self) {
         self.mounts += 1;
         for file in self.files.values_mut() {
@@ -251,7 +254,7 @@ impl World {
         }
     }
 
-    /// Has the system forget some of what it takes for written.
+    /// Evicts a random subset of the clean pages from the page cache.
     pub(super) fn forget(&mut self) {
         for file in self.files.values_mut() {
             for page in (0..file.memory.len() / PAGE).filter(|page| !file.dirty.contains(page)) {
@@ -266,7 +269,7 @@ impl World {
         }
     }
 
-    /// Has the system write some pages while nobody asks, of which not all arrive.
+    /// Simulates background writeback of some dirty pages, with random failures.
     pub(super) fn lose(&mut self) {
         for file in self.files.values_mut() {
             for page in file.dirty.clone() {
@@ -280,19 +283,20 @@ impl World {
         }
     }
 
-    /// Returns how many pages are free.
+    /// Returns the number of free pages.
     pub(super) fn room(&self) -> usize {
         let placed: usize = self.files.values().map(|file| file.placed.len()).sum();
         self.size.saturating_sub(placed + self.others)
     }
 
-    /// Returns the bytes of the file, which may be changed behind the back of who has it open.
+    /// Returns the contents of the store's file, so that a test can modify them while the file is
+    /// open.
     pub(super) fn bytes(&mut self) -> &mut Vec<u8> {
         let named = self.named;
         &mut self.file(named).memory
     }
 
-    /// Has other bytes lie in the place of the file.
+    /// Replaces the store's file with a new file containing `bytes`.
     pub(super) fn put(&mut self, bytes: Vec<u8>) {
         self.named = self.make();
         let file = self.file(self.named);
@@ -312,7 +316,7 @@ impl World {
 
     fn write(&mut self, file: u32, at: usize, bytes: &[u8]) -> io::Result<()> {
         let fails = fails(&mut self.writes);
-        // What is written is a part of a page, or begins with one.
+        // A write either lies within a page or starts at a page boundary.
         let step = if fails { SECTOR } else { PAGE };
         for (index, part) in bytes.chunks(step).enumerate() {
             let at = at + index * step;
@@ -349,13 +353,14 @@ impl World {
         if !mem::take(&mut file.has_lost) && !fails {
             return Ok(());
         }
-        // Nobody can help it if the process is killed before it has noted that.
+        // Postpone a scheduled kill: no store can recover if killed before recording the failed
+        // fsync.
         self.calls = self.calls.map(|calls| calls.max(8));
         Err(failure())
     }
 }
 
-/// As `resize`, which takes a second for each GB if it is not optimised.
+/// Resizes like `Vec::resize`, which takes a second per GB in unoptimized builds.
 fn fit(bytes: &mut Vec<u8>, length: usize) {
     match length.checked_sub(bytes.len()) {
         Some(missing) => bytes.extend_from_slice(&vec![0; missing]),
@@ -364,7 +369,7 @@ fn fit(bytes: &mut Vec<u8>, length: usize) {
 }
 
 impl File {
-    /// Does not bring a page to the disk.
+    /// Simulates a failed writeback of a page.
     fn fail(&mut self, page: usize) {
         self.has_lost = true;
         if !self.written.contains(&page) {
@@ -372,7 +377,8 @@ impl File {
         }
     }
 
-    /// Brings sectors of a page to the disk, as far as that knows of the page.
+    /// Writes the sectors selected by the bit mask `sectors` to disk, unless the page is in
+    /// `barren`.
     fn write_back(&mut self, page: usize, sectors: u8) {
         if self.barren.contains(&page) {
             return;
@@ -452,7 +458,7 @@ impl Drop for Handle {
     }
 }
 
-/// Counts a call, and returns whether it fails.
+/// Counts down a call, and returns whether the call must fail.
 fn fails(after: &mut Option<u32>) -> bool {
     let fails = *after == Some(0);
     *after = after.and_then(|after| after.checked_sub(1));

@@ -1,4 +1,4 @@
-//! What becomes of a store whose disk fails, goes away, or has damaged its file.
+//! Tests of disk failures, disappearing disks and file corruption.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,8 +27,8 @@ fn nothing_builds_on_what_a_failed_sync_has_left_out() {
     }
 }
 
-/// The process is killed in each call in turn while the store moves into a new file, and the power
-/// may go as well.
+/// Kills the process at successive points during the move into a new file, with and without a power
+/// failure.
 #[test]
 fn a_store_that_is_killed_while_it_moves_is_whole() {
     let mut moves = 0;
@@ -88,7 +88,7 @@ fn a_store_that_cannot_move_for_want_of_room_says_what_that_takes() {
     assert!(desk.append_at_last() > 50);
 }
 
-/// The system then shows what the disk has, and all of that is checked.
+/// After a remount, the page cache matches the disk, and the whole file is verified in place.
 #[test]
 fn a_store_whose_disk_is_mounted_anew_needs_no_room_for_a_copy() {
     for (seed, is_cut) in (0..20).flat_map(|seed| [(seed, false), (seed, true)]) {
@@ -119,7 +119,7 @@ fn a_store_whose_disk_is_mounted_anew_needs_no_room_for_a_copy() {
     }
 }
 
-/// What was written is on the disk, but for one page.
+/// All writes reached the disk except for a single page.
 #[test]
 fn a_store_that_has_lost_something_is_refused_also_after_another_mount() {
     let desk = Desk::new(0);
@@ -137,7 +137,7 @@ fn a_store_that_has_lost_something_is_refused_also_after_another_mount() {
     assert!(matches!(refused, StoreError::Damaged { .. }), "{refused}");
 }
 
-/// The sync fails, and right behind it the write that would note that in the file.
+/// The fsync fails, and so does the following write of the unsynced marker.
 #[test]
 fn a_failed_sync_is_remembered_also_where_it_cannot_be_noted() {
     for writes in 0..60 {
@@ -155,7 +155,7 @@ fn a_failed_sync_is_remembered_also_where_it_cannot_be_noted() {
     }
 }
 
-/// A record of a journal that was restored from a backup, behind one that is lost.
+/// A journal restored from a backup reuses the number of a lost record.
 #[test]
 fn a_transaction_counts_as_done_for_its_very_record() {
     let desk = Desk::new(0);
@@ -175,7 +175,7 @@ fn a_transaction_counts_as_done_for_its_very_record() {
     }
 }
 
-/// One whose first write has ended the process that tried it.
+/// The previous process died during its first write to the file.
 #[test]
 fn a_file_that_somebody_has_died_of_is_checked() {
     let mut desk = Desk::new(0);
@@ -240,7 +240,7 @@ fn a_disk_that_is_gone_gets_no_records_until_it_is_back() {
     let last = desk.append_at_last();
     other.append_at_last();
     let theirs = other.disk.world().bytes().clone();
-    // What lies in its place is new, or of another store, and stays as it is.
+    // An empty file or another store's file at the path must be left unchanged.
     for bytes in [Vec::new(), theirs] {
         desk.disk.world().is_there = false;
         assert!(desk.append(300).is_err());
@@ -268,7 +268,7 @@ fn a_failed_read_is_no_damage_and_needs_no_write_to_be_over() {
         desk.store = open(&desk.disk).unwrap();
         assert_eq!(desk.numbers(), (1, 50));
     }
-    // It fails again when it is tried again, but not for long.
+    // The immediate retry fails too, but the next read succeeds.
     desk.open_again();
     desk.disk.world().bad_reads = 2;
     assert_eq!(desk.numbers(), (1, 50));
@@ -282,7 +282,7 @@ fn a_failed_read_is_no_damage_and_needs_no_write_to_be_over() {
     assert!((0..10_000).any(|_| desk.records().is_ok()));
 }
 
-/// Files of each kind of damage: none of them may make anybody panic.
+/// No kind of corruption may cause a panic.
 #[test]
 fn a_damaged_file_is_refused_and_left_as_it_is() {
     let mut desk = Desk::new(0);
@@ -306,7 +306,7 @@ fn a_damaged_file_is_refused_and_left_as_it_is() {
     assert!(refused > 20, "{refused}");
 }
 
-/// The database looks at no checksum when it reads, and gives a new one to whatever it writes anew.
+/// redb verifies no checksums on reads, and computes a new checksum for each page that it rewrites.
 #[test]
 fn damage_that_comes_while_the_file_is_open_is_neither_read_nor_written_anew() {
     let read: fn(&Desk) -> Result<(), StoreError> = |desk| desk.records().map(drop);
@@ -314,7 +314,7 @@ fn damage_that_comes_while_the_file_is_open_is_neither_read_nor_written_anew() {
         let mut desk = Desk::new(0);
         desk.append_all(&vec![vec![7; 300]; 200]).unwrap();
         desk.store = Store::in_memory();
-        // Of a large file, little is in memory.
+        // Treat the file as large, so that opening the file caches few pages.
         desk.disk.world().small = 0;
         desk.store = open(&desk.disk).unwrap();
         for page in desk.disk.world().bytes().chunks_mut(PAGE) {
@@ -329,7 +329,7 @@ fn damage_that_comes_while_the_file_is_open_is_neither_read_nor_written_anew() {
     }
 }
 
-/// Uses a store with these bytes, and returns whether they were found to be damaged.
+/// Opens and uses a store with the given contents, and returns whether corruption was detected.
 fn is_refused(bytes: Vec<u8>) -> bool {
     let disk = Double::new(0);
     disk.world().put(bytes.clone());
@@ -350,7 +350,7 @@ fn is_refused(bytes: Vec<u8>) -> bool {
     true
 }
 
-/// What a `cp` leaves that was interrupted, of a store that is closed, and of one that is in use.
+/// Simulates an interrupted `cp` of a closed store and of an open store.
 #[test]
 fn a_copy_that_ends_too_early_is_refused_in_these_words_without_a_panic() {
     let panics = panics_of_this_thread();
@@ -369,7 +369,7 @@ fn a_copy_that_ends_too_early_is_refused_in_these_words_without_a_panic() {
                 Err(StoreError::Damaged { why, .. }) => {
                     assert!(why.starts_with("it ends too early: "), "{length}: {why}");
                 }
-                // The end was not in use yet, but for the last record at most.
+                // The missing end was unused, or held at most the last record.
                 Ok(store) if !is_closed => {
                     desk.store = store;
                     assert!(desk.numbers().1 >= 199, "{length} of {}", whole.len());
@@ -381,8 +381,7 @@ fn a_copy_that_ends_too_early_is_refused_in_these_words_without_a_panic() {
     assert_eq!(panics.load(Ordering::Relaxed), 0);
 }
 
-/// Counts the panics of this thread, also those that something catches: the log shows them all the
-/// same.
+/// Counts the panics on this thread, including caught panics, which still appear in the log.
 fn panics_of_this_thread() -> Arc<AtomicUsize> {
     let panics = Arc::new(AtomicUsize::new(0));
     let (counted, thread, show) = (Arc::clone(&panics), thread::current().id(), panic::take_hook());
@@ -415,7 +414,7 @@ async fn no_thread_of_the_runtime_waits_for_the_disk() {
     numbers.keep(Keep::UntilConfirmed).await.unwrap();
     assert_eq!(numbers.forget(follower.name()).await, Ok(true));
     shared.stop();
-    // As the one that asks, and as the one that is asked.
+    // Sync in both roles: as the initiator and as the responder.
     let other = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
     other.append(&4).await.unwrap();
     for (one, with) in [(&numbers, &other), (&other, &numbers)] {

@@ -1,4 +1,4 @@
-//! Stores on a disk that does what disks do.
+//! Tests of the file store on a simulated, unreliable disk.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 mod backups;
@@ -16,7 +16,7 @@ use self::double::Double;
 use super::schema::Tables;
 use crate::store::{Keep, Outcome, Step, Store, StoreError};
 
-/// A store on a double, with one journal.
+/// A test fixture: a store with a single journal on a simulated disk.
 struct Desk {
     disk: Double,
     store: Store,
@@ -35,7 +35,7 @@ impl Desk {
         Self { disk, store, journal: "journal".into() }
     }
 
-    /// Opens the store as another process does after the death of this one.
+    /// Kills the simulated process, and reopens the store in a new process.
     fn open_again(&mut self) {
         self.disk.world().kill();
         self.store = open(&self.disk).unwrap();
@@ -54,7 +54,7 @@ impl Desk {
         self.write(messages.iter().map(step).collect())
     }
 
-    /// Appends one message of so many bytes, and returns its number.
+    /// Appends a message of `size` bytes, and returns the record number.
     fn append(&self, size: usize) -> Result<u64, StoreError> {
         match self.append_all(&[vec![7; size]])? {
             Outcome::Written(number) => Ok(number),
@@ -62,8 +62,8 @@ impl Desk {
         }
     }
 
-    /// Appends until that succeeds, and returns the number: what has failed is not tried again at
-    /// once.
+    /// Retries an append until success, and returns the record number. Retries are needed because
+    /// the store backs off after a failure.
     fn append_at_last(&self) -> u64 {
         let append = |_| self.append(300).map_err(|_| thread::sleep(Duration::from_millis(1))).ok();
         (0..10_000).find_map(append).expect("no append succeeds any more")
@@ -84,7 +84,7 @@ impl Desk {
         self.write(vec![Step::Confirm { journal, follower, number, time: 0 }])
     }
 
-    /// Returns all records by their numbers.
+    /// Returns the number and message of every record.
     fn records(&self) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
         let (mut records, mut after) = (Vec::new(), 0);
         loop {
@@ -95,7 +95,7 @@ impl Desk {
         }
     }
 
-    /// Returns the numbers of the first and of the last record.
+    /// Returns the numbers of the first and last record.
     fn numbers(&self) -> (u64, u64) {
         let records = self.records().unwrap();
         (records.first().unwrap().0, records.last().unwrap().0)

@@ -1,4 +1,4 @@
-//! Journals that went back to a backup, and what their followers make of that.
+//! Tests of journals restored from a backup, and of their followers.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::store::redb::schema::Tables;
 use crate::store::redb::writer::Writer;
 use crate::store::{Step, Store, StoreError, Write};
 
-/// Opens a file as soon as a former run has closed it.
+/// Opens a file as soon as the previous run has closed the file.
 async fn when_closed<T>(open: impl Fn() -> Result<T, StoreError>) -> T {
     loop {
         match open() {
@@ -26,7 +26,7 @@ async fn when_closed<T>(open: impl Fn() -> Result<T, StoreError>) -> T {
     }
 }
 
-/// Appends messages as a process does whose clock is so many seconds ahead.
+/// Appends messages as a new process whose clock is `seconds` ahead.
 async fn append(file: &Path, seconds: i64, messages: RangeInclusive<u8>) {
     set_ahead(seconds);
     let (tables, mut writer) = (when_closed(|| Tables::open(file)).await, Writer::default());
@@ -36,7 +36,7 @@ async fn append(file: &Path, seconds: i64, messages: RangeInclusive<u8>) {
     writer.write_all(&tables, &mut vec![Write { steps, done: None }]);
 }
 
-/// Has an actor follow until it has handled a record, and closes the file then.
+/// Runs a follower until the record `last` is confirmed, and then closes the file.
 async fn follow(node: &Node, file: &Path, actor: &RemoteRef, last: u64, is_forgotten: bool) {
     let store = when_closed(|| Store::open(file)).await;
     let numbers = node.journal::<u64>("numbers", &store).unwrap();
@@ -70,7 +70,7 @@ async fn what_a_restored_journal_appends_is_new_also_if_its_clock_is_behind_what
     std::fs::rename(&backup, &file).unwrap();
     append(&file, 10, 21..=23).await;
     follow(&node, &file, &actor, 6, false).await;
-    // To whom the journal has forgotten, it gives all that it has.
+    // After `forget`, the journal redelivers all retained records.
     follow(&node, &file, &actor, 6, true).await;
     let mut all = Vec::new();
     while let Ok(number) = inbox.try_recv() {

@@ -1,4 +1,4 @@
-//! A store and the room on its disk.
+//! Tests of full disks, file size limits and compaction.
 
 use std::sync::Arc;
 use std::thread;
@@ -9,7 +9,7 @@ use super::double::PAGE;
 use crate::codec::Bytes;
 use crate::store::{Keep, Outcome, Record, Step, StoreError};
 
-/// Appends until the disk is full, and returns the last number.
+/// Appends until the disk is full, and returns the last record number.
 fn fill(desk: &Desk, size: usize) -> u64 {
     let together = vec![vec![7; size]; 20_000 / size];
     let refused = (0..).find_map(|_| desk.append_all(&together).err());
@@ -31,7 +31,8 @@ fn a_disk_full_of_records_has_room_as_soon_as_all_are_confirmed() {
                 desk.open_again();
             }
             desk.keep(Keep::UntilConfirmed).unwrap();
-            // There may be room for one more, as nobody knows yet how much it takes.
+            // Another append may fit, because the restarted store does not know yet how much space
+            // an append needs.
             let last = fill(&desk, size);
             desk.confirm(last).unwrap();
             let appended = desk.append(size);
@@ -40,7 +41,8 @@ fn a_disk_full_of_records_has_room_as_soon_as_all_are_confirmed() {
     }
 }
 
-/// Else one record would keep its follower from all others until there is room for new ones.
+/// Otherwise a single failing record would block its follower until the disk has space for appends
+/// again.
 #[test]
 fn a_full_disk_takes_records_that_are_set_aside() {
     for size in [300, 20_000] {
@@ -95,7 +97,7 @@ fn a_full_disk_and_one_that_is_gone_are_trouble_until_they_are_mended() {
         assert_eq!(matches!(trouble(), Some(StoreError::Full { .. })), is_full);
         assert_ne!(trouble(), None);
         desk.disk.world().mend();
-        // Without another write.
+        // The error must clear without another write.
         let began = Instant::now();
         while trouble().is_some() {
             assert!(began.elapsed() < Duration::from_secs(60), "{:?}", trouble());
@@ -105,7 +107,7 @@ fn a_full_disk_and_one_that_is_gone_are_trouble_until_they_are_mended() {
     }
 }
 
-/// As by a limit for the files of the process, or on a FAT file system.
+/// Such a limit can come from the process's resource limits or from a FAT file system.
 #[test]
 fn a_file_that_may_not_become_larger_is_trouble_also_when_small_writes_succeed() {
     let desk = Desk::new(0);
@@ -131,7 +133,7 @@ fn a_refused_record_costs_no_look_at_the_whole_file() {
     let desk = Desk::new(0);
     desk.append_each(500, 20_000);
     let mut world = desk.disk.world();
-    // Somebody else has taken all.
+    // Another program has taken all free space.
     world.others = world.room();
     let (read, length) = (world.read, world.bytes().len());
     drop(world);
@@ -153,7 +155,7 @@ fn a_file_becomes_smaller_when_most_of_it_is_free() {
         }
         let before = desk.disk.world().bytes().len();
         desk.keep(Keep::Bytes(1 << 20)).unwrap();
-        // What is appended meanwhile is there too.
+        // Records appended during compaction must be preserved too.
         while desk.disk.world().bytes().len() > before / 4 {
             assert!(desk.append(300).unwrap() < 10_000, "it stays as large as it is");
         }
