@@ -1,5 +1,5 @@
-//! The controller: it accepts the nodes' links, answers their requests, and is the handle of the
-//! test that started it.
+//! Barrier controller: the server that accepts connections from nodes and answers their requests,
+//! and the test's handle to the server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -20,27 +20,32 @@ use super::lines::{LineError, LineReader};
 use super::meeting::{Arrivals, Meeting, RoundOutcome};
 use super::protocol::{Command, NumberedLine, Reply, Request, is_value, is_word};
 
-/// The address of a controller, and the limits of what nodes may make it hold.
+/// The listen address and resource limits of a controller.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ControllerSettings {
-    /// The address to listen at. Default a free port of the loopback. At another address any
-    /// machine that can reach it may join, since nobody has to prove who they are.
+    /// The listen address. Defaults to a free port on the loopback interface.
+    ///
+    /// There is no authentication, so with any other address, every machine that can reach the
+    /// controller can join.
     pub listen: SocketAddr,
-    /// The most nodes that may be expected. Default 256.
+    /// The maximum number of expected nodes. Defaults to 256.
     pub max_nodes: usize,
-    /// The most open links; more are closed at once. Default 1 024.
+    /// The maximum number of open connections. Further connections are closed immediately. Defaults
+    /// to 1,024.
     pub max_links: usize,
-    /// The most bytes of a line without its line feed; a longer one ends the link. Default 4 096,
-    /// at least 256.
+    /// The maximum length of a line in bytes, excluding the line feed. A longer line closes the
+    /// connection. Defaults to 4,096, and should be at least 256.
     pub max_line: usize,
-    /// The most labels that may be used. Default 1 024.
+    /// The maximum number of distinct barrier labels. Defaults to 1,024.
     pub max_labels: usize,
-    /// The most values that may be put, each at most as long as a line. Default 1 024.
+    /// The maximum number of stored values, each limited to the length of a line. Defaults to
+    /// 1,024.
     pub max_values: usize,
-    /// The most requests of one node that may wait; more are refused. Default 16.
+    /// The maximum number of pending requests per node. Further requests are refused. Defaults to
+    /// 16.
     pub max_waiting: usize,
-    /// The time that a new link has to join. Default 10 s.
+    /// The timeout for a new connection to join. Defaults to 10 s.
     pub join_timeout: Duration,
 }
 
@@ -59,8 +64,9 @@ impl Default for ControllerSettings {
     }
 }
 
-/// The meeting point of the nodes of a test, held by the test function that starts them. Dropping
-/// it ends all its links and tasks.
+/// The coordinator of a multi-process test, owned by the test function that starts the nodes.
+///
+/// Dropping the controller closes all connections and stops all of the controller's tasks.
 ///
 /// ```
 /// use std::time::Duration;
@@ -92,26 +98,27 @@ pub struct Controller {
 struct ControllerState {
     settings: ControllerSettings,
     meeting: watch::Sender<Meeting>,
-    /// The queue of commands for each node that has joined.
+    /// The command queue of each joined node.
     commands: Mutex<BTreeMap<String, mpsc::Sender<Command>>>,
 }
 
 impl Controller {
-    /// Starts a controller for the nodes of these names, on a free port of the loopback.
+    /// Starts a controller that expects the named nodes, listening on a free loopback port.
     ///
     /// # Errors
-    /// [`BarrierError::Nodes`], [`BarrierError::BadText`], or [`BarrierError::Io`] if there is no
-    /// port.
+    /// Returns [`BarrierError::Nodes`] if there are no names, too many names or duplicates,
+    /// [`BarrierError::BadText`] if a name is invalid, and [`BarrierError::Io`] if no port can be
+    /// bound.
     pub async fn start<N: Into<String>>(
         names: impl IntoIterator<Item = N>,
     ) -> Result<Self, BarrierError> {
         Self::start_with(names, ControllerSettings::default()).await
     }
 
-    /// Starts a controller with an address and limits of your own.
+    /// Starts a controller with a custom listen address and limits.
     ///
     /// # Errors
-    /// As [`start`](Self::start).
+    /// Returns the same errors as [`start`](Self::start).
     pub async fn start_with<N: Into<String>>(
         names: impl IntoIterator<Item = N>,
         settings: ControllerSettings,
@@ -136,7 +143,7 @@ impl Controller {
         Ok(Self { shared, address, end: end.drop_guard() })
     }
 
-    /// Returns the address that nodes join at.
+    /// Returns the address to which nodes connect.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -151,7 +158,8 @@ impl Controller {
     /// Waits until every expected node has joined.
     ///
     /// # Errors
-    /// [`BarrierError::TimedOut`] with the names of the missing; you may wait again.
+    /// Returns [`BarrierError::TimedOut`] with the names of the missing nodes if `limit` elapses.
+    /// You can call the method again afterwards.
     pub async fn joined(&self, limit: Duration) -> Result<(), BarrierError> {
         let mut meeting = self.shared.meeting.subscribe();
         let all = meeting.wait_for(|meeting| meeting.away().is_empty());
@@ -163,12 +171,15 @@ impl Controller {
         Err(BarrierError::TimedOut { label: "join".to_owned(), arrivals })
     }
 
-    /// Waits until the barrier of a label opens, without counting as a node. Returns at once if it
-    /// has opened since the last call for this label, which no node needs to have used yet.
+    /// Waits until the barrier `label` opens, without counting as a node.
+    ///
+    /// Returns immediately if the barrier has opened since the previous call for the same label.
+    /// You can wait for a label before any node has used the label.
     ///
     /// # Errors
-    /// [`BarrierError::TimedOut`] at the limit: the barrier then fails for everybody.
-    /// [`BarrierError::BadText`], or [`BarrierError::Refused`] if there are too many labels.
+    /// Returns [`BarrierError::TimedOut`] if `limit` elapses, in which case the barrier fails for
+    /// all nodes too. Returns [`BarrierError::BadText`] if the label is invalid, and
+    /// [`BarrierError::Refused`] if there are too many labels.
     pub async fn wait(&self, label: &str, limit: Duration) -> Result<Arrivals, BarrierError> {
         if !is_word(label) {
             return Err(BarrierError::BadText { text: label.to_owned() });
@@ -182,10 +193,11 @@ impl Controller {
         }
     }
 
-    /// Stores a value under a key, for every node to get.
+    /// Stores a value under a key, where every node can read the value.
     ///
     /// # Errors
-    /// [`BarrierError::BadText`], or [`BarrierError::Refused`] if there are too many values.
+    /// Returns [`BarrierError::BadText`] if the key or value is invalid or too long, and
+    /// [`BarrierError::Refused`] if there are too many values.
     pub fn put(&self, key: &str, value: &str) -> Result<(), BarrierError> {
         let fits = value.len() + HEADROOM <= self.shared.settings.max_line;
         if !is_word(key) || !is_value(value) || !fits {
@@ -195,33 +207,36 @@ impl Controller {
         put.map_err(|reason| BarrierError::Refused { reason })
     }
 
-    /// Returns the value of a key, waiting for it to be put; `None` if nobody puts it in time.
+    /// Waits until a key has a value, and returns the value. Returns `None` if `limit` elapses
+    /// first.
     pub async fn get(&self, key: &str, limit: Duration) -> Option<String> {
         self.shared.value(key, limit).await
     }
 
-    /// Stops expecting a node, as if it had left: for one that the test has killed for good.
+    /// Stops expecting a node, as if the node had left. Use this method after killing a node
+    /// permanently.
     ///
     /// # Errors
-    /// [`BarrierError::NotThere`] if it was not expected.
+    /// Returns [`BarrierError::NotThere`] if the node was not expected.
     pub fn remove(&self, name: &str) -> Result<(), BarrierError> {
         let was_expected = self.shared.change(|meeting| meeting.leave(name));
         let not_there = || BarrierError::NotThere { name: name.to_owned() };
         if was_expected { Ok(()) } else { Err(not_there()) }
     }
 
-    /// Sends a command to a node. It returns before the node has carried it out, and is not told
-    /// when it has.
+    /// Sends a command to a node, without waiting for execution. The node does not acknowledge the
+    /// command.
     ///
     /// # Errors
-    /// [`BarrierError::NotThere`] if the node has not joined, or has 16 unread commands.
+    /// Returns [`BarrierError::NotThere`] if the node has not joined, or already has 16 unread
+    /// commands.
     pub fn command(&self, name: &str, command: Command) -> Result<(), BarrierError> {
         let commands = self.shared.commands.lock();
         let sent = commands.get(name).is_some_and(|node| node.try_send(command).is_ok());
         if sent { Ok(()) } else { Err(BarrierError::NotThere { name: name.to_owned() }) }
     }
 
-    /// Ends the controller: waiting nodes learn of it at once.
+    /// Shuts down the controller. Pending requests of the nodes fail immediately.
     pub fn shutdown(self) {
         drop(self.end);
     }
@@ -237,7 +252,8 @@ impl ControllerState {
         }
     }
 
-    /// Waits for a round of a barrier to end; a node, which has a `name`, arrives at it first.
+    /// Waits for a round of a barrier to end. If `name` is given, first registers the node's
+    /// arrival.
     async fn barrier(&self, label: String, name: Option<&str>, wait: Duration) -> Reply {
         let round = self.change(|meeting| match name {
             Some(name) => meeting.arrive(&label, name),
@@ -273,14 +289,14 @@ impl ControllerState {
     }
 }
 
-/// Accepts links and serves them; the links end with this future.
+/// Accepts and serves connections. Dropping the future closes all connections.
 async fn accept(listener: TcpListener, shared: Arc<ControllerState>) {
     let places = Arc::new(Semaphore::new(shared.settings.max_links));
     let (mut served, mut last) = (JoinSet::new(), 0);
     loop {
         while served.try_join_next().is_some() {}
         let Ok((stream, _)) = listener.accept().await else {
-            // Usually there are no file descriptors left; without a pause this loop would spin.
+            // The usual cause is a lack of file descriptors. Back off to avoid a busy loop.
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
@@ -294,16 +310,16 @@ async fn accept(listener: TcpListener, shared: Arc<ControllerState>) {
     }
 }
 
-/// The link of one node that has joined.
+/// The connection of a joined node.
 struct Session {
     shared: Arc<ControllerState>,
     name: String,
     writer: OwnedWriteHalf,
-    /// The requests that wait for their answer.
+    /// The pending requests, each resolving to a reply.
     waiting: JoinSet<NumberedLine<Reply>>,
 }
 
-/// The next thing that a session has to deal with.
+/// The next event for a session to handle.
 enum SessionInput {
     Line(Result<Option<String>, LineError>),
     Answer(NumberedLine<Reply>),
@@ -329,7 +345,7 @@ async fn serve(stream: TcpStream, shared: Arc<ControllerState>, link: u64) {
     }
     let (commands, mut commanded) = mpsc::channel(COMMANDS);
     shared.commands.lock().insert(name.clone(), commands);
-    // A guard, since the session may also end by being dropped.
+    // Use a guard, because the session can also end by being dropped.
     let _absence = PresenceGuard { shared: Arc::clone(&shared), name: name.clone(), link };
     write(&mut writer, NumberedLine { number, what: Reply::Joined }).await;
     let mut session = Session { shared, name, writer, waiting: JoinSet::new() };
@@ -342,7 +358,7 @@ async fn serve(stream: TcpStream, shared: Arc<ControllerState>, link: u64) {
 }
 
 impl Session {
-    /// Waits for the next input. Biased: answers go out before more requests are read.
+    /// Waits for the next input. Replies take priority over reading further requests.
     async fn next(
         &mut self,
         lines: &mut LineReader<tokio::net::tcp::OwnedReadHalf>,
@@ -355,7 +371,7 @@ impl Session {
         }
     }
 
-    /// Handles an input; returns `None` when the session is over.
+    /// Handles an input. Returns `None` when the session has ended.
     async fn take(&mut self, next: SessionInput) -> Option<()> {
         match next {
             SessionInput::Answer(answer) => write(&mut self.writer, answer).await,
@@ -413,7 +429,7 @@ impl Session {
     }
 }
 
-/// The guard that notes a node as gone when its session ends.
+/// A guard that marks a node as disconnected when the session ends.
 struct PresenceGuard {
     shared: Arc<ControllerState>,
     name: String,
@@ -443,7 +459,7 @@ async fn notify(writer: &mut OwnedWriteHalf, reason: &str) {
     write(writer, NumberedLine { number: 0, what }).await;
 }
 
-/// Writes a line. A failure needs no handling: the reading side finds the dead link.
+/// Writes a line. Errors are only logged, because the reading side detects a dead connection.
 async fn write(writer: &mut OwnedWriteHalf, reply: NumberedLine<Reply>) {
     let line = reply.to_string();
     let written = tokio::time::timeout(WRITE_TIMEOUT, writer.write_all(line.as_bytes())).await;
@@ -452,10 +468,10 @@ async fn write(writer: &mut OwnedWriteHalf, reply: NumberedLine<Reply>) {
     }
 }
 
-/// The most commands that a node may leave unread.
+/// The capacity of each node's command queue.
 const COMMANDS: usize = 16;
-/// The bytes that a line needs beside its value.
+/// The number of bytes reserved in a line for the fields other than the value.
 const HEADROOM: usize = 64;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(5);
-/// The time that a node has to take one line.
+/// The timeout for writing a line to a node.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);

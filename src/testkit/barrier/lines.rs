@@ -1,10 +1,10 @@
-//! A reader of lines of bounded length.
+//! Line framing with a maximum line length.
 
 use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// A reader of lines; an unfinished line is kept between calls.
+/// A line reader that buffers an incomplete line between calls.
 #[derive(Debug)]
 pub(super) struct LineReader<R> {
     reader: R,
@@ -12,7 +12,7 @@ pub(super) struct LineReader<R> {
     max_line: usize,
 }
 
-/// Why no more lines come.
+/// An error that ends the stream of lines.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LineError {
     #[error("a line is longer than {0} bytes")]
@@ -28,8 +28,10 @@ impl<R: AsyncRead + Unpin> LineReader<R> {
         Self { reader, buffer: Vec::new(), max_line }
     }
 
-    /// Returns the next line without its line feed; `None` at the end of the stream, where an
-    /// unfinished line is thrown away. Cancel safe.
+    /// Returns the next line without the line feed, or `None` at the end of the stream. An
+    /// incomplete last line is discarded.
+    ///
+    /// This method is cancel safe.
     pub(super) async fn next(&mut self) -> Result<Option<String>, LineError> {
         loop {
             if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
@@ -52,7 +54,7 @@ impl<R: AsyncRead + Unpin> LineReader<R> {
     }
 }
 
-/// The bytes to read at once.
+/// The maximum number of bytes per read.
 const READ: usize = 4 * 1024;
 
 #[cfg(test)]

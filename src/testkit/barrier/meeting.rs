@@ -1,4 +1,6 @@
-//! The state of a controller, without its sockets: who has joined, and who has arrived where.
+//! Barrier state machine without I/O: tracks the joined nodes and their arrivals at each barrier.
+//!
+//! A barrier starts a new round once all nodes have arrived, and fails permanently on a timeout.
 //!
 //! ```text
 //!   label:  ── round 0 ──all here──► round 1 ──all here──► round 2 ...
@@ -9,11 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// The nodes that had arrived at a barrier, and those that had not.
+/// The arrived and missing nodes in a round of a barrier.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Arrivals {
-    /// The round of the label, counted from 0.
+    /// The round of the barrier, starting at 0.
     pub round: u64,
     /// The nodes that had arrived.
     pub arrived: BTreeSet<String>,
@@ -35,7 +37,7 @@ fn list(names: &BTreeSet<String>) -> String {
     names.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 
-/// Every node, barrier and value of a controller.
+/// The nodes, barriers and values of a controller.
 #[derive(Debug)]
 pub(super) struct Meeting {
     nodes: BTreeMap<String, Presence>,
@@ -47,27 +49,27 @@ pub(super) struct Meeting {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Presence {
-    /// Not joined yet, or its link has ended.
+    /// The node has not joined yet, or has disconnected.
     Away,
-    /// Joined over the link of this number.
+    /// The node has joined over the connection with the given number.
     Here(u64),
-    /// Not expected any more.
+    /// The node is no longer expected.
     Left,
 }
 
-/// A barrier, which is known by its label.
+/// The state of the barrier for a label.
 #[derive(Debug, Default)]
 struct Barrier {
     round: u64,
     arrived: BTreeSet<String>,
-    /// The nodes that were at the round before this one.
+    /// The nodes that arrived in the previous round.
     last: BTreeSet<String>,
     failed: Option<Arrivals>,
-    /// The number of rounds that the test has seen the end of.
+    /// The number of completed rounds that the test has observed.
     seen: u64,
 }
 
-/// How a round of a barrier ended.
+/// The outcome of a barrier round.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RoundOutcome {
     Opened(Arrivals),
@@ -81,7 +83,7 @@ impl Meeting {
         Self { nodes, barriers, values, max_labels, max_values }
     }
 
-    /// Lets a node join over a link, or returns why not.
+    /// Registers a node as joined over a connection, or returns the reason for refusal.
     pub(super) fn join(&mut self, name: &str, link: u64) -> Result<(), String> {
         match self.nodes.get_mut(name) {
             None => Err(format!("no node {name} is expected")),
@@ -93,8 +95,8 @@ impl Meeting {
         }
     }
 
-    /// Notes that the link of a node has ended: its arrivals no longer count, and barriers wait for
-    /// it.
+    /// Marks a node as disconnected. The node's arrivals are withdrawn, and barriers keep waiting
+    /// for the node.
     pub(super) fn die(&mut self, name: &str, link: u64) {
         let presence = self.nodes.get_mut(name);
         if let Some(presence) = presence.filter(|presence| **presence == Presence::Here(link)) {
@@ -103,7 +105,7 @@ impl Meeting {
         }
     }
 
-    /// Stops expecting a node; returns whether it was expected.
+    /// Stops expecting a node, and returns whether the node was expected.
     pub(super) fn leave(&mut self, name: &str) -> bool {
         let Some(presence) = self.nodes.get_mut(name) else { return false };
         let was_expected = std::mem::replace(presence, Presence::Left) != Presence::Left;
@@ -112,21 +114,21 @@ impl Meeting {
         was_expected
     }
 
-    /// Returns the first round of a label that the test has not seen the end of, or why there is
-    /// none.
+    /// Returns the first round whose completion the test has not observed, or the reason for
+    /// refusing the label.
     pub(super) fn unseen(&mut self, label: &str) -> Result<u64, String> {
         self.round(label)?;
         Ok(self.barriers.get(label).map_or(0, |barrier| barrier.seen))
     }
 
-    /// Notes that the test has seen the end of every round that is over.
+    /// Marks all completed rounds as observed by the test.
     pub(super) fn see(&mut self, label: &str) {
         if let Some(barrier) = self.barriers.get_mut(label) {
             barrier.seen = barrier.round;
         }
     }
 
-    /// Notes an arrival and returns the round that it counts for, or why it is refused.
+    /// Registers an arrival and returns the round, or the reason for refusal.
     pub(super) fn arrive(&mut self, label: &str, name: &str) -> Result<u64, String> {
         let round = self.round(label)?;
         if let Some(barrier) = self.barriers.get_mut(label) {
@@ -136,7 +138,8 @@ impl Meeting {
         Ok(round)
     }
 
-    /// Returns the current round of a label, or why the label is refused.
+    /// Returns the current round of a barrier, creating the barrier if necessary. Fails if there
+    /// are too many labels.
     fn round(&mut self, label: &str) -> Result<u64, String> {
         if !self.barriers.contains_key(label) && self.barriers.len() >= self.max_labels {
             return Err(format!(
@@ -147,8 +150,8 @@ impl Meeting {
         Ok(self.barriers.entry(label.to_owned()).or_default().round)
     }
 
-    /// Returns how a round ended, if it has; if later rounds are over too, how the latest of them
-    /// ended.
+    /// Returns the outcome of a round, or `None` if the round has not ended. If later rounds have
+    /// completed too, returns the outcome of the latest completed round.
     pub(super) fn outcome(&self, label: &str, round: u64) -> Option<RoundOutcome> {
         let barrier = self.barriers.get(label)?;
         if barrier.round > round {
@@ -159,7 +162,7 @@ impl Meeting {
         barrier.failed.clone().map(RoundOutcome::Failed)
     }
 
-    /// Fails a barrier for ever, unless the round has ended in the meantime.
+    /// Fails a barrier permanently, unless the round has ended in the meantime.
     pub(super) fn fail(&mut self, label: &str, round: u64) {
         let expected = self.expected();
         let Some(barrier) = self.barriers.get_mut(label) else { return };
@@ -170,7 +173,7 @@ impl Meeting {
         }
     }
 
-    /// Keeps a value under a key, in place of an older one, or returns why not.
+    /// Stores a value, replacing any previous value of the key. Fails if there are too many values.
     pub(super) fn put(&mut self, key: &str, value: String) -> Result<(), String> {
         if !self.values.contains_key(key) && self.values.len() >= self.max_values {
             return Err(format!(
@@ -231,7 +234,7 @@ mod tests {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
-    /// Three nodes that have joined over the links 1, 2 and 3.
+    /// Returns a `Meeting` with three nodes, joined over connections 1, 2 and 3.
     fn three() -> Meeting {
         let mut meeting = Meeting::new(set(&["a", "b", "c"]), 2, 1);
         for (name, link) in [("a", 1), ("b", 2), ("c", 3)] {

@@ -1,20 +1,23 @@
-//! Barriers, shared values and commands for the processes of one test, through one controller.
+//! Distributed barriers, shared values and commands for multi-process tests.
 //!
-//! A test starts a [`Controller`] with the names of the nodes it expects. Each node's process
-//! [`join`](Participant::join)s under its name. A barrier has a label, and opens when every
-//! expected node has arrived at it:
+//! A test starts a [`Controller`] with the names of the expected nodes. Each node's process calls
+//! [`join`](Participant::join) with its name. A barrier is identified by a label, and opens when
+//! every expected node has arrived:
 //!
-//! * a node that arrives twice counts once; one whose process dies no longer counts, and is waited
-//!   for until it joins again; one that leaves, or that the test removes, is no longer expected;
-//! * a label can be used again and again, in rounds; after a time-out it stays failed, also for
-//!   nodes that arrive later;
-//! * the answer names the nodes that have arrived and those that are missing.
+//! * A node that arrives twice counts once.
+//! * If a node's process dies, the node's arrival no longer counts, and the barrier waits for the
+//!   node to join and arrive again.
+//! * A node that leaves, or that the test removes, is no longer expected.
+//! * A label can be reused for any number of rounds. After a timeout the barrier remains failed,
+//!   even for nodes that arrive later.
+//! * The reply lists the arrived nodes and the missing nodes.
 //!
 //! # Protocol
 //!
-//! Lines of UTF-8 over TCP, ended by a line feed, their fields separated by one blank, so that a
-//! node may be written in any language. A node sends lines of at most
-//! [`ControllerSettings::max_line`] bytes; those of the controller grow with the names in them.
+//! The protocol is plain text, so a node can be written in any language. Messages are UTF-8 lines
+//! over TCP, terminated by a line feed, with fields separated by a single space. A node's lines are
+//! limited to [`ControllerSettings::max_line`] bytes. The controller's lines can be longer,
+//! depending on the node names that they list.
 //!
 //! ```text
 //! request  = number " " ( "join " name
@@ -37,8 +40,9 @@
 //! text     = the rest of the line
 //! ```
 //!
-//! A node joins first. Several requests may be under way at once; each reply comes as soon as it is
-//! ready. A node that breaks the grammar gets a notice that says so, and its link is closed.
+//! A node's first request must be `join`. Several requests can be pending at once, and each reply
+//! is sent as soon as it is ready. If a node violates the grammar, the controller sends a
+//! `malformed` notice and closes the connection.
 
 mod controller;
 mod error;

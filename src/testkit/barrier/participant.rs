@@ -1,4 +1,4 @@
-//! The side of a node: [`Participant`].
+//! Barrier client, used by each node of a test: [`Participant`].
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,8 +15,10 @@ use super::meeting::Arrivals;
 use super::protocol::{Command, NumberedLine, Reply, Request, is_value, is_word};
 use crate::testkit::proxy::ProxyHandle;
 
-/// A node that has joined a controller. If it is dropped without [`leave`](Self::leave), the
-/// controller takes the node for dead, and barriers wait for it to join again.
+/// A node's connection to a controller.
+///
+/// If the participant is dropped without calling [`leave`](Self::leave), the controller considers
+/// the node dead, and barriers wait for the node to join again.
 #[derive(Debug)]
 pub struct Participant {
     writer: OwnedWriteHalf,
@@ -26,16 +28,16 @@ pub struct Participant {
     reading: AbortHandle,
 }
 
-/// The commands that the controller sends to a node.
+/// The stream of commands from the controller to a node.
 #[derive(Debug)]
 pub struct Commands(mpsc::Receiver<Command>);
 
 impl Participant {
-    /// Joins under a name.
+    /// Connects to the controller and joins under `name`.
     ///
     /// # Errors
-    /// [`BarrierError::ControllerDown`] if nobody listens there, [`BarrierError::Refused`] if the
-    /// name is unknown or taken, [`BarrierError::BadText`] if it cannot be a name.
+    /// Returns [`BarrierError::ControllerDown`] if the connection fails, [`BarrierError::Refused`]
+    /// if the name is unknown or taken, and [`BarrierError::BadText`] if the name is invalid.
     pub async fn join(controller: SocketAddr, name: &str) -> Result<Self, BarrierError> {
         let name = word(name)?;
         let connecting = tokio::time::timeout(PATIENCE, TcpStream::connect(controller));
@@ -54,14 +56,14 @@ impl Participant {
         }
     }
 
-    /// Arrives at the barrier of a label and waits until all other nodes have.
+    /// Arrives at the barrier `label`, and waits until all other nodes have arrived.
     ///
-    /// Dropping the future does not take the arrival back, and neither does a time-out.
+    /// Neither dropping the future nor a timeout withdraws the arrival.
     ///
     /// # Errors
-    /// [`BarrierError::TimedOut`] when the limit of any node is reached,
-    /// [`BarrierError::ControllerDown`] at once when the controller ends,
-    /// [`BarrierError::ControllerSilent`] when there is no answer 10 s after `limit`.
+    /// Returns [`BarrierError::TimedOut`] if the `limit` of any waiting node elapses. Returns
+    /// [`BarrierError::ControllerDown`] as soon as the controller shuts down, and
+    /// [`BarrierError::ControllerSilent`] if no reply has arrived 10 s after `limit`.
     pub async fn barrier(
         &mut self,
         label: &str,
@@ -77,10 +79,11 @@ impl Participant {
         }
     }
 
-    /// Stores a value under a key, for every node to get, in place of an older one.
+    /// Stores a value under a key, replacing any previous value. Every node can read the value.
     ///
     /// # Errors
-    /// [`BarrierError::Refused`] if there are too many values, or as for
+    /// Returns [`BarrierError::Refused`] if there are too many values, and `BarrierError::BadText`
+    /// if the key or value is invalid. Connection errors are the same as for
     /// [`barrier`](Self::barrier).
     pub async fn put(&mut self, key: &str, value: &str) -> Result<(), BarrierError> {
         if !is_value(value) {
@@ -93,10 +96,11 @@ impl Participant {
         }
     }
 
-    /// Returns the value of a key, waiting for it to be put; `None` if nobody puts it in time.
+    /// Waits until a key has a value, and returns the value. Returns `None` if `limit` elapses
+    /// first.
     ///
     /// # Errors
-    /// As for [`barrier`](Self::barrier), but for the time-out.
+    /// Returns the same errors as [`barrier`](Self::barrier), except for `BarrierError::TimedOut`.
     pub async fn get(
         &mut self,
         key: &str,
@@ -109,10 +113,10 @@ impl Participant {
         }
     }
 
-    /// Leaves the controller: no barrier waits for this node any more.
+    /// Leaves the controller, so that barriers no longer wait for this node.
     ///
     /// # Errors
-    /// As for [`barrier`](Self::barrier), but for the time-out.
+    /// Returns the same errors as [`barrier`](Self::barrier), except for `BarrierError::TimedOut`.
     pub async fn leave(mut self) -> Result<(), BarrierError> {
         match self.ask(Request::Leave, Duration::ZERO).await? {
             Reply::Left => Ok(()),
@@ -120,7 +124,7 @@ impl Participant {
         }
     }
 
-    /// Returns the commands of the controller at the first call, and `None` afterwards.
+    /// Takes the stream of commands from the controller. Returns `None` after the first call.
     pub fn commands(&mut self) -> Option<Commands> {
         self.commands.take()
     }
@@ -140,7 +144,7 @@ impl Participant {
         }
     }
 
-    /// Waits for the reply to a request, and passes over replies to older ones that were cancelled.
+    /// Waits for the reply to a request, skipping replies to earlier, cancelled requests.
     async fn reply(&mut self, wanted: u64) -> Result<Reply, BarrierError> {
         loop {
             let reply = self.replies.recv().await.ok_or(BarrierError::ControllerDown)??;
@@ -163,14 +167,16 @@ impl Drop for Participant {
 }
 
 impl Commands {
-    /// Waits for the next command; `None` when the controller is down, or the participant dropped.
-    /// Cancel safe.
+    /// Waits for the next command. Returns `None` once the controller is down or the participant
+    /// has been dropped.
+    ///
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<Command> {
         self.0.recv().await
     }
 
-    /// Carries out the controller's commands on the proxy in front of this node, until it commands
-    /// to exit or is down.
+    /// Applies the controller's commands to the proxy in front of this node. Returns when the
+    /// controller sends `Command::Exit` or is down.
     pub async fn obey(mut self, proxy: &ProxyHandle) {
         loop {
             match self.next().await {
@@ -182,7 +188,7 @@ impl Commands {
     }
 }
 
-/// Reads the lines of the controller, and separates replies from commands.
+/// Reads lines from the controller, and dispatches them to the reply and command queues.
 async fn read(
     reader: OwnedReadHalf,
     replies: mpsc::Sender<Result<NumberedLine<Reply>, BarrierError>>,
@@ -197,7 +203,7 @@ async fn read(
             Err(LineError::NotText(bytes)) => Err(malformed(&String::from_utf8_lossy(&bytes))),
         };
         if let Ok(NumberedLine { number: 0, what: Reply::Do(command) }) = reply {
-            // Without waiting: a node that reads no commands must still get its replies.
+            // Never wait for capacity: a node that ignores commands must still receive replies.
             if commands.try_send(command).is_err() {
                 tracing::debug!(command = command.word(), "nobody takes the command");
             }
@@ -223,11 +229,12 @@ fn unexpected(reply: Reply) -> BarrierError {
     BarrierError::Unexpected { reply: reply.to_string() }
 }
 
-/// The time that the controller has to answer, beyond what it was asked to wait.
+/// The timeout for the controller's reply, in addition to the waiting time of the request.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The most bytes of a line of the controller: room for the names of all nodes.
+/// The maximum length in bytes of a line from the controller, large enough for the names of all
+/// nodes.
 const MAX_LINE: usize = 64 * 1024;
-/// The most replies, and the most commands, that may wait for this node.
+/// The capacity of the reply queue and of the command queue.
 const QUEUE: usize = 16;
-/// The characters of a malformed line that an error shows.
+/// The maximum number of characters of a malformed line to include in an error.
 const EXCERPT: usize = 256;

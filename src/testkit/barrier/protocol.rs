@@ -1,4 +1,5 @@
-//! The lines of the protocol, written and read; the documentation of `barrier` has the grammar.
+//! Barrier wire protocol: formatting and parsing of lines. The documentation of `barrier` defines
+//! the grammar.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,18 +8,18 @@ use std::time::Duration;
 
 use super::meeting::Arrivals;
 
-/// A command to a node: what to do with the proxy in front of it, or with itself.
+/// A command from the controller, for a node or for the proxy in front of the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Command {
-    /// Let nothing through.
+    /// Block all traffic through the proxy.
     Blackhole,
-    /// Let everything through again.
+    /// Resume forwarding traffic through the proxy.
     Pass,
-    /// End the process.
+    /// Exit the process.
     Exit,
 }
 
-/// A request of a node.
+/// A request from a node to the controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Request {
     Join { name: String },
@@ -28,7 +29,7 @@ pub(super) enum Request {
     Leave,
 }
 
-/// An answer or a notice of the controller.
+/// A reply or an unsolicited notice from the controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Reply {
     Joined,
@@ -45,30 +46,30 @@ pub(super) enum Reply {
     None,
     Left,
     Refused(String),
-    /// A notice: the number is 0.
+    /// A notice carrying a command, sent with the number 0.
     Do(Command),
-    /// A notice: the number is 0, and the link ends.
+    /// A notice of a protocol violation, sent with the number 0 before the connection is closed.
     Malformed(String),
 }
 
-/// A request or a reply with its number in front.
+/// A request or reply, prefixed with the request number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NumberedLine<T> {
     pub(super) number: u64,
     pub(super) what: T,
 }
 
-/// The error of a line that breaks the grammar.
+/// The error for a line that violates the grammar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Malformed;
 
-/// Tells whether a text can be a name, label or key.
+/// Returns whether `text` is a valid name, label or key.
 pub(super) fn is_word(text: &str) -> bool {
     let is_fine = |byte: u8| byte.is_ascii_alphanumeric() || b"._/:-".contains(&byte);
     (1..=64).contains(&text.len()) && text.bytes().all(is_fine)
 }
 
-/// Tells whether a text can be a value.
+/// Returns whether `text` is a valid value.
 pub(super) fn is_value(text: &str) -> bool {
     !text.contains(['\n', '\r'])
 }
@@ -202,7 +203,7 @@ fn word(text: &str) -> Result<String, Malformed> {
 }
 
 fn decimal(text: &str) -> Result<u64, Malformed> {
-    // `parse` takes a sign, the grammar does not.
+    // `parse` accepts a sign, but the grammar does not.
     if text.bytes().all(|byte| byte.is_ascii_digit()) {
         text.parse().map_err(|_| Malformed)
     } else {
