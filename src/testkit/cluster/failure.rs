@@ -1,47 +1,48 @@
-//! Why a run of a simulated cluster failed, when, and how to repeat it.
+//! Failure reports of simulation runs: the cause, the time and the seed for reproduction.
 
 use std::fmt;
 use std::time::Duration;
 
-/// The end of a run in which an invariant was broken, or something expected did not happen.
+/// A failed simulation run, caused for example by a violated invariant or an unmet expectation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Failure {
     /// The seed of the run.
     pub seed: u64,
-    /// The virtual time since the run began.
+    /// The virtual time since the start of the run.
     pub at: Duration,
-    /// What went wrong.
+    /// The cause of the failure.
     pub fault: Fault,
     /// The last lines of the trace.
     pub trace: Vec<String>,
 }
 
-/// What went wrong.
+/// The cause of a failed simulation run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Fault {
-    /// An invariant does not hold after a step of a node.
+    /// An invariant was violated after a node's step.
     Broken {
         /// The name of the invariant.
         invariant: &'static str,
         /// The node that took the step.
         node: u16,
-        /// What the invariant found.
+        /// The invariant's description of the violation.
         why: String,
     },
-    /// Something expected did not happen in time.
+    /// An expected condition was not met in time.
     Missed {
-        /// What was expected.
+        /// The description of the expected condition.
         what: String,
-        /// The time it had.
+        /// The timeout.
         within: Duration,
-        /// The state of the nodes instead.
+        /// The actual state of the nodes.
         standing: String,
     },
-    /// A node takes step after step while no time passes, or its timer stays due.
+    /// A node is in a busy loop: the node keeps taking steps while no time passes, or its timer
+    /// stays expired.
     Spinning {
-        /// The node.
+        /// The number of the node.
         node: u16,
     },
 }

@@ -1,9 +1,10 @@
-//! A simulated cluster: any number of membership state machines in one thread, in virtual time,
-//! over a simulated network.
+//! Deterministic cluster simulation: runs any number of membership state machines on a single
+//! thread, in virtual time, over a simulated network.
 //!
-//! There are no tasks, sockets or clocks: a [`SimCluster`] processes one planned event after the
-//! other, and takes every random number from one seeded generator. So the same seed gives the same
-//! run, an hour of a small cluster takes seconds, and a failure can be repeated.
+//! The simulation uses no tasks, sockets or real clocks. A [`SimCluster`] processes scheduled
+//! events sequentially, and draws all random numbers from a single seeded generator. The same seed
+//! therefore produces the same run, so failures are reproducible. Simulating an hour of a small
+//! cluster takes seconds.
 //!
 //! ```text
 //!   scenario ── start, join, crash, split, ... ─▶ ┌─────────────┐      ┌────────────┐
@@ -13,8 +14,8 @@
 //!                                  after each step: every Invariant looks at the cluster
 //! ```
 //!
-//! Nodes are numbered from 1; node 7 has the address `mem://Sim@node:7`. Each start of a node is an
-//! incarnation with a uid of its own, as with real nodes.
+//! Nodes are numbered from 1, and node 7 has the address `mem://Sim@node:7`. As with real nodes,
+//! each start creates a new incarnation with its own UID.
 //!
 //! ```
 //! use std::time::Duration;
@@ -32,16 +33,17 @@
 //! # }
 //! ```
 //!
-//! # What differs from real nodes, and what does not
+//! # Comparison with real nodes
 //!
-//! - A message (PDU) to a node that does not run, or over a link that is cut, is lost, also if it
-//!   is under way at that moment. Messages from one node to another stay in order.
-//! - The first message between two incarnations counts as their handshake: from then on both know
-//!   each other, and ignore the incarnation that ran at the same address before.
-//! - A paused node does nothing; messages wait for it, as they would in the socket's buffers.
-//! - A node whose membership has ended stops, or begins anew like a real one if
+//! - A message (protocol data unit, or PDU) is lost if the receiver is not running or the link is
+//!   cut, even if the message is already in flight. Messages from a node to another node stay in
+//!   order.
+//! - The first message between two incarnations counts as their handshake. Afterwards the
+//!   incarnations know each other, and ignore any earlier incarnation at the same address.
+//! - A paused node does nothing. Incoming messages are queued, as in socket buffers.
+//! - A node whose membership has ended stops, or rejoins like a real node if
 //!   [`AfterEnd::BeginAnew`] is set.
-//! - There are no connections that take time to open, and no tells that compete with gossip.
+//! - Connections take no time to open, and no application messages compete with gossip.
 
 mod failure;
 pub mod invariants;
@@ -77,11 +79,11 @@ use crate::membership::gossip::Gossip;
 use crate::membership::machine::Membership;
 use crate::membership::profile::Label;
 
-/// A simulated cluster: its nodes, its network and its time.
+/// A simulated cluster, consisting of nodes, a network and a virtual clock.
 #[derive(Debug)]
 pub struct SimCluster {
     settings: SimSettings,
-    /// The beginning of virtual time.
+    /// The origin of virtual time.
     start: Instant,
     now: Instant,
     rng: Rng,
@@ -89,35 +91,36 @@ pub struct SimCluster {
     network: SimNetwork,
     /// The running incarnation of each node.
     processes: BTreeMap<u16, SimProcess>,
-    /// Those that are out of the cluster for good, and [answer](SimSettings::answers_after_end).
+    /// The nodes that are permanently out of the cluster but still
+    /// [answer](SimSettings::answers_after_end).
     retired: BTreeMap<u16, SimProcess>,
-    /// The reasons of incarnations that ended by themselves, the latest of each node.
+    /// For each node, the reason why the latest incarnation stopped on its own.
     stopped: BTreeMap<u16, StopCause>,
     logs: BTreeMap<u16, EventLog>,
     traffic: BTreeMap<u16, Traffic>,
-    /// The incarnations that were downed by order of a test.
+    /// The incarnations that the test has downed manually.
     ordered_down: Vec<UniqueAddress>,
     invariants: Vec<Box<dyn Invariant>>,
     trace: Trace,
-    /// The first broken invariant; the run does not go on after it.
+    /// The first invariant violation or busy loop, after which the run cannot continue.
     failure: Option<Failure>,
-    /// The last time that the test did something to the network or to a node.
+    /// The time of the test's last action on the network or on a node.
     disturbed: Instant,
-    /// The number of steps since time last passed.
+    /// The number of steps since virtual time last advanced.
     steps_at_once: u32,
 }
 
 impl SimCluster {
-    /// Returns a cluster without nodes that checks the [standard](invariants::standard) invariants.
+    /// Creates an empty cluster that checks the [standard](invariants::standard) invariants.
     #[must_use]
     pub fn new(settings: SimSettings) -> Self {
         Self::with_invariants(settings, invariants::standard())
     }
 
-    /// Returns a cluster without nodes that checks these invariants only.
+    /// Creates an empty cluster that checks only the given invariants.
     #[must_use]
     pub fn with_invariants(settings: SimSettings, invariants: Vec<Box<dyn Invariant>>) -> Self {
-        // Only differences of times matter, so any beginning will do.
+        // Only durations matter, so any origin will do.
         let start = Instant::now();
         Self {
             start,
@@ -140,7 +143,7 @@ impl SimCluster {
         }
     }
 
-    /// Adds an invariant that is checked from here on.
+    /// Adds an invariant to check from now on.
     pub fn watch(&mut self, invariant: impl Invariant + 'static) {
         self.invariants.push(Box::new(invariant));
     }
@@ -151,78 +154,79 @@ impl SimCluster {
         self.settings.seed
     }
 
-    /// Returns the time that has passed in the cluster.
+    /// Returns the virtual time elapsed since the start of the run.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.now - self.start
     }
 
-    /// Returns the current virtual time, for functions that ask for an `Instant`.
+    /// Returns the current virtual time as an `Instant`.
     #[must_use]
     pub fn now(&self) -> Instant {
         self.now
     }
 
-    /// Returns the random generator of the run, for random numbers of the test's own that repeat
-    /// with the seed.
+    /// Returns the run's random number generator, so that the test's own random choices are
+    /// reproducible from the seed.
     pub fn rng(&mut self) -> &mut Rng {
         &mut self.rng
     }
 
-    /// Returns the nodes that run, paused ones too, in the order of their numbers.
+    /// Returns the running nodes, including paused nodes, in ascending order.
     pub fn running(&self) -> impl Iterator<Item = u16> {
         self.processes.keys().copied()
     }
 
-    /// Tells whether a node runs and is paused.
+    /// Returns whether a node is running but paused.
     #[must_use]
     pub fn is_paused(&self, node: u16) -> bool {
         self.processes.get(&node).is_some_and(SimProcess::is_paused)
     }
 
-    /// Tells whether the network carries PDUs from one node to another.
+    /// Returns whether the network currently delivers PDUs from `from` to `to`.
     #[must_use]
     pub fn carries(&self, from: u16, to: u16) -> bool {
         self.network.carries(from, to)
     }
 
-    /// Returns the membership state machine of a node, if it runs.
+    /// Returns a node's membership state machine, or `None` if the node is not running.
     #[must_use]
     pub fn membership(&self, node: u16) -> Option<&Membership> {
         self.processes.get(&node).map(|process| &process.membership)
     }
 
-    /// Returns the cluster state that a node knows, if it runs.
+    /// Returns a node's view of the cluster state, or `None` if the node is not running.
     #[must_use]
     pub fn gossip(&self, node: u16) -> Option<&Gossip> {
         self.membership(node).map(Membership::gossip)
     }
 
-    /// Returns the address and uid of the incarnation of a node that runs.
+    /// Returns the address and UID of a node's current incarnation, or `None` if the node is not
+    /// running.
     #[must_use]
     pub fn own(&self, node: u16) -> Option<&UniqueAddress> {
         self.processes.get(&node).map(|process| &process.own)
     }
 
-    /// Returns the data centre that a node is in, if it is a member in its own eyes.
+    /// Returns a node's data centre, or `None` if the node does not consider itself a member.
     #[must_use]
     pub fn data_centre(&self, node: u16) -> Option<&Label> {
         let member = self.gossip(node)?.member(self.own(node)?)?;
         Some(member.profile().data_centre())
     }
 
-    /// Returns why the latest incarnation of a node has stopped by itself, if it has.
+    /// Returns the reason why a node's latest incarnation stopped on its own, if any.
     #[must_use]
     pub fn stop_cause(&self, node: u16) -> Option<StopCause> {
         self.stopped.get(&node).copied()
     }
 
-    /// Returns the cluster events of a node, all its incarnations together: the last 10 000.
+    /// Returns the last 10,000 cluster events of a node, across all incarnations.
     pub fn events(&self, node: u16) -> impl DoubleEndedIterator<Item = &ClusterEvent> {
         self.logs.get(&node).into_iter().flat_map(|log| &log.events)
     }
 
-    /// Returns how much a node has sent so far, all its incarnations together.
+    /// Returns the traffic that a node has sent so far, across all incarnations.
     #[must_use]
     pub fn traffic(&self, node: u16) -> Traffic {
         self.traffic.get(&node).copied().unwrap_or_default()
@@ -234,19 +238,21 @@ impl SimCluster {
         &self.trace
     }
 
-    /// Returns the time since the test last did something to the network or to a node.
+    /// Returns the virtual time since the test's last action on the network or on a node.
     #[must_use]
     pub fn undisturbed_for(&self) -> Duration {
         self.now - self.disturbed
     }
 
-    /// Tells whether the test, not a downing strategy, has declared this incarnation dead.
+    /// Returns whether the incarnation was downed manually by the test, as opposed to by a downing
+    /// strategy.
     #[must_use]
     pub fn was_ordered_down(&self, node: &UniqueAddress) -> bool {
         self.ordered_down.contains(node)
     }
 
-    /// Calls `look` with a node's view of the cluster, if the node is a member in it.
+    /// Calls `look` with a node's view of the cluster. Returns `None` if the node is not a member
+    /// in its own view.
     #[doc(hidden)]
     pub fn with_perspective<R>(
         &self,
@@ -269,7 +275,7 @@ impl SimCluster {
 /// Returns the address of a node in a simulated cluster.
 ///
 /// # Panics
-/// Never for numbers from 1 on; 0 is no port.
+/// Panics if `node` is 0, which is not a valid port.
 #[must_use]
 pub fn address(node: u16) -> Address {
     Address::new("mem", "Sim", "node", node).unwrap_or_else(|error| panic!("node {node}: {error}"))

@@ -1,26 +1,25 @@
-//! The network of a simulated cluster, which may deliver a PDU late, twice or not at all.
+//! Simulated network with delay, loss, duplication and partitions.
 //!
-//! It behaves like the associations of real nodes: from one node to another every PDU arrives in
-//! the order in which it was sent, or is lost. PDUs that are under way when their link is cut are
-//! lost too.
+//! The network behaves like the associations between real nodes: each PDU from a node to another
+//! node either arrives in order or is lost. PDUs in flight are also lost when their link is cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 
-/// The delays and losses between any two nodes.
+/// The delay, loss and duplication settings, which apply to every pair of nodes.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct NetworkSettings {
-    /// The time that every PDU takes. Default 1 ms.
+    /// The minimum delay of every PDU. Defaults to 1 ms.
     pub latency: Duration,
-    /// The most time that a PDU takes beyond that, drawn anew for each. Default 4 ms.
+    /// The maximum additional delay, chosen randomly for each PDU. Defaults to 4 ms.
     pub jitter: Duration,
-    /// The share of PDUs that are lost, from 0 (the default) to 1.
+    /// The probability that a PDU is lost, from 0 (the default) to 1.
     pub loss: f64,
-    /// The share of PDUs that arrive twice in a row, as may happen when a link is replaced while
-    /// they are under way. From 0 (the default) to 1.
+    /// The probability that a PDU arrives twice in a row, from 0 (the default) to 1. Real
+    /// duplicates can occur when a link is replaced while PDUs are in flight.
     pub duplication: f64,
 }
 
@@ -32,35 +31,35 @@ impl Default for NetworkSettings {
 }
 
 impl NetworkSettings {
-    /// Returns the settings with this latency and jitter.
+    /// Sets the latency and jitter.
     #[must_use]
     pub const fn with_delay(self, latency: Duration, jitter: Duration) -> Self {
         Self { latency, jitter, ..self }
     }
 
-    /// Returns the settings with this share of lost PDUs.
+    /// Sets the probability that a PDU is lost.
     #[must_use]
     pub const fn with_loss(self, loss: f64) -> Self {
         Self { loss, ..self }
     }
 
-    /// Returns the settings with this share of PDUs that arrive twice.
+    /// Sets the probability that a PDU arrives twice.
     #[must_use]
     pub const fn with_duplication(self, duplication: f64) -> Self {
         Self { duplication, ..self }
     }
 }
 
-/// The splits and cuts of the network, which decide who can reach whom.
+/// The partitions and cut links that determine which nodes can reach each other.
 #[derive(Debug)]
 pub(super) struct SimNetwork {
     pub(super) settings: NetworkSettings,
-    /// The part of a split that each node is in; a node in none reaches all.
+    /// The side of the partition for each node. A node without an entry can reach all sides.
     parts: BTreeMap<u16, usize>,
     isolated: BTreeSet<u16>,
-    /// The cut directions, from and to.
+    /// The cut links, as `(from, to)` pairs.
     cut: BTreeSet<(u16, u16)>,
-    /// The arrival time of the latest PDU in each direction; none may overtake it.
+    /// The arrival time of the latest PDU in each direction. Later PDUs must not arrive earlier.
     latest: BTreeMap<(u16, u16), Instant>,
 }
 
@@ -95,7 +94,7 @@ impl SimNetwork {
         self.cut.clear();
     }
 
-    /// Tells whether PDUs from one node reach another.
+    /// Returns whether PDUs from `from` can reach `to`.
     pub(super) fn carries(&self, from: u16, to: u16) -> bool {
         let parts = (self.parts.get(&from), self.parts.get(&to));
         let is_parted = matches!(parts, (Some(here), Some(there)) if here != there);
@@ -103,7 +102,8 @@ impl SimNetwork {
         !is_parted && !is_isolated && !self.cut.contains(&(from, to))
     }
 
-    /// Returns when a PDU that is sent at `now` arrives: no time, one or two.
+    /// Returns the arrival times of a PDU sent at `now`: none if the PDU is lost, and two if the
+    /// PDU is duplicated.
     pub(super) fn send(
         &mut self,
         rng: &mut Rng,
@@ -140,7 +140,7 @@ fn happens(rng: &mut Rng, share: f64) -> bool {
     share > 0.0 && rng.f64() < share
 }
 
-/// Draws a time from zero to `most`.
+/// Returns a random duration between zero and `most`.
 pub(super) fn up_to(rng: &mut Rng, most: Duration) -> Duration {
     most.mul_f64(rng.f64())
 }

@@ -1,4 +1,4 @@
-//! One incarnation of a node in a simulated cluster.
+//! Simulated process: a single incarnation of a node in a simulated cluster.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
@@ -9,31 +9,32 @@ use crate::membership::machine::Membership;
 use crate::membership::pdu::MembershipPdu;
 use crate::membership::vector_clock::VectorClock;
 
-/// A function that changes each PDU that a node sends, as a lying node would.
+/// A function that modifies each outgoing PDU, to simulate a malicious node.
 #[doc(hidden)]
 pub type Tamper = Box<dyn FnMut(&mut MembershipPdu)>;
 
-/// A running membership state machine, with what a real node would know beside it.
+/// A running membership state machine, together with the connection and lifecycle state of a real
+/// node.
 pub(super) struct SimProcess {
     pub(super) own: UniqueAddress,
     pub(super) membership: Membership,
-    /// The PDUs that have come in since it was paused; `None` while it runs.
+    /// The PDUs received while paused, or `None` if the process is not paused.
     pub(super) held: Option<Vec<PduInFlight>>,
-    /// The time that its timer is set to.
+    /// The deadline of the process's timer.
     pub(super) armed: Option<Instant>,
-    /// The incarnation of each other node that it last had a handshake with.
+    /// For each peer, the incarnation from the latest handshake.
     pub(super) peers: BTreeMap<u16, UniqueAddress>,
-    /// The incarnations that it no longer talks to, and that it tells so.
+    /// The quarantined incarnations. Their PDUs are refused, and the sender is notified.
     pub(super) quarantined: BTreeSet<UniqueAddress>,
-    /// The incarnations that a newer one has replaced.
+    /// The incarnations that have been replaced by a newer incarnation.
     pub(super) fenced: BTreeSet<UniqueAddress>,
-    /// Whether it was asked to leave, and so never begins anew.
+    /// Whether the node was asked to leave, and therefore never rejoins.
     pub(super) stays_out: bool,
-    /// Whether its exit tasks have begun.
+    /// Whether the exit tasks have started.
     pub(super) is_exiting: bool,
-    /// Whether its membership has ended, and it has yet to begin anew.
+    /// Whether the membership has ended and the node has not rejoined yet.
     pub(super) has_ended: bool,
-    /// The version of the state that the invariants last checked.
+    /// The vector clock and the size of the seen set at the last invariant check.
     pub(super) checked: Option<(VectorClock, usize)>,
     pub(super) tamper: Option<Tamper>,
 }
@@ -56,7 +57,8 @@ impl SimProcess {
         }
     }
 
-    /// Takes another uid. Whom the former cluster had removed may be a member of the next one.
+    /// Resets the process to rejoin with a new UID. Quarantines are cleared, because a node removed
+    /// from the former cluster may be a member of the next cluster.
     pub(super) fn begin_anew(&mut self, own: UniqueAddress) {
         self.own = own;
         self.quarantined.clear();
@@ -68,7 +70,7 @@ impl SimProcess {
         self.held.is_some()
     }
 
-    /// Tells whether the state has changed since the last call.
+    /// Returns whether the membership state has changed since the previous call.
     pub(super) fn take_news(&mut self) -> bool {
         let gossip = self.membership.gossip();
         let seen = gossip.seen().count();
@@ -85,37 +87,39 @@ impl SimProcess {
 
 debug_by!(SimProcess, |it| own: it.own);
 
-/// A PDU on its way from one incarnation to another.
+/// A PDU in flight between two incarnations.
 #[derive(Debug, Clone)]
 pub(super) struct PduInFlight {
     pub(super) from: UniqueAddress,
-    /// The nodes it goes from and to.
+    /// The numbers of the sending and receiving node.
     pub(super) way: (u16, u16),
-    /// The receiver's incarnation when it was sent; a later one does not get it.
+    /// The receiver's incarnation at the time of sending. A later incarnation does not receive the
+    /// PDU.
     pub(super) to: Uid,
     pub(super) content: PduContent,
 }
 
-/// The content of a PDU on its way.
+/// The content of a PDU in flight, either as a value or encoded.
 #[derive(Debug, Clone)]
 pub(super) enum PduContent {
     Pdu(Box<MembershipPdu>),
     Bytes(Vec<u8>),
 }
 
-/// The amount that a node has sent.
+/// Metrics of the traffic sent by a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Traffic {
     /// The number of PDUs of all kinds.
     pub pdus: u64,
-    /// Their bytes, with frame headers; 0 with [`Wire::Passed`](super::Wire::Passed).
+    /// The total size of the PDUs in bytes, including frame headers. Always 0 with
+    /// [`Wire::Passed`](super::Wire::Passed).
     pub bytes: u64,
-    /// The bytes of heartbeats and heartbeat replies among them.
+    /// The portion of `bytes` used by heartbeats and heartbeat replies.
     pub heartbeat_bytes: u64,
 }
 
-/// The cluster events of one node, in order.
+/// The cluster events of a node, in order.
 #[derive(Debug, Default)]
 pub(super) struct EventLog {
     pub(super) events: VecDeque<ClusterEvent>,
@@ -130,5 +134,5 @@ impl EventLog {
     }
 }
 
-/// The most events that are kept of each node; the oldest are dropped.
+/// The maximum number of events retained per node. The oldest events are dropped first.
 const MOST_EVENTS: usize = 10_000;

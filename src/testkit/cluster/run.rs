@@ -1,5 +1,5 @@
-//! The passing of time in a simulated cluster: one planned event after the other, each a step of
-//! one node.
+//! Discrete-event loop of a simulated cluster. Each scheduled event advances a single node by a
+//! step.
 
 use std::fmt;
 use std::mem;
@@ -16,35 +16,37 @@ use crate::membership::machine::{Membership, Phase, Transmit};
 use crate::membership::member::Member;
 use crate::membership::pdu::{self, MembershipPdu};
 
-/// A planned event.
+/// A scheduled event.
 #[derive(Debug)]
 pub(super) enum Planned {
-    /// A node's timer fires, if it is still set to `due`.
+    /// A node's timer fires, unless the deadline has changed from `due`.
     Timer { node: u16, uid: Uid, due: Instant },
     /// A PDU arrives.
     Arrival(PduInFlight),
-    /// A node has done its exit tasks.
+    /// A node finishes its exit tasks.
     Exited { node: u16, uid: Uid },
-    /// A node whose membership has ended begins anew.
+    /// A node whose membership has ended rejoins.
     Renewal { node: u16, uid: Uid },
 }
 
 impl SimCluster {
-    /// Runs the cluster for some virtual time.
+    /// Runs the cluster for the given virtual time.
     ///
     /// # Errors
-    /// [`Failure`] as soon as an invariant does not hold, and the same one at every later call.
+    /// Returns a [`Failure`] as soon as an invariant is violated. Every later call returns the same
+    /// failure.
     pub fn run_for(&mut self, time: Duration) -> Result<(), Failure> {
         let end = self.now + time;
         while self.advance(end)? {}
         Ok(())
     }
 
-    /// Runs the cluster until `is_there` returns true; it is asked after every step and at the end.
+    /// Runs the cluster until `is_there` returns true. The condition is evaluated initially and
+    /// after every event.
     ///
     /// # Errors
-    /// [`Failure`] as soon as an invariant does not hold, or after the time `within`; the text then
-    /// names `what`.
+    /// Returns a [`Failure`] as soon as an invariant is violated, or if the timeout `within`
+    /// elapses. The timeout message includes the description `what`.
     pub fn run_until(
         &mut self,
         what: &str,
@@ -61,21 +63,23 @@ impl SimCluster {
         Ok(())
     }
 
-    /// Ends all faults and runs the cluster until the running nodes agree that they, and only they,
-    /// are Up.
+    /// Ends all faults, and runs the cluster until all running nodes agree that exactly the running
+    /// nodes are Up.
     ///
     /// # Errors
-    /// [`Failure`] as soon as an invariant does not hold, or if they do not agree in time.
+    /// Returns a [`Failure`] as soon as an invariant is violated, or if the nodes do not agree in
+    /// time.
     pub fn settle(&mut self, within: Duration) -> Result<(), Failure> {
         self.end_faults();
         let what = "the running nodes agree that they, and only they, are Up";
         self.run_until(what, within, Self::agrees)
     }
 
-    /// Fails the run unless a condition holds at this moment; `what` names it.
+    /// Asserts that a condition currently holds. `what` describes the condition in the failure
+    /// report.
     ///
     /// # Errors
-    /// [`Failure`] if it does not hold.
+    /// Returns a [`Failure`] if `is_so` is false.
     pub fn require(&mut self, what: &str, is_so: bool) -> Result<(), Failure> {
         if is_so {
             return Ok(());
@@ -84,13 +88,14 @@ impl SimCluster {
         Err(self.fail(Fault::Missed { what, within: Duration::ZERO, standing }))
     }
 
-    /// Tells whether the running nodes agree that they, and only they, are Up.
+    /// Returns whether all running nodes agree that exactly the running nodes are Up.
     #[must_use]
     pub fn agrees(&self) -> bool {
         agreement::obstacle(self).is_none()
     }
 
-    /// Describes the state of the nodes, a line for each, and what keeps them from agreeing.
+    /// Returns a description with a line for each running node, followed by the reason for any
+    /// disagreement.
     #[must_use]
     pub fn standing(&self) -> String {
         let nodes = self.running().map(|node| agreement::describe(self, node) + "\n");
@@ -98,8 +103,8 @@ impl SimCluster {
         nodes.collect::<String>() + &obstacle
     }
 
-    /// Processes the next event up to `end` and returns true, or moves time to `end` if there is
-    /// none.
+    /// Processes the next event due by `end`, and returns true. If no event is due, advances time
+    /// to `end` and returns false.
     fn advance(&mut self, end: Instant) -> Result<bool, Failure> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
@@ -134,7 +139,7 @@ impl SimCluster {
         if !process.is_paused() {
             self.fire(node);
         }
-        // A real node would be woken again at once, and again.
+        // The expired deadline is still set, so a real node would wake up in a busy loop.
         if due < self.now && self.processes.get(&node).is_some_and(|it| it.armed == Some(due)) {
             self.fail(Fault::Spinning { node });
         }
@@ -153,13 +158,13 @@ impl SimCluster {
         self.act(node, |membership| membership.handle_exit_done(now));
     }
 
-    /// Makes a node's timer fire now.
+    /// Fires a node's timer immediately.
     pub(super) fn fire(&mut self, node: u16) {
         let now = self.now;
         self.act(node, |membership| membership.handle_timeout(now));
     }
 
-    /// Gives a node's state machine an input, and then carries out its outputs.
+    /// Passes an input to a node's state machine, and then processes the outputs.
     pub(super) fn act<R>(
         &mut self,
         node: u16,
@@ -173,7 +178,7 @@ impl SimCluster {
         Some(output)
     }
 
-    /// Carries out the outputs of a node's state machine, and checks the invariants.
+    /// Processes the outputs of a node's state machine, and checks the invariants.
     pub(super) fn step(&mut self, node: u16) {
         while self.take_output(node) {}
         self.follow_phase(node);
@@ -204,7 +209,7 @@ impl SimCluster {
         self.logs.entry(node).or_default().push(event);
     }
 
-    /// Sends a PDU on its way.
+    /// Sends a PDU through the simulated network.
     fn post(&mut self, node: u16, transmit: Transmit) {
         let Transmit { to, pdu, .. } = transmit;
         let Some(process) = self.answering(node) else { return };
@@ -225,12 +230,13 @@ impl SimCluster {
         }
     }
 
-    /// Returns the process of a node, also one that only answers.
+    /// Returns the process of a node, including a retired process that only answers.
     fn answering(&mut self, node: u16) -> Option<&mut SimProcess> {
         self.processes.get_mut(&node).or(self.retired.get_mut(&node))
     }
 
-    /// Counts a PDU, and encodes it if the settings say so; one that cannot be encoded is lost.
+    /// Adds a PDU to the traffic metrics, and encodes the PDU if configured. A PDU that fails to
+    /// encode is lost.
     fn spell(&mut self, node: u16, pdu: MembershipPdu) -> Option<PduContent> {
         let traffic = self.traffic.entry(node).or_default();
         traffic.pdus += 1;
@@ -248,7 +254,7 @@ impl SimCluster {
         Some(if is_spelt { PduContent::Bytes(bytes) } else { PduContent::Pdu(Box::new(pdu)) })
     }
 
-    /// Delivers a PDU to the incarnation it was sent to, if that one runs and can be reached.
+    /// Delivers a PDU, if the addressed incarnation is still running and reachable.
     pub(super) fn deliver(&mut self, in_flight: PduInFlight) {
         let (from, to) = in_flight.way;
         let is_open = self.network.carries(from, to);
@@ -264,7 +270,7 @@ impl SimCluster {
         }
     }
 
-    /// Lets a node that is out of the cluster for good answer a PDU.
+    /// Lets a node that is permanently out of the cluster answer a PDU.
     fn answer_retired(&mut self, in_flight: PduInFlight) {
         let (now, (_, node)) = (self.now, in_flight.way);
         let Some(pdu) = self.read(node, in_flight.content) else { return };
@@ -275,7 +281,7 @@ impl SimCluster {
         }
     }
 
-    /// Gives a node a PDU that has come in, after the handshake if there was none.
+    /// Passes a received PDU to a node, simulating the handshake first if necessary.
     pub(super) fn accept(&mut self, in_flight: PduInFlight) {
         let (from, to) = in_flight.way;
         let Some(process) = self.processes.get(&to) else { return };
@@ -290,7 +296,8 @@ impl SimCluster {
         let is_alive = self.own(from) == Some(&in_flight.from);
         let known = process.peers.get(&from);
         if !is_alive && known.is_some_and(|known| *known != in_flight.from) {
-            // The handshake of another incarnation needs its answer.
+            // A handshake with a different incarnation needs a reply from the sender, which is
+            // dead.
             return;
         }
         self.introduce(to, &in_flight.from);
@@ -300,7 +307,7 @@ impl SimCluster {
         self.hand(&in_flight.from, to, in_flight.content);
     }
 
-    /// Gives a node's state machine a PDU, if it can be decoded.
+    /// Decodes a PDU and passes the PDU to a node's state machine. An undecodable PDU is dropped.
     pub(super) fn hand(&mut self, from: &UniqueAddress, to: u16, content: PduContent) {
         let now = self.now;
         self.note(format_args!("{} => {to} {content}", from.address().port()));
@@ -318,8 +325,8 @@ impl SimCluster {
         }
     }
 
-    /// Tells a node which incarnation runs at another address; an earlier one there is ignored from
-    /// now on.
+    /// Tells a node which incarnation runs at a peer's address, and fences any earlier incarnation
+    /// at the address.
     fn introduce(&mut self, node: u16, peer: &UniqueAddress) {
         let Some(process) = self.processes.get_mut(&node) else { return };
         if process.is_paused() {
@@ -344,8 +351,7 @@ impl SimCluster {
         }
     }
 
-    /// Begins the exit tasks of a node that leaves, and ends a node whose state machine has
-    /// stopped.
+    /// Starts the exit tasks of a leaving node, and retires a stopped node or schedules its rejoin.
     fn follow_phase(&mut self, node: u16) {
         let Some(process) = self.processes.get_mut(&node) else { return };
         match process.membership.phase() {
@@ -369,13 +375,13 @@ impl SimCluster {
         }
     }
 
-    /// Takes a node that stays out of the cluster from those that run.
+    /// Removes a node that will not rejoin from the running nodes.
     fn retire(&mut self, node: u16) {
         let process = self.processes.remove(&node).filter(|_| self.settings.answers_after_end);
         self.retired.extend(process.map(|process| (node, process)));
     }
 
-    /// Lets a node begin anew with another uid; what was on its way to the old one is lost.
+    /// Makes a node rejoin with a new UID. PDUs in flight to the old incarnation are lost.
     fn renew(&mut self, node: u16, uid: Uid) {
         if self.own(node).map(UniqueAddress::uid) != Some(uid) {
             return;
@@ -395,7 +401,7 @@ impl SimCluster {
         self.act(node, |membership| membership.handle_renewal(now, own));
     }
 
-    /// Sets a node's timer as its state machine asks, and a little late.
+    /// Schedules a node's timer for the deadline requested by the state machine, plus a random lag.
     fn arm(&mut self, node: u16) {
         let Some(process) = self.processes.get_mut(&node) else { return };
         let due = process.membership.poll_timeout();
@@ -430,7 +436,8 @@ impl SimCluster {
         self.invariants = invariants;
     }
 
-    /// Keeps the first broken invariant, and returns the failure to report.
+    /// Builds a failure report. The first fault other than `Fault::Missed` is stored and ends the
+    /// run.
     fn fail(&mut self, fault: Fault) -> Failure {
         let trace = self.trace.lines().map(str::to_owned).collect();
         let failure = Failure { seed: self.settings.seed, at: self.elapsed(), fault, trace };
@@ -440,7 +447,7 @@ impl SimCluster {
         self.failure.get_or_insert(failure).clone()
     }
 
-    /// Notes what the test does to the cluster.
+    /// Records an action of the test in the trace, and resets `undisturbed_for`.
     pub(super) fn disturb(&mut self, what: fmt::Arguments<'_>) {
         self.disturbed = self.now;
         self.note(what);
@@ -481,7 +488,7 @@ fn kind(pdu: &MembershipPdu) -> &'static str {
     }
 }
 
-/// Describes an event in a few words.
+/// Returns a short description of an event, for the trace.
 fn brief(event: &ClusterEvent) -> String {
     let of = |member: &Member, what: &str| format!("{} {what}", member.node().address().port());
     match event {
@@ -514,9 +521,9 @@ fn brief(event: &ClusterEvent) -> String {
     }
 }
 
-/// The bytes of length and kind in front of a PDU.
+/// The size in bytes of the frame header (length and kind) before each PDU.
 const FRAME: u64 = 5;
-/// The time after which a paused node is checked again.
+/// The delay before retrying an event for a paused node.
 const RETRY: Duration = Duration::from_millis(100);
-/// The most steps that all nodes together may take while no time passes.
+/// The maximum number of steps, across all nodes, without virtual time advancing.
 const MOST_STEPS_AT_ONCE: u32 = 100_000;

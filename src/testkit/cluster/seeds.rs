@@ -1,35 +1,35 @@
-//! The seeds that a test is run with: [`Seeds`].
+//! Random seed selection for simulation tests: [`Seeds`].
 
 use std::env;
 use std::ops::Range;
 
 use super::Failure;
 
-/// The seeds that a test is run with, chosen by environment variables.
+/// The range of random seeds with which to run a test, configurable through environment variables.
 ///
-/// | variable | runs |
+/// | Variable | Seeds |
 /// |---|---|
-/// | none | as many seeds as the test asks for, from 0 on |
-/// | `TELLWIRE_SEEDS=5000` | the seeds 0 to 4999 |
-/// | `TELLWIRE_SEEDS=5000..9000` | the seeds 5000 to 8999 |
-/// | `TELLWIRE_SEED=17` | this seed only, to repeat a failure |
+/// | None | The number of seeds requested by the test, starting at 0 |
+/// | `TELLWIRE_SEEDS=5000` | 0 to 4999 |
+/// | `TELLWIRE_SEEDS=5000..9000` | 5000 to 8999 |
+/// | `TELLWIRE_SEED=17` | Only 17, to reproduce a failure |
 ///
-/// With `TELLWIRE_TRACE=100000` a failure shows the last 100 000 lines of its trace.
+/// With `TELLWIRE_TRACE=100000`, a failure report shows the last 100,000 lines of the trace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seeds(Range<u64>);
 
 impl Seeds {
-    /// Returns `count` seeds, or those that the variables ask for.
+    /// Returns the seeds selected by the environment variables, or `count` seeds by default.
     ///
     /// # Panics
-    /// If a variable is set to something that is not a number.
+    /// Panics if a variable is not a valid number or range.
     #[must_use]
     pub fn from_environment(count: u64) -> Self {
         let many = value("TELLWIRE_SEEDS").map(|text| range("TELLWIRE_SEEDS", &text));
         Self::chosen(count, many, number("TELLWIRE_SEED"))
     }
 
-    /// Returns the number of trace lines that a failure shows.
+    /// Returns the number of trace lines to show in a failure report.
     pub(super) fn trace_lines() -> usize {
         let lines = number("TELLWIRE_TRACE").and_then(|lines| usize::try_from(lines).ok());
         lines.unwrap_or(TRACE_LINES)
@@ -42,11 +42,11 @@ impl Seeds {
         }
     }
 
-    /// Runs a test once for each seed, and stops at the first failure.
+    /// Runs a test once for each seed, stopping at the first failure.
     ///
     /// # Panics
-    /// If a run fails; the message has the end of the trace, the seed, and the command to repeat
-    /// it.
+    /// Panics if a run fails. The message contains the end of the trace, the seed, and the command
+    /// to reproduce the run.
     pub fn run(self, name: &str, scenario: impl Fn(u64) -> Result<(), Failure>) {
         for seed in self.0 {
             if let Err(failure) = scenario(seed) {
@@ -62,7 +62,7 @@ fn number(variable: &str) -> Option<u64> {
     value(variable).map(|text| parse(variable, &text))
 }
 
-/// Returns what a variable says; an empty one counts as not set.
+/// Returns the value of an environment variable. An empty variable counts as unset.
 fn value(variable: &str) -> Option<String> {
     env::var(variable).ok().filter(|text| !text.is_empty())
 }
@@ -78,7 +78,7 @@ fn parse(variable: &str, text: &str) -> u64 {
     text.parse().unwrap_or_else(|_| panic!("{variable}: {text:?} is no number"))
 }
 
-/// The trace lines that a failure shows by default.
+/// The default number of trace lines in a failure report.
 const TRACE_LINES: usize = 60;
 
 #[cfg(test)]

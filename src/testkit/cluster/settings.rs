@@ -1,4 +1,4 @@
-//! The settings of a simulated cluster and of its nodes.
+//! Settings of a simulated cluster and its nodes.
 
 use std::time::Duration;
 
@@ -12,31 +12,34 @@ use crate::membership::settings::ClusterSettings;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct SimSettings {
-    /// The seed of all random numbers: with the same one everything happens again.
+    /// The seed for all random numbers. The same seed reproduces the same run.
     pub seed: u64,
-    /// The delays and losses of the network.
+    /// The delay, loss and duplication settings of the network.
     pub network: NetworkSettings,
-    /// How PDUs travel. Default [`Wire::Spelt`].
+    /// The representation of PDUs in transit. Defaults to [`Wire::Spelt`].
     pub wire: Wire,
-    /// How nodes treat removed members. Default [`Farewell::Silent`].
+    /// The treatment of PDUs from removed members. Defaults to [`Farewell::Silent`].
     pub farewell: Farewell,
-    /// What a node does whose membership has ended, other than by leaving. Default
+    /// The behavior of a node whose membership has ended other than by leaving. Defaults to
     /// [`AfterEnd::Stop`].
     pub after_end: AfterEnd,
-    /// Whether a node that stays out of the cluster still answers, as after `cluster().leave()`,
-    /// until it is crashed or started again. It does not count as running. Default false.
+    /// Whether a node that stays out of the cluster still answers PDUs, as after
+    /// `cluster().leave()`. Defaults to false.
+    ///
+    /// Such a node does not count as running, and answers until the test crashes or restarts the
+    /// node.
     pub answers_after_end: bool,
-    /// The most time that a timer is late, drawn anew for each. Default 2 ms.
+    /// The maximum lateness of a timer, chosen randomly for each timer. Defaults to 2 ms.
     pub timer_lag: Duration,
-    /// The time that the exit tasks of a leaving node take. Default 50 ms.
+    /// The duration of a leaving node's exit tasks. Defaults to 50 ms.
     pub exit_tasks: Duration,
-    /// The most lines of the trace that are kept. Default the number in `TELLWIRE_TRACE`, or 60;
-    /// with 0 there is no trace.
+    /// The maximum number of trace lines retained, or 0 to disable the trace. Defaults to the value
+    /// of `TELLWIRE_TRACE`, or 60 if unset.
     pub trace_lines: usize,
 }
 
 impl SimSettings {
-    /// Returns the defaults with this seed.
+    /// Returns the default settings with the given seed.
     #[must_use]
     pub fn seeded(seed: u64) -> Self {
         let [timer_lag, exit_tasks] = [2, 50].map(Duration::from_millis);
@@ -53,89 +56,90 @@ impl SimSettings {
         }
     }
 
-    /// Returns the settings with this network.
+    /// Sets the network settings.
     #[must_use]
     pub fn with_network(self, network: NetworkSettings) -> Self {
         Self { network, ..self }
     }
 
-    /// Returns the settings with PDUs travelling this way.
+    /// Sets the representation of PDUs in transit.
     #[must_use]
     pub fn with_wire(self, wire: Wire) -> Self {
         Self { wire, ..self }
     }
 
-    /// Returns the settings with this treatment of removed members.
+    /// Sets the treatment of PDUs from removed members.
     #[must_use]
     pub fn with_farewell(self, farewell: Farewell) -> Self {
         Self { farewell, ..self }
     }
 
-    /// Returns the settings with nodes that do this when their membership has ended.
+    /// Sets the behavior of a node whose membership has ended.
     #[must_use]
     pub fn with_after_end(self, after_end: AfterEnd) -> Self {
         Self { after_end, ..self }
     }
 
-    /// Returns the settings with nodes that still answer when they are out of the cluster, or not.
+    /// Sets whether a node that stays out of the cluster still answers PDUs.
     #[must_use]
     pub fn with_answers_after_end(self, answers_after_end: bool) -> Self {
         Self { answers_after_end, ..self }
     }
 
-    /// Returns the settings with up to so many lines of trace.
+    /// Sets the maximum number of trace lines retained.
     #[must_use]
     pub fn with_trace_lines(self, trace_lines: usize) -> Self {
         Self { trace_lines, ..self }
     }
 }
 
-/// How a PDU travels.
+/// The representation of a PDU in transit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wire {
-    /// It is passed on as a value; no bytes are counted.
+    /// The PDU is passed as a value, and no bytes are counted.
     Passed,
-    /// It is encoded to count its bytes, and passed on as a value.
+    /// The PDU is encoded to count the bytes, but passed as a value.
     Counted,
-    /// It is encoded and decoded again, as between real nodes.
+    /// The PDU is encoded and decoded, as between real nodes.
     Spelt,
 }
 
-/// What a node does when a member that it has removed sends to it.
+/// A node's response to a PDU from a removed member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Farewell {
-    /// Its membership refuses the PDU, and the sender is not told.
+    /// The membership state machine rejects the PDU without notifying the sender.
     Silent,
-    /// It quarantines the incarnation: it takes nothing from it, and tells it so.
+    /// The node quarantines the removed incarnation: the node refuses all PDUs from the
+    /// incarnation, and notifies the sender.
     Quarantine,
 }
 
-/// What a node does when its membership has ended, other than by leaving.
+/// The behavior of a node whose membership has ended other than by leaving.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AfterEnd {
-    /// It stops.
+    /// The node stops.
     Stop,
-    /// It begins anew, as real nodes do by default.
+    /// The node rejoins as a new incarnation, as real nodes do by default.
     BeginAnew,
 }
 
-/// The settings of one node.
+/// The startup settings of a simulated node.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Start {
     /// The roles and other properties that the node publishes.
     pub profile: Profile,
-    /// The settings of its membership.
+    /// The node's membership settings.
     pub settings: ClusterSettings,
-    /// The strategy that decides which unreachable members are gone.
+    /// The downing strategy for unreachable members.
     pub strategy: Box<dyn DowningStrategy>,
-    /// The time since 1970 on its wall clock when the run begins; it dates the records of removed
-    /// members.
+    /// The node's wall-clock time at the start of the run, measured since 1970. Used to timestamp
+    /// the tombstones of removed members.
     pub wall_clock: Duration,
 }
 
 impl Default for Start {
-    /// Returns default settings, [`KeepMajority`], and the same wall clock for every node.
+    /// Returns the default settings, with [`KeepMajority`] and the same wall clock for every node.
     fn default() -> Self {
         Self {
             profile: Profile::default(),
@@ -147,30 +151,30 @@ impl Default for Start {
 }
 
 impl Start {
-    /// Returns the same with this profile.
+    /// Sets the node's profile.
     #[must_use]
     pub fn with_profile(self, profile: Profile) -> Self {
         Self { profile, ..self }
     }
 
-    /// Returns the same with these settings.
+    /// Sets the membership settings.
     #[must_use]
     pub fn with_settings(self, settings: ClusterSettings) -> Self {
         Self { settings, ..self }
     }
 
-    /// Returns the same with this strategy.
+    /// Sets the downing strategy.
     #[must_use]
     pub fn with_strategy(self, strategy: impl DowningStrategy + 'static) -> Self {
         Self { strategy: Box::new(strategy), ..self }
     }
 
-    /// Returns the same with this wall clock.
+    /// Sets the wall-clock time at the start of the run.
     #[must_use]
     pub fn with_wall_clock(self, wall_clock: Duration) -> Self {
         Self { wall_clock, ..self }
     }
 }
 
-/// Some day of 2023.
+/// An arbitrary date in 2023.
 const WALL_CLOCK: Duration = Duration::from_secs(1_700_000_000);

@@ -1,15 +1,15 @@
-//! The planned events of a simulated cluster, in order of time; those of the same time in the order
-//! of planning.
+//! Event queue of a simulated cluster, ordered by time. Simultaneous events keep their insertion
+//! order.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::time::Instant;
 
-/// The items that are planned.
+/// A priority queue of scheduled items.
 #[derive(Debug)]
 pub(super) struct Timeline<T> {
     heap: BinaryHeap<TimelineEntry<T>>,
-    /// The number of items ever planned, which orders those of the same time.
+    /// The total number of items ever scheduled, used to order simultaneous items.
     planned: u64,
 }
 
@@ -25,13 +25,13 @@ impl<T> Timeline<T> {
         Self { heap: BinaryHeap::new(), planned: 0 }
     }
 
-    /// Plans `item` for `at`.
+    /// Schedules `item` for the time `at`.
     pub(super) fn push(&mut self, at: Instant, item: T) {
         self.planned += 1;
         self.heap.push(TimelineEntry { at, sequence: self.planned, item });
     }
 
-    /// Takes the first item that is due at `limit` or before.
+    /// Removes and returns the earliest item, if the item is due at or before `limit`.
     pub(super) fn pop_until(&mut self, limit: Instant) -> Option<(Instant, T)> {
         let is_due = self.heap.peek().is_some_and(|first| first.at <= limit);
         let entry = if is_due { self.heap.pop() } else { None };
@@ -40,7 +40,7 @@ impl<T> Timeline<T> {
 }
 
 impl<T> Ord for TimelineEntry<T> {
-    /// Compares in reverse, since the top of the heap is its greatest item.
+    /// Compares in reverse order, because `BinaryHeap` is a max-heap.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.sequence).cmp(&(self.at, self.sequence))
     }

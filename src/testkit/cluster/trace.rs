@@ -1,4 +1,4 @@
-//! A record of what happens in a simulated cluster, to compare two runs.
+//! Event trace of a simulated cluster, for failure reports and for comparing runs.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::hash;
 
-/// The latest lines of a record, and a digest of all its lines.
+/// The most recent lines of a run's trace, and a digest of all lines.
 #[derive(Debug, Clone)]
 pub struct Trace {
     lines: VecDeque<String>,
@@ -32,12 +32,12 @@ impl Trace {
         self.lines.push_back(line);
     }
 
-    /// Returns the latest lines, the oldest first.
+    /// Returns the most recent lines, oldest first.
     pub fn lines(&self) -> impl DoubleEndedIterator<Item = &str> {
         self.lines.iter().map(String::as_str)
     }
 
-    /// Returns a digest of all lines ever written, also of those that are no longer kept.
+    /// Returns a digest of all lines ever written, including lines that are no longer retained.
     #[must_use]
     pub const fn digest(&self) -> u64 {
         self.digest

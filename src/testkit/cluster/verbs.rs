@@ -1,4 +1,4 @@
-//! What a test can do to a simulated cluster: to its nodes and to its network.
+//! Test actions and fault injection for the nodes and network of a simulated cluster.
 
 use std::mem;
 
@@ -11,12 +11,13 @@ use crate::membership::pdu::MembershipPdu;
 
 /// # Nodes
 ///
-/// Calls for a node that does not run do nothing.
+/// Except when starting a node, these methods have no effect on a node that is not running.
 impl SimCluster {
-    /// Starts a node, which is in no cluster yet; one that runs is crashed first.
+    /// Starts a node without joining a cluster. If the node is already running, the old incarnation
+    /// crashes first.
     ///
     /// # Panics
-    /// If the settings of its membership are wrong.
+    /// Panics if the membership settings are invalid.
     pub fn start(&mut self, node: u16, start: Start) {
         self.crash(node);
         let own = UniqueAddress::new(address(node), Uid::new(self.rng.u64(..)));
@@ -36,20 +37,21 @@ impl SimCluster {
         self.step(node);
     }
 
-    /// Makes a node join through seed nodes, the first of which may form a new cluster.
+    /// Makes a node join through the given seeds. The first seed may form a new cluster.
     ///
     /// # Panics
-    /// If it has joined before.
+    /// Panics if the node has already joined.
     pub fn join(&mut self, node: u16, seeds: &[u16]) {
         if let Err(error) = self.try_join(node, seeds) {
             panic!("node {node} cannot join: {error}");
         }
     }
 
-    /// Makes a node join through seed nodes, if its membership allows it.
+    /// Makes a node join through the given seeds, returning an error instead of panicking.
     ///
     /// # Errors
-    /// [`JoinError`] if it has joined before, for instance.
+    /// Returns [`JoinError`] if the node cannot join, for example because the node has already
+    /// joined.
     #[doc(hidden)]
     pub fn try_join(&mut self, node: u16, seeds: &[u16]) -> Result<(), JoinError> {
         self.disturb(format_args!("node {node} is asked to join through {seeds:?}"));
@@ -57,11 +59,14 @@ impl SimCluster {
         self.act(node, |membership| membership.handle_join(now, seeds)).unwrap_or(Ok(()))
     }
 
-    /// Names seeds to a node that runs, as `cluster().join` does: a member learns of another
-    /// cluster through them, and who waits for former members waits no more.
+    /// Gives seeds to a running node, like `cluster().join`.
+    ///
+    /// A member uses the seeds to discover another cluster. A node that is waiting for former
+    /// members stops waiting.
     ///
     /// # Errors
-    /// [`JoinError`] if the node is on its way already, for instance.
+    /// Returns [`JoinError`] if the node cannot join, for example because a join is already in
+    /// progress.
     #[doc(hidden)]
     pub fn name_seeds(&mut self, node: u16, seeds: &[u16]) -> Result<(), JoinError> {
         if self.membership(node).map(Membership::phase) != Some(Phase::Member) {
@@ -72,7 +77,7 @@ impl SimCluster {
         self.act(node, |it| it.handle_join_as_member(now, seeds)).unwrap_or(Ok(()))
     }
 
-    /// Starts nodes with default settings, and makes all of them join through the same seeds.
+    /// Starts nodes with the default settings, and makes all of them join through the same seeds.
     pub fn boot(&mut self, nodes: impl IntoIterator<Item = u16>, seeds: &[u16]) {
         for node in nodes {
             self.start(node, Start::default());
@@ -80,8 +85,10 @@ impl SimCluster {
         }
     }
 
-    /// Tells `by` that `node` is to leave the cluster; if `by` does not know it, nothing happens. A
-    /// node that is told so itself stays out, however its membership ends.
+    /// Asks the node `by` to make `node` leave the cluster. Has no effect if `by` does not know
+    /// `node`.
+    ///
+    /// If `by` is `node` itself, the node never rejoins, regardless of how the membership ends.
     pub fn leave(&mut self, by: u16, node: u16) {
         let now = self.now;
         if let Some(process) = self.processes.get_mut(&node).filter(|_| by == node) {
@@ -91,7 +98,7 @@ impl SimCluster {
         self.disturb(format_args!("node {by} is asked for node {node} to leave: {asked:?}"));
     }
 
-    /// Tells `by` to declare `node` dead; if `by` does not know it, nothing happens.
+    /// Asks the node `by` to down `node`. Has no effect if `by` does not know `node`.
     pub fn down(&mut self, by: u16, node: u16) {
         let (now, target) = (self.now, address(node));
         if let Some(process) = self.processes.get(&by) {
@@ -102,20 +109,21 @@ impl SimCluster {
         self.disturb(format_args!("node {by} is told that node {node} is dead: {asked:?}"));
     }
 
-    /// Ends a node without warning.
+    /// Stops a node abruptly, without notifying other nodes.
     pub fn crash(&mut self, node: u16) {
         if self.processes.remove(&node).or(self.retired.remove(&node)).is_some() {
             self.disturb(format_args!("node {node} crashes"));
         }
     }
 
-    /// Ends a node without warning, starts it again at the same address, and makes it join.
+    /// Crashes a node, starts a new incarnation at the same address, and joins through the given
+    /// seeds.
     pub fn restart(&mut self, node: u16, start: Start, seeds: &[u16]) {
         self.start(node, start);
         self.join(node, seeds);
     }
 
-    /// Pauses a node: it does nothing, and PDUs wait for it.
+    /// Simulates a process pause: the node does nothing, and incoming PDUs are queued.
     pub fn pause(&mut self, node: u16) {
         self.disturb(format_args!("node {node} is paused"));
         if let Some(process) = self.processes.get_mut(&node) {
@@ -123,7 +131,8 @@ impl SimCluster {
         }
     }
 
-    /// Lets a paused node go on; whether its timer or the waiting PDUs come first is random.
+    /// Resumes a paused node. The timer fires either before or after the queued PDUs are processed,
+    /// at random.
     pub fn resume(&mut self, node: u16) {
         let held = self.processes.get_mut(&node).and_then(|process| process.held.take());
         let Some(waiting) = held else { return };
@@ -140,7 +149,7 @@ impl SimCluster {
         }
     }
 
-    /// Lets `tamper` change every PDU that this incarnation of a node sends.
+    /// Installs `tamper` to modify every PDU sent by the node's current incarnation.
     #[doc(hidden)]
     pub fn tamper(&mut self, node: u16, tamper: Tamper) {
         if let Some(process) = self.processes.get_mut(&node) {
@@ -148,14 +157,13 @@ impl SimCluster {
         }
     }
 
-    /// Gives a node the bytes of a PDU as if they had come from `from`, at once and without a
-    /// handshake.
+    /// Delivers an encoded PDU to a node as if sent by `from`, immediately and without a handshake.
     #[doc(hidden)]
     pub fn inject_bytes(&mut self, from: &UniqueAddress, to: u16, bytes: Vec<u8>) {
         self.hand(from, to, PduContent::Bytes(bytes));
     }
 
-    /// Gives a node a PDU as if it had come from `from`, at once and without a handshake.
+    /// Delivers a PDU to a node as if sent by `from`, immediately and without a handshake.
     #[doc(hidden)]
     pub fn inject(&mut self, from: &UniqueAddress, to: u16, pdu: MembershipPdu) {
         self.hand(from, to, PduContent::Pdu(Box::new(pdu)));
@@ -164,51 +172,51 @@ impl SimCluster {
 
 /// # Network
 impl SimCluster {
-    /// Splits the network: nodes of different groups cannot reach each other. A node in no group
-    /// reaches all.
+    /// Partitions the network, so that nodes in different groups cannot reach each other. A node in
+    /// no group can reach all groups.
     ///
-    /// Replaces an earlier split; cuts and isolation stay.
+    /// Replaces any earlier partition. Cut links and isolated nodes are unaffected.
     pub fn split(&mut self, groups: &[&[u16]]) {
         self.disturb(format_args!("the network is split into {groups:?}"));
         self.network.split(groups);
     }
 
-    /// Cuts a node off from all others.
+    /// Isolates a node from all other nodes.
     pub fn isolate(&mut self, node: u16) {
         self.disturb(format_args!("node {node} is isolated"));
         self.network.isolate(node);
     }
 
-    /// Cuts the link between two nodes.
+    /// Cuts the link between two nodes in both directions.
     pub fn cut(&mut self, left: u16, right: u16) {
         self.cut_one_way(left, right);
         self.cut_one_way(right, left);
     }
 
-    /// Cuts the link from one node to another in this direction only.
+    /// Cuts the link from `from` to `to`, leaving the opposite direction intact.
     pub fn cut_one_way(&mut self, from: u16, to: u16) {
         self.disturb(format_args!("the way from {from} to {to} is cut"));
         self.network.cut_one_way(from, to);
     }
 
-    /// Undoes the cuts between two nodes.
+    /// Restores a cut link between two nodes in both directions.
     pub fn mend(&mut self, left: u16, right: u16) {
         self.disturb(format_args!("the link between {left} and {right} is mended"));
         self.network.mend(left, right);
     }
 
-    /// Undoes all splits, cuts and isolation.
+    /// Heals all partitions, cut links and isolations.
     pub fn recover(&mut self) {
         self.disturb(format_args!("the network recovers"));
         self.network.recover();
     }
 
-    /// Changes the delays and losses of the network, for PDUs sent from now on.
+    /// Changes the network settings for PDUs sent from now on.
     pub fn set_network(&mut self, settings: super::NetworkSettings) {
         self.network.settings = settings;
     }
 
-    /// Undoes all splits, cuts, isolation, loss and duplication, and lets paused nodes go on.
+    /// Heals the network, disables loss and duplication, and resumes all paused nodes.
     pub fn end_faults(&mut self) {
         self.recover();
         let delays = mem::take(&mut self.network.settings);

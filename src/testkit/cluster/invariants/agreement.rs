@@ -1,6 +1,7 @@
-//! The agreement that running nodes must reach in the end, which [`settle`] waits for.
+//! Eventual agreement on membership: the condition that [`settle`] waits for.
 //!
-//! It cannot be checked after every step: it takes time once the faults have ended.
+//! Unlike an invariant, agreement cannot be checked after every step, because the nodes need time
+//! to converge after the faults have ended.
 //!
 //! [`settle`]: super::super::SimCluster::settle
 
@@ -11,11 +12,11 @@ use crate::address::UniqueAddress;
 use crate::membership::machine::Phase;
 use crate::membership::member::MemberStatus;
 
-/// Returns what keeps the running nodes from agreeing that they, and only they, are Up.
+/// Returns the reason why the running nodes do not agree on the membership, or `None` if they
+/// agree.
 ///
-/// They agree if all have the same version of the state, with exactly them as members, all Up and
-/// reachable, and if that version is converged for each of them. A cluster without running nodes
-/// agrees.
+/// The nodes agree if all have the same converged version of the state, in which exactly the
+/// running nodes are members, all Up and reachable. A cluster without running nodes agrees.
 #[must_use]
 pub fn obstacle(cluster: &SimCluster) -> Option<String> {
     let running: BTreeSet<_> = cluster.running().filter_map(|node| cluster.own(node)).collect();
@@ -23,7 +24,7 @@ pub fn obstacle(cluster: &SimCluster) -> Option<String> {
     cluster.running().find_map(|node| node_obstacle(cluster, node, first, &running))
 }
 
-/// Describes in one line what a node knows.
+/// Returns a single-line description of a node's view of the cluster.
 #[must_use]
 pub fn describe(cluster: &SimCluster, node: u16) -> String {
     let Some(membership) = cluster.membership(node) else {
@@ -63,7 +64,8 @@ fn node_obstacle(
     if cluster.gossip(first).is_some_and(|other| other.clock() != gossip.clock()) {
         return Some(format!("nodes {first} and {node} have other versions"));
     }
-    // Who is unreachable from another data centre does not hold up convergence.
+    // Check reachability separately, because unreachable members of another data centre do not
+    // block convergence.
     if let Some(lost) = membership.state().unreachable().first() {
         return Some(format!("node {node} has {lost} as unreachable"));
     }

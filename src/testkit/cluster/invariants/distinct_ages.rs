@@ -1,17 +1,19 @@
-//! The invariant that no two members of a data centre have the same age: [`DistinctAges`].
+//! Invariant: members of a data centre have distinct ages. See [`DistinctAges`].
 
 use std::collections::BTreeMap;
 
 use super::{Invariant, Look};
 use crate::membership::member::Member;
 
-/// No node ever sees two members of one data centre with the same up number, which gives the order
-/// of age.
+/// Checks that no node ever sees two members of the same data centre with the same up number. Up
+/// numbers order members by age.
 ///
-/// Source: the leader of a data centre gives numbers only when the state is converged, so that the
-/// next leader knows all of them. There is one exception, where addresses decide who is older: a
-/// leader that crashes at once may have told its last numbers only to nodes that were still
-/// joining, whom the next leader need not ask. So nothing is said where a member is gone.
+/// The invariant holds because a data centre's leader assigns numbers only when the state is
+/// converged, so the next leader knows all assigned numbers.
+///
+/// There is a single exception, in which addresses break the tie. A leader that crashes immediately
+/// after assigning numbers may have told only joining nodes, which the next leader need not
+/// consult. The check is therefore skipped once a member has been removed.
 #[derive(Debug)]
 pub struct DistinctAges;
 

@@ -1,4 +1,4 @@
-//! The invariant that a status never goes backwards: [`Forward`].
+//! Invariant: member statuses are monotonic. See [`Forward`].
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,13 @@ use super::{Invariant, Look};
 use crate::address::UniqueAddress;
 use crate::membership::member::MemberStatus;
 
-/// No node ever sees a member with an earlier status than it has seen before.
+/// Checks that no node ever sees a member return to an earlier status.
 ///
-/// Source: the order of statuses of [`MemberStatus`], rule 3 of [`crate::membership`].
+/// The invariant follows from the ordering of [`MemberStatus`] and from rule 3 of
+/// [`crate::membership`].
 #[derive(Debug, Default)]
 pub struct Forward {
-    /// The last status that each incarnation has seen of each other.
+    /// The last status of each member, as seen by each incarnation.
     seen: BTreeMap<UniqueAddress, BTreeMap<UniqueAddress, MemberStatus>>,
 }
 

@@ -1,4 +1,4 @@
-//! The invariant that a single observer cannot have a member downed that a majority reaches:
+//! Invariant: a single observer cannot cause the downing of a member that a majority can reach. See
 //! [`HonestMajority`].
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,26 +9,34 @@ use crate::address::UniqueAddress;
 use crate::membership::gossip::Gossip;
 use crate::membership::member::{Member, MemberStatus};
 
-/// No member is downed because a single observer reports it as unreachable, while a majority
-/// reaches it. Only members of its data centre that are Up or Leaving count, since they alone
-/// decide.
+/// Checks that no member is downed on the report of a single observer while a majority can reach
+/// the member.
 ///
-/// It is checked when a node is Down for the first time anywhere, against the state just before.
-/// The invariant is broken if exactly one member reported the node as unreachable, the node itself
-/// reported nobody, and more than half of the members, itself included, did not report it and could
-/// really reach it in both directions. Nodes that the test declares dead do not count, nor do
-/// restarted ones, since their new incarnation replaces them. The network must not have changed
-/// shortly before, since not every node may have noticed yet.
+/// Only Up and Leaving members of the same data centre count towards the majority, because only
+/// these members decide.
 ///
-/// Two nodes that report each other may both be downed, since nobody can tell which of them is at
-/// fault. A node that is cut off and gives all up, itself too, has nobody downed but itself.
-/// One whose every exchange with others is cut one way or the other cannot know what they see.
+/// The check runs when a node is first marked Down anywhere, against the preceding state. The
+/// invariant is violated if all of the following are true:
 ///
-/// Source: the decision tables of [`crate::membership::downing`].
+/// - Exactly one member reported the node as unreachable.
+/// - The node itself reported no member as unreachable.
+/// - More than half of the members, including the node, did not report the node and could actually
+///   reach the node in both directions.
+///
+/// The following cases are exempt:
+///
+/// - The test downed the node, or the node was restarted and replaced by a new incarnation.
+/// - The network changed recently, so some nodes may not have noticed the change yet.
+/// - Two nodes report each other. Both may be downed, because the faulty node cannot be identified.
+/// - A node that is cut off downs all members including itself. The decision affects no other node.
+/// - The deciding node has no two-way connection to any other node, and so cannot know the views of
+///   the others.
+///
+/// The invariant follows from the decision tables of [`crate::membership::downing`].
 #[derive(Debug, Default)]
 pub struct HonestMajority {
     downed: BTreeSet<UniqueAddress>,
-    /// The state of each incarnation at its last check.
+    /// The state of each incarnation at the previous check.
     before: BTreeMap<UniqueAddress, Gossip>,
 }
 
@@ -56,15 +64,15 @@ impl Invariant for HonestMajority {
     }
 }
 
-/// Returns whether the node whose state it is goes itself, and its word does not reach `node`.
+/// Returns whether the checked node is itself Down, and cannot send its decision to `node`.
 fn gives_up_cut_off(look: &Look<'_>, node: &UniqueAddress) -> bool {
     let own = look.membership.gossip().member(look.own).map(Member::status);
     let [from, to] = [look.own, node].map(|node| node.address().port());
     own == Some(MemberStatus::Down) && !look.cluster.carries(from, to)
 }
 
-/// Returns whether the node whose state it is can exchange with no other, and so cannot know what
-/// they see.
+/// Returns whether the checked node has no two-way connection to any other member, and so cannot
+/// know the views of the others.
 fn talks_to_nobody(look: &Look<'_>) -> bool {
     let own = look.own.address().port();
     let mut others =
@@ -73,7 +81,7 @@ fn talks_to_nobody(look: &Look<'_>) -> bool {
     !others.any(|port| port != own && exchanges(port))
 }
 
-/// Returns the only member that reports `node` as unreachable, if a majority reaches it.
+/// Returns the only member that reports `node` as unreachable, if a majority can reach `node`.
 fn lone_observer<'a>(
     look: &Look<'_>,
     before: &'a Gossip,
@@ -107,5 +115,5 @@ fn lone_observer<'a>(
     (2 * honest > members.len()).then_some(observer)
 }
 
-/// The time in which all nodes notice a change of the network, and tell the others.
+/// The time that all nodes need to detect a network change and to gossip the result.
 const RECENT: Duration = Duration::from_secs(12);

@@ -1,16 +1,16 @@
-//! Invariants of a simulated cluster: what must hold after every step of every node.
+//! Invariants of a simulated cluster: conditions that must hold after every step of every node.
 //!
-//! | invariant | meaning |
+//! | Invariant | Meaning |
 //! |---|---|
-//! | [`Forward`] | a status never goes backwards |
-//! | [`NoReturn`] | nobody who was removed comes back under the same uid |
-//! | [`OneLeader`] | each data centre has at most one leader of a converged view |
-//! | [`DistinctAges`] | no two members of a data centre have the same place in the order of age |
-//! | [`HonestMajority`] | a single observer cannot have a member downed that a majority of its data centre reaches |
+//! | [`Forward`] | A member's status never goes backwards. |
+//! | [`NoReturn`] | A removed member never returns with the same UID. |
+//! | [`OneLeader`] | Each data centre has at most one leader in a converged view. |
+//! | [`DistinctAges`] | No two members of a data centre have the same age. |
+//! | [`HonestMajority`] | A single observer cannot cause the downing of a member that a majority of the data centre can reach. |
 //!
-//! [`settle`] also waits until the running nodes agree, which takes time after a fault.
+//! In addition, [`settle`] waits until the running nodes agree, which takes time after a fault.
 //!
-//! Write another one as a closure, see [`that`], or as a type that implements [`Invariant`].
+//! To add an invariant, pass a closure to [`that`], or implement [`Invariant`].
 //!
 //! [`settle`]: super::SimCluster::settle
 
@@ -33,7 +33,7 @@ use super::SimCluster;
 use crate::address::UniqueAddress;
 use crate::membership::machine::Membership;
 
-/// A condition that must hold after every step that changes what a node knows.
+/// A condition that must hold after every step that changes a node's membership state.
 ///
 /// ```
 /// use std::time::Duration;
@@ -63,17 +63,17 @@ use crate::membership::machine::Membership;
 /// assert!(failure.to_string().contains("there are 3"));
 /// ```
 pub trait Invariant: fmt::Debug {
-    /// Returns what must hold, in words, for the report of a failure.
+    /// Returns a description of the condition, for failure reports.
     fn name(&self) -> &'static str;
 
-    /// Checks the node that has taken a step, and the cluster around it.
+    /// Checks the condition after a node has taken a step.
     ///
     /// # Errors
-    /// What was found instead, in words.
+    /// Returns a description of the violation if the condition does not hold.
     fn check(&mut self, look: &Look<'_>) -> Result<(), String>;
 }
 
-/// Returns an invariant that calls a closure.
+/// Creates an invariant from a name and a closure.
 ///
 /// ```
 /// use std::time::Duration;
@@ -112,17 +112,17 @@ impl<F: FnMut(&Look<'_>) -> Result<(), String>> Invariant for ClosureInvariant<F
 
 debug_by!(ClosureInvariant<F>, |it| name: it.name);
 
-/// The node that has taken a step, and the cluster around it.
+/// The context of an invariant check: the node that has taken a step, and the whole cluster.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Look<'a> {
-    /// The cluster around it.
+    /// The whole simulated cluster.
     pub cluster: &'a SimCluster,
     /// The number of the node.
     pub node: u16,
-    /// The address and uid of its incarnation.
+    /// The address and UID of the node's incarnation.
     pub own: &'a UniqueAddress,
-    /// Its membership state machine.
+    /// The node's membership state machine.
     pub membership: &'a Membership,
 }
 

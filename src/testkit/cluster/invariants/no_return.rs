@@ -1,19 +1,19 @@
-//! The invariant that removed members do not come back: [`NoReturn`].
+//! Invariant: removed members never return. See [`NoReturn`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Invariant, Look};
 use crate::address::UniqueAddress;
 
-/// No node sees an incarnation as a member again after it has seen it removed.
+/// Checks that no node sees an incarnation as a member again after seeing the incarnation removed.
 ///
-/// Source: rules 1 and 4 of [`crate::membership`].
+/// The invariant follows from rules 1 and 4 of [`crate::membership`].
 #[derive(Debug, Default)]
 pub struct NoReturn {
     nodes: BTreeMap<UniqueAddress, SeenMembers>,
 }
 
-/// The members that one incarnation has seen, and those it has seen removed.
+/// The current and removed members, as seen by an incarnation.
 #[derive(Debug, Default)]
 struct SeenMembers {
     members: BTreeSet<UniqueAddress>,

@@ -1,18 +1,18 @@
-//! The invariant that a converged view has at most one leader: [`OneLeader`].
+//! Invariant: a converged view has at most one leader. See [`OneLeader`].
 
 use super::{Invariant, Look};
 use crate::address::UniqueAddress;
 use crate::membership::leader::leader;
 use crate::membership::member::MemberStatus;
 
-/// No two nodes of a data centre may act as its leaders while each counts in the other's converged
-/// view.
+/// Checks that two nodes of a data centre never both act as leader while each participates in the
+/// other's converged view.
 ///
 /// Two nodes with the same version of the state must also agree on the leader. A node that has not
-/// heard of a newer version yet may still name an earlier leader; that does no harm, since the new
-/// leader cannot act before the node has heard.
+/// received a newer version may still name an earlier leader. The outdated view is harmless,
+/// because the new leader cannot act until the node has seen the newer version.
 ///
-/// Source: rule 2 of [`crate::membership`].
+/// The invariant follows from rule 2 of [`crate::membership`].
 #[derive(Debug)]
 pub struct OneLeader;
 
@@ -43,7 +43,7 @@ impl Invariant for OneLeader {
     }
 }
 
-/// Returns the leader in the eyes of a node, if its view is converged.
+/// Returns the leader according to a node, if the node's view is converged.
 fn converged_leader(look: &Look<'_>, node: u16) -> Option<UniqueAddress> {
     let found = look.cluster.with_perspective(node, |view| {
         let leader = if view.is_converged() { leader(view) } else { None };
