@@ -6,7 +6,8 @@ use super::SerdeCodec;
 use super::odd::{Panics, Refuses};
 use crate::codec::{self, Codec, CodecEntry, CodecFault, Origin};
 
-/// Checks that errors and panics of a type become faults, and leave the buffer as it was.
+/// Checks that a type's errors and panics become faults, and that a panic leaves the output buffer
+/// unchanged.
 pub(super) fn are_contained<C: SerdeCodec + 'static>() {
     refusals_are_faults::<C>();
     panics_are_faults::<C>();

@@ -1,8 +1,8 @@
-//! Malicious and damaged input for a codec.
+//! Codec fuzzing with malicious and corrupt input.
 //!
-//! The bytes are made from what the codec itself writes, so that the same checks fit every format:
-//! a deeply nested value repeats the bytes that one level adds, and a false length is written by a
-//! type that lies about its length.
+//! Inputs are derived from the codec's own output, so that the same checks work for every format. A
+//! deeply nested value is built by repeating the bytes that a single level adds, and a false length
+//! is produced by a type that misreports its length.
 
 use std::any::type_name;
 use std::collections::HashMap;
@@ -19,7 +19,7 @@ use super::zoo::{Less, More};
 use super::{Meter, SerdeCodec};
 use crate::codec::{Codec, CodecFault};
 
-/// An encoded message, and the function that decodes it.
+/// An encoded message, and the decoding function for the message's type.
 #[derive(Clone)]
 pub(super) struct Sample {
     pub(super) name: &'static str,
@@ -41,20 +41,21 @@ impl Sample {
         (self.decode)(&[&self.bytes[..], tail].concat())
     }
 
-    /// Tells whether a part of the message, or the message twice in a row, can be decoded too.
+    /// Returns whether a proper prefix of the message, or the message repeated twice, also decodes
+    /// successfully.
     pub(super) fn has_other_end(&self) -> bool {
         let is_shorter = (0..self.bytes.len()).any(|length| self.decode_prefix(length).is_ok());
         is_shorter || self.decode_with(&self.bytes).is_ok()
     }
 }
 
-/// Decodes damaged copies of the samples, as their own type and as other ones.
+/// Decodes corrupted copies of the samples, both as the original type and as other types.
 pub(super) fn survives(samples: Vec<Sample>, meter: Meter) {
     watched(meter, move |watch| {
         for sample in &samples {
             for (at, bytes) in mutations(&sample.bytes).enumerate() {
                 watch.decode(sample, &bytes);
-                // One other type each, in turn, keeps the run short.
+                // Try only a single other type per mutation, in rotation, to keep the run short.
                 if let Some(other) = samples.get(at % samples.len()) {
                     watch.decode(other, &bytes);
                 }
@@ -67,14 +68,15 @@ pub(super) fn survives(samples: Vec<Sample>, meter: Meter) {
     });
 }
 
-/// Decodes each sample by itself.
+/// Decodes each unmodified sample, checking the time and memory limits.
 pub(super) fn costs_little(samples: Vec<Sample>, meter: Meter) {
     watched(meter, move |watch| {
         samples.iter().for_each(|sample| watch.decode(sample, &sample.bytes));
     });
 }
 
-/// Checks that very deeply nested values are refused, and moderately nested ones are not.
+/// Checks that very deeply nested values are rejected, and that moderately nested values are
+/// accepted.
 pub(super) fn nests<C: SerdeCodec>(meter: Meter) {
     nest::<C, NestedVariants>(meter);
     nest::<C, NestedOptions>(meter);
@@ -83,7 +85,7 @@ pub(super) fn nests<C: SerdeCodec>(meter: Meter) {
     nest::<C, NestedFields>(meter);
 }
 
-/// Checks that a deeply nested value does no harm in a field that the type does not know.
+/// Checks that a deeply nested value in an unknown field is handled safely.
 pub(super) fn unknown_fields<C: SerdeCodec>(meter: Meter) {
     let inner = NestedLists::levels(4);
     let (inner, outer) = (encoded::<C, _>(&inner), encoded::<C, _>(&More { kept: 7, more: inner }));
@@ -100,11 +102,11 @@ pub(super) fn unknown_fields<C: SerdeCodec>(meter: Meter) {
     });
 }
 
-/// Checks that a length that is larger than the input does no harm.
+/// Checks that a claimed length larger than the input is handled safely.
 pub(super) fn claims<C: SerdeCodec>(meter: Meter) {
     for claimed in [1 << 20, u32::MAX as usize, 1 << 36, 1 << 48, usize::MAX] {
         let mut bytes = Vec::new();
-        // A format may refuse to write what it could not read.
+        // A format may refuse to encode a length that the format could not decode.
         if <C as Codec<Claim>>::encode(&Claim(claimed), &mut bytes).is_err() {
             continue;
         }
@@ -144,7 +146,7 @@ fn nest<C: SerdeCodec + Codec<N>, N: Nested>(meter: Meter) {
     }
 }
 
-/// The bytes that one level of nesting writes around the next.
+/// The bytes that a level of nesting adds before and after the inner value.
 struct Wrap {
     before: Vec<u8>,
     innermost: Vec<u8>,
@@ -152,8 +154,8 @@ struct Wrap {
 }
 
 impl Wrap {
-    /// Finds them by comparing messages of neighbouring depths; `None` if a level adds no bytes, or
-    /// not always the same.
+    /// Derives the bytes by comparing messages of consecutive depths. Returns `None` if a level
+    /// adds no bytes, or if the added bytes vary by level.
     fn of<C: Codec<N>, N: Nested>() -> Option<Self> {
         let [four, five, six] = [4, 5, 6].map(|count| encoded::<C, N>(&N::levels(count)));
         let added = five.len().checked_sub(four.len()).filter(|added| *added > 0)?;
@@ -189,8 +191,8 @@ fn encoded<C: Codec<M>, M>(message: &M) -> Vec<u8> {
     bytes
 }
 
-/// Returns copies of a message with a changed byte, a missing end, or a few random bytes. Of a long
-/// message only some places are changed.
+/// Returns mutations of a message: with a changed byte, truncated, or with a few random bytes. For
+/// a long message, only a sample of the positions is mutated.
 fn mutations(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> + '_ {
     let places = (0..bytes.len()).step_by(1 + bytes.len() / PLACES);
     let flips = places.clone().flat_map(move |at| {
@@ -206,7 +208,7 @@ fn mutations(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> + '_ {
     flips.chain(cuts).chain(scattered)
 }
 
-/// Returns headers that claim huge lengths in one format or another, and random bytes.
+/// Returns headers that claim huge lengths in various formats, followed by random inputs.
 fn foreign() -> impl Iterator<Item = Vec<u8>> {
     let headers = HEADERS.iter().flat_map(|header| {
         [0, 1, 200]
@@ -216,7 +218,7 @@ fn foreign() -> impl Iterator<Item = Vec<u8>> {
     headers.chain((0..300).map(move |_| noise.bytes()))
 }
 
-/// A linear congruential generator of random numbers, the same in every run.
+/// A deterministic linear congruential random number generator.
 struct Noise(u64);
 
 impl Noise {
@@ -247,7 +249,7 @@ impl Noise {
     }
 }
 
-/// Runs decodings in a thread of their own, so that the input of one that hangs can be shown.
+/// Runs `run` on a separate thread, so that the input can be reported if decoding hangs.
 fn watched(meter: Meter, run: impl FnOnce(&Watchdog) + Send + 'static) {
     let (progress, current) = channel();
     let watch = Watchdog { progress, meter };
@@ -266,7 +268,8 @@ fn watched(meter: Meter, run: impl FnOnce(&Watchdog) + Send + 'static) {
     }
 }
 
-/// The measuring side of a run: it reports each input before it is decoded.
+/// The worker side of `watched`, which reports each input and then decodes the input within the
+/// time and memory limits.
 struct Watchdog {
     progress: Sender<(&'static str, Vec<u8>)>,
     meter: Meter,
@@ -277,7 +280,8 @@ impl Watchdog {
         if self.progress.send((target.name, bytes.to_vec())).is_err() {
             return;
         }
-        // What else the machine does may make one run slow, not three.
+        // Other load on the machine can slow down a single attempt, but is unlikely to affect all
+        // three.
         let is_fast = (0..3).any(|_| {
             let begun = worked();
             let decode = || drop((target.decode)(bytes));
@@ -293,8 +297,8 @@ impl Watchdog {
     }
 }
 
-/// Returns how long this thread has run so far: without its waits for a busy processor, where the
-/// system tells that.
+/// Returns this thread's CPU time, which excludes waiting for a busy processor. Falls back to
+/// elapsed time if the operating system does not report CPU time.
 fn worked() -> Duration {
     static BEGUN: LazyLock<Instant> = LazyLock::new(Instant::now);
     let told = std::fs::read_to_string("/proc/thread-self/schedstat").ok();
@@ -302,7 +306,7 @@ fn worked() -> Duration {
     nanos.map_or_else(|| BEGUN.elapsed(), Duration::from_nanos)
 }
 
-/// Returns the most bytes of heap that `run` held at one time.
+/// Returns the peak heap usage of `run`, in bytes.
 fn measured(meter: Meter, run: impl FnOnce()) -> usize {
     let mut run = Some(run);
     meter(&mut || {
@@ -312,7 +316,7 @@ fn measured(meter: Meter, run: impl FnOnce()) -> usize {
     })
 }
 
-/// Checks the memory that decoding took against the length of the input.
+/// Asserts that the peak memory usage of decoding is within the limit for the input's length.
 fn is_small(name: &str, bytes: &[u8], peak: usize) {
     let limit = 4 * bytes.len() + HEAP_BYTES;
     assert!(peak <= limit, "{name} held {peak} bytes, not {limit}, for {:x?}", brief(bytes));
@@ -322,30 +326,31 @@ fn brief(bytes: &[u8]) -> &[u8] {
     bytes.get(..400).unwrap_or(bytes)
 }
 
-/// The levels that every codec must carry, far below the default limit of 128.
+/// The nesting depth that every codec must support, far below the default limit of 128.
 const SHALLOW: usize = 25;
 
-/// The bytes of a deeply nested value; without a limit, formats overflow [`STACK`] at some 10 000
-/// levels.
+/// The size in bytes of a deeply nested value. Without a depth limit, formats overflow [`STACK`] at
+/// about 10,000 levels.
 const NEST_BYTES: usize = 60_000;
 
-/// The stack of a thread as the standard library starts it, in bytes.
+/// The standard library's default thread stack size, in bytes.
 const STACK: usize = 2 << 20;
 
-/// The bytes that decoding may hold beside 4 times its input.
+/// The heap allowance for decoding in bytes, in addition to four times the input length.
 const HEAP_BYTES: usize = 4 << 20;
 
-/// The most places at which one message is changed.
+/// The maximum number of positions mutated per message.
 const PLACES: usize = 256;
 
-/// The time limit for decoding one small input; without optimisation anything may be slow.
+/// The time limit for decoding a small input. Unoptimized builds are much slower, and get a higher
+/// limit.
 const PATIENCE: Duration =
     if cfg!(debug_assertions) { Duration::from_secs(2) } else { Duration::from_millis(50) };
 
-/// The time after which a decoding counts as endless.
+/// The timeout after which decoding is considered to hang.
 const HANG: Duration = Duration::from_secs(60);
 
-/// Lengths of 2^31 and more, as the formats that exist write them.
+/// Lengths of 2^31 and above, as encoded by existing formats.
 const HEADERS: &[&[u8]] = &[
     b"\xfc\xff\xff\xff\xff",
     b"\xfd\xff\xff\xff\xff\xff\xff\xff\xff",

@@ -1,14 +1,16 @@
-//! Checks of a codec of your own: what tellwire expects of every wire format.
+//! Conformance tests for custom codecs, checking the behavior that tellwire expects of every wire
+//! format.
 //!
-//! [`conforms`] is for codecs built on serde: it encodes and decodes many kinds of message types,
-//! and then decodes damaged input: cut off, extended, with flipped bytes, in other formats, and
-//! with false lengths. [`message_conforms`] does the same with your messages, for a codec that is
-//! not built on serde.
+//! Use [`conforms`] for a codec built on serde. The function round-trips many kinds of message
+//! types, and then decodes invalid input: truncated, extended, with flipped bytes, in other
+//! formats, and with false lengths. For a codec that is not built on serde, [`message_conforms`]
+//! runs similar checks on your own messages.
 //!
-//! Decoding must return a value or a [`CodecFault`]. The run fails on a panic, on an input that
-//! takes longer than 50 ms (2 s in an unoptimised build), on a value that comes back different,
-//! and, with [`conforms_within`], on too much memory. A codec that overflows the stack, or
-//! allocates whatever length the input claims, aborts the whole test program.
+//! Decoding must return either a value or a [`CodecFault`]. The test fails if decoding panics, if
+//! an input takes longer than 50 ms (2 s in an unoptimized build), or if a value changes in a round
+//! trip. With [`conforms_within`], the test also fails on excessive memory usage. A codec that
+//! overflows the stack, or allocates any length claimed by the input, aborts the whole test
+//! program.
 //!
 //! ```
 //! use tellwire::codec::Bincode;
@@ -38,31 +40,33 @@ mod serde_codec;
 #[doc(hidden)]
 pub mod zoo;
 
-/// A promise that a format cannot keep.
+/// A known limitation of a format, which exempts the codec from the corresponding check.
 ///
-/// A gap must be real: a codec that keeps the promise after all fails the run.
+/// A declared gap must be real: the test fails if the codec passes the check anyway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Gap {
-    /// NaN and the infinities do not come back.
+    /// NaN and the infinities do not survive a round trip.
     NonFinite,
-    /// `Some(None)` and `Some(())` may come back as `None`.
+    /// `Some(None)` and `Some(())` may be decoded as `None`.
     NestedOptions,
-    /// Keys of maps must be text or numbers.
+    /// Map keys must be strings or numbers.
     StructuredKeys,
-    /// The encoded bytes do not describe their own structure, so untagged and flattened types, and
-    /// types that lost a field, cannot be decoded.
+    /// The format is not self-describing, so untagged and flattened types, and types from which a
+    /// field was removed, cannot be decoded.
     SelfDescription,
-    /// The encoded bytes do not mark their end, so a shorter or a longer input may be a valid
-    /// message as well.
+    /// The format does not mark the end of a message, so a truncated or extended input may also be
+    /// a valid message.
+    ///
+    /// Only `message_conforms` and `message_conforms_within` take this gap into account.
     Framing,
 }
 
-/// A function that calls `run` once, and returns the most bytes of heap that this thread held
+/// A function that calls `run` once, and returns the current thread's peak heap usage in bytes
 /// during the call.
 ///
-/// A library cannot choose the allocator, so the test program must bring one that counts: the crate
-/// `allocation-counter` has one that counts thread by thread.
+/// A library cannot choose the global allocator, so the test program must provide a counting
+/// allocator. The crate `allocation-counter` has an allocator that counts per thread.
 ///
 /// ```no_run
 /// use tellwire::codec::Bincode;
@@ -76,20 +80,22 @@ pub enum Gap {
 /// ```
 pub type Meter = fn(run: &mut dyn FnMut()) -> usize;
 
-/// Runs every check on a codec built on serde, except for its gaps, without measuring memory.
+/// Runs all checks on a serde-based codec, except for the declared gaps. Memory usage is not
+/// measured.
 ///
 /// # Panics
-/// If a check fails; the text names the message type and what went wrong.
+/// Panics if a check fails. The panic message names the message type and the problem.
 pub fn conforms<C: SerdeCodec + 'static>(gaps: &[Gap]) {
     conforms_within::<C>(gaps, unmeasured);
 }
 
-/// Runs every check on a codec built on serde, except for its gaps, and measures each decoding.
+/// Runs all checks on a serde-based codec, except for the declared gaps, and measures the memory
+/// usage of decoding.
 ///
-/// Decoding may hold at most 4 times the length of the input plus 4 MiB.
+/// Decoding may use at most four times the length of the input, plus 4 MiB.
 ///
 /// # Panics
-/// If a check fails; the text names the message type and what went wrong.
+/// Panics if a check fails. The panic message names the message type and the problem.
 pub fn conforms_within<C: SerdeCodec + 'static>(gaps: &[Gap], meter: Meter) {
     let mut samples = plain_samples::<C>();
     let mut keep = |gap, sample: Result<Sample, String>| match (gaps.contains(&gap), sample) {
@@ -115,19 +121,19 @@ pub fn conforms_within<C: SerdeCodec + 'static>(gaps: &[Gap], meter: Meter) {
     survives(samples, meter);
 }
 
-/// Runs the checks that need no serde types on messages of your own, without measuring memory.
+/// Runs the checks that do not need serde on your own messages. Memory usage is not measured.
 ///
 /// # Panics
-/// If a check fails; the text names the message and what went wrong.
+/// Panics if a check fails. The panic message names the message type and the problem.
 pub fn message_conforms<C: Codec<M>, M: PartialEq + Debug>(messages: &[M], gaps: &[Gap]) {
     message_conforms_within::<C, M>(messages, gaps, unmeasured);
 }
 
-/// Runs the checks that need no serde types on messages of your own, and measures each decoding as
-/// [`conforms_within`] does.
+/// Runs the checks that do not need serde on your own messages, and measures memory usage like
+/// [`conforms_within`].
 ///
 /// # Panics
-/// If a check fails; the text names the message and what went wrong.
+/// Panics if a check fails. The panic message names the message type and the problem.
 pub fn message_conforms_within<C: Codec<M>, M: PartialEq + Debug>(
     messages: &[M],
     gaps: &[Gap],
@@ -167,7 +173,7 @@ fn plain_samples<C: SerdeCodec>() -> Vec<Sample> {
     ]
 }
 
-/// Encodes a message into a buffer that already has bytes, and decodes it again.
+/// Encodes a message into a non-empty buffer, and checks that decoding returns the same message.
 fn round_trip<C: Codec<M>, M: PartialEq + Debug>(message: &M) -> Result<Sample, String> {
     let name = type_name::<M>();
     let mut out = b"before".to_vec();
@@ -184,7 +190,7 @@ fn kept<C: Codec<M>, M: PartialEq + Debug>(message: &M) -> Sample {
     round_trip::<C, M>(message).unwrap_or_else(|reason| panic!("{reason}"))
 }
 
-/// Decodes a message as a type that lacks one of its fields.
+/// Decodes a message as a type that lacks a field of the message.
 fn dropped_field<C: SerdeCodec>() -> Result<Sample, String> {
     let bytes = kept::<C, _>(&More { kept: 7, more: NestedLists::levels(3) }).bytes;
     match <C as Codec<Less>>::decode(&bytes) {
@@ -194,8 +200,8 @@ fn dropped_field<C: SerdeCodec>() -> Result<Sample, String> {
     }
 }
 
-/// Returns messages that are long or have many elements; decoding them may take only as much memory
-/// as they need.
+/// Returns messages that are long or have many elements, to check that decoding uses no more memory
+/// than necessary.
 fn large_samples<C: SerdeCodec>() -> Vec<Sample> {
     vec![
         kept::<C, String>(&"ü".repeat(1 << 19)),
@@ -206,7 +212,7 @@ fn large_samples<C: SerdeCodec>() -> Vec<Sample> {
     ]
 }
 
-/// Checks that a message is refused if its end is missing, or if bytes follow it.
+/// Checks that a message is rejected if truncated or followed by extra bytes.
 fn is_framed(sample: &Sample) {
     for length in 0..sample.bytes.len() {
         let outcome = sample.decode_prefix(length);

@@ -1,4 +1,4 @@
-//! Message types that misbehave: with false lengths, errors, panics, and any depth of nesting.
+//! Misbehaving message types for codec tests: false lengths, errors, panics and unbounded nesting.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::codec::{Codec, RemoteMessage};
 
-/// A type that claims to be a list of so many elements, and writes none.
+/// A type that claims to be a list of the given length, but writes no elements.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Claim(pub(super) usize);
 
@@ -26,7 +26,7 @@ impl<'de> Deserialize<'de> for Claim {
     }
 }
 
-/// A type that returns an error after writing a part of itself.
+/// A type that returns an error midway through encoding, and on decoding.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Refuses;
 
@@ -44,7 +44,7 @@ impl<'de> Deserialize<'de> for Refuses {
     }
 }
 
-/// A type that panics while it is encoded, after writing a part of itself, and while it is decoded.
+/// A type that panics midway through encoding, and on decoding.
 pub struct Panics<C>(pub(super) PhantomData<fn() -> C>);
 
 impl<C> fmt::Debug for Panics<C> {
@@ -82,30 +82,30 @@ pub(super) trait Nested: Sized {
     }
 }
 
-/// A type nested in newtype variants.
+/// A type nested through newtype variants.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum NestedVariants {
     /// The innermost value.
     Leaf,
-    /// One more level.
+    /// Another level of nesting.
     Deep(Box<NestedVariants>),
 }
 
-/// A type nested in options alone.
+/// A type nested through options only.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NestedOptions(Option<Box<NestedOptions>>);
 
-/// A type nested in lists alone.
+/// A type nested through lists only.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NestedLists(Vec<NestedLists>);
 
-/// A type nested in maps.
+/// A type nested through maps.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NestedMaps(BTreeMap<u8, NestedMaps>);
 
-/// A type nested in optional fields.
+/// A type nested through optional fields.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NestedFields {
     next: Option<Box<NestedFields>>,
