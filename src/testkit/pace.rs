@@ -1,16 +1,16 @@
-//! Bytes in flight on a link, and their arrival times by its latency, jitter and bandwidth.
+//! Link pacing: computes the arrival times of in-flight bytes from latency, jitter and bandwidth.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The arrival times on one direction of a link; bytes never overtake each other.
+/// Computes arrival times for one direction of a link. Bytes are never reordered.
 #[derive(Debug)]
 pub(super) struct Pace {
-    /// When the last byte has left, at the given bandwidth.
+    /// The time at which transmission of the last byte finishes, given the bandwidth.
     left_at: Instant,
-    /// When the last byte arrives.
+    /// The arrival time of the last byte.
     due: Instant,
 }
 
@@ -20,8 +20,8 @@ impl Pace {
         Self { left_at: now, due: now }
     }
 
-    /// Returns when `length` bytes arrive that are sent at this moment: `delay` after the last of
-    /// them has left.
+    /// Returns the arrival time of `length` bytes sent now: `delay` after their transmission
+    /// finishes, but not before earlier bytes arrive.
     pub(super) fn due(
         &mut self,
         length: usize,
@@ -38,14 +38,14 @@ impl Pace {
     }
 }
 
-/// Bytes on their way to the reader of a link.
+/// A chunk of bytes in flight to the reader of a link.
 #[derive(Debug)]
 pub(super) struct InFlight {
-    /// The time from which they may be written to the reader.
+    /// The earliest time at which the bytes may be delivered.
     pub(super) due: Instant,
-    /// All the bytes; none stand for the end of the stream.
+    /// The chunk's data. An empty chunk marks the end of the stream.
     pub(super) bytes: Vec<u8>,
-    /// The number of bytes that are written already.
+    /// The number of bytes already delivered.
     pub(super) sent: usize,
 }
 
@@ -54,7 +54,7 @@ impl InFlight {
         Self { due, bytes, sent: 0 }
     }
 
-    /// Returns the bytes that are not written yet.
+    /// Returns the bytes not yet delivered.
     pub(super) fn rest(&self) -> &[u8] {
         self.bytes.get(self.sent..).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! The settings of a network, and its start: [`NetworkBuilder`].
+//! Configuration and startup of a simulated network: [`NetworkBuilder`].
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::node::{NodeBuilder, StartError};
 use crate::testkit::TestClock;
 use crate::wire::FrameKind;
 
-/// The number of nodes, the faults and the invariants of a [`Network`] to start.
+/// A builder that configures the nodes, faults and invariants of a [`Network`].
 #[must_use = "the network starts with `start`"]
 pub struct NetworkBuilder {
     nodes: usize,
@@ -29,7 +29,7 @@ pub struct NetworkBuilder {
     customise: Arc<Customise>,
 }
 
-/// A function that finishes the builder of the node with this number.
+/// A callback that customizes a node's builder, given the node's index.
 pub(super) type Customise = dyn Fn(usize, NodeBuilder) -> NodeBuilder + Send + Sync;
 
 impl NetworkBuilder {
@@ -45,19 +45,18 @@ impl NetworkBuilder {
         }
     }
 
-    /// Sets the seed of every random number: for faults, uids and the jitter of the nodes'
-    /// back-off. Default 0.
+    /// Sets the random seed for faults, UIDs and the nodes' backoff jitter. The default is 0.
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = seed;
         self
     }
 
-    /// Sets a function that finishes the builder of each node, at its start and at each restart:
-    /// with codecs, settings or sinks, for instance.
+    /// Sets a callback that customizes each node's builder at every start and restart, for example
+    /// with codecs, settings or sinks.
     ///
-    /// It is given the node's number, and a builder with
-    /// [`Settings::local`](crate::Settings::local) that listens at [`Network::address`] of that
-    /// number; both must stay as they are, transport included.
+    /// The callback receives the node's index and a builder that uses
+    /// [`Settings::local`](crate::Settings::local) and listens on the node's [`Network::address`].
+    /// The callback must not change the node's address or transport.
     pub fn each(
         mut self,
         customise: impl Fn(usize, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
@@ -66,68 +65,68 @@ impl NetworkBuilder {
         self
     }
 
-    /// Makes every node join one cluster through these seed nodes, at its start and at each
-    /// restart, with
-    /// [`ClusterSettings::local`](crate::membership::settings::ClusterSettings::local). By default
-    /// the nodes are in no cluster.
+    /// Makes every node join a cluster through the given seed nodes, at every start and restart. By
+    /// default, the nodes join no cluster.
     ///
-    /// Name two or more: if the only seed node restarts, it finds nobody but itself, and forms
-    /// another cluster.
+    /// The nodes use
+    /// [`ClusterSettings::local`](crate::membership::settings::ClusterSettings::local). Specify at
+    /// least two seeds: a sole seed that restarts finds no other node and forms a second cluster.
     pub fn seeds(mut self, nodes: impl IntoIterator<Item = usize>) -> Self {
         self.seeds = nodes.into_iter().collect();
         self
     }
 
-    /// Sets the conditions of every link, in place of all that was set so far.
+    /// Sets the conditions of every link, replacing all previously set conditions.
     pub fn conditions(mut self, conditions: Conditions) -> Self {
         self.conditions = conditions;
         self
     }
 
-    /// Sets the time that every byte is under way, see [`Conditions::latency`].
+    /// Sets the one-way latency of every link. See [`Conditions::latency`].
     pub fn latency(mut self, latency: Duration) -> Self {
         self.conditions.latency = latency;
         self
     }
 
-    /// Sets the most that is added to the latency, see [`Conditions::jitter`].
+    /// Sets the maximum random delay added to the latency. See [`Conditions::jitter`].
     pub fn jitter(mut self, jitter: Duration) -> Self {
         self.conditions.jitter = jitter;
         self
     }
 
-    /// Sets the bytes that pass in a second, see [`Conditions::bandwidth`].
+    /// Sets the bandwidth of every link, in bytes per second. See [`Conditions::bandwidth`].
     pub fn bandwidth(mut self, bytes_per_second: NonZeroU64) -> Self {
         self.conditions.bandwidth = Some(bytes_per_second);
         self
     }
 
-    /// Sets the chance that a frame of a kind is lost, see [`Conditions::frame_loss`].
+    /// Sets the probability that a frame of the given kind is lost. See [`Conditions::frame_loss`].
     pub fn frame_loss(mut self, kind: FrameKind, chance: f64) -> Self {
         self.conditions.frame_loss.insert(kind, chance);
         self
     }
 
-    /// Sets the chance that a frame breaks its link, see [`Conditions::link_loss`].
+    /// Sets the probability that a frame breaks its link. See [`Conditions::link_loss`].
     pub fn link_loss(mut self, chance: f64) -> Self {
         self.conditions.link_loss = chance;
         self
     }
 
-    /// Sets the chance that a frame is corrupted, see [`Conditions::corruption`].
+    /// Sets the probability that a frame is corrupted. See [`Conditions::corruption`].
     pub fn corruption(mut self, chance: f64) -> Self {
         self.conditions.corruption = chance;
         self
     }
 
-    /// Adds an invariant that is checked after every step, beside the
-    /// [standard](invariants::standard) ones.
+    /// Adds an invariant to check after every step, in addition to the
+    /// [standard](invariants::standard) invariants.
     pub fn invariant(mut self, invariant: impl Invariant + 'static) -> Self {
         self.invariants.push(Box::new(invariant));
         self
     }
 
-    /// Adds a closure as an invariant; it returns what is wrong, in words.
+    /// Adds a closure as an invariant. The closure reports a violation by returning a description
+    /// as its error.
     pub fn invariant_that(
         self,
         name: &'static str,
@@ -136,24 +135,25 @@ impl NetworkBuilder {
         self.invariant(invariants::that(name, check))
     }
 
-    /// Sets all invariants, in place of those that were added so far and the standard ones.
+    /// Replaces all invariants, including the standard invariants.
     pub fn invariants(mut self, invariants: Vec<Box<dyn Invariant>>) -> Self {
         self.invariants = invariants;
         self
     }
 
-    /// Sets the most lines that [`Network::trace`] keeps, of about 60 bytes each. Default 65 536.
+    /// Sets the maximum number of lines, of about 60 bytes each, that [`Network::trace`] retains.
+    /// The default is 65,536.
     pub fn trace_lines(mut self, lines: usize) -> Self {
         self.trace_lines = lines;
         self
     }
 
-    /// Starts every node, in the order of their numbers.
+    /// Starts all nodes in index order.
     ///
     /// # Errors
-    /// [`NetworkError::Size`], [`NetworkError::NoSuchNode`] among the seeds,
-    /// [`NetworkError::OutOfRange`], or the reason why a node did not start; nothing is left
-    /// running.
+    /// Returns [`NetworkError::Size`] if the node count is invalid, [`NetworkError::NoSuchNode`] if
+    /// a seed does not exist, [`NetworkError::OutOfRange`] if a condition is invalid, or the error
+    /// of a node that failed to start. No node is left running after an error.
     pub async fn start(self) -> Result<Network, NetworkError> {
         if !(1..=MAX_NODES).contains(&self.nodes) {
             return Err(NetworkError::Size { nodes: self.nodes });
@@ -189,7 +189,7 @@ impl NetworkBuilder {
     }
 }
 
-/// Returns the address of the node with this number.
+/// Returns the address of the node with the given index.
 fn place(node: usize) -> Result<Address, AddressError> {
     Address::new(SCHEME, SYSTEM, &format!("node-{node}"), PORT)
 }
@@ -204,11 +204,11 @@ impl std::fmt::Debug for NetworkBuilder {
     }
 }
 
-/// The most nodes that a network may have.
+/// The maximum number of nodes in a network.
 pub const MAX_NODES: usize = 1_024;
-/// What the clocks show at the beginning: the first moment of 2026.
+/// The initial wall clock time of every node, since the Unix epoch: 2026-01-01 00:00:00 UTC.
 const BEGINNING: Duration = Duration::from_secs(1_767_225_600);
-/// The actor system of every node.
+/// The system name of every node.
 pub(super) const SYSTEM: &str = "Test";
-/// The port of every node; their hosts differ.
+/// The port of every node. Nodes differ only in their host names.
 const PORT: u16 = 1;

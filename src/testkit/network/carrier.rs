@@ -1,12 +1,13 @@
-//! The carrier of one direction of a link, which delays, loses and corrupts frames as the
-//! conditions say.
+//! Fault injection for one direction of a simulated link: delays, drops and corrupts frames
+//! according to the link's conditions.
 //!
 //! ```text
 //!   writer ─► pipe ─► cut into frames ─► lose, corrupt, break ─► queue (due times) ─► pipe ─► reader
 //! ```
 //!
-//! A cut holds everything back, the end of the stream included, like a network that drops packets
-//! which TCP then sends again: nothing is lost if the cut ends before the nodes give the link up.
+//! A cut holds back all data, including the end of the stream. This models a network that drops
+//! packets, which TCP then retransmits: no data is lost if the cut ends before the nodes close the
+//! link.
 
 use std::collections::VecDeque;
 use std::io;
@@ -25,11 +26,11 @@ use super::trace::{Digest, NetworkTrace};
 use crate::testkit::pace::{InFlight, Pace};
 use crate::wire::FrameKind;
 
-/// One direction of a link, with everything that its carrier needs.
+/// The state needed to forward one direction of a link.
 #[derive(Debug)]
 pub(super) struct HalfLink {
     pub(super) way: Way,
-    /// The link's number, the same in both directions.
+    /// The link's ID, shared by both directions.
     pub(super) link: u64,
     pub(super) rules: Arc<SharedRules>,
     pub(super) trace: Arc<NetworkTrace>,
@@ -37,11 +38,11 @@ pub(super) struct HalfLink {
     pub(super) rng: fastrand::Rng,
     /// Cancelled to break the link, in both directions at once.
     pub(super) broken: CancellationToken,
-    /// Keeps the link on the network's list until both directions have ended.
+    /// Keeps the link in the network's list of open links until both directions have ended.
     pub(super) _guard: Arc<LinkGuard>,
 }
 
-/// Carries one direction until its end, or until the link breaks.
+/// Forwards data in one direction until the stream ends or the link breaks.
 pub(super) async fn carry(half: HalfLink, mut input: DuplexStream, mut output: DuplexStream) {
     let broken = half.broken.clone();
     let (rules, checker) = (Arc::clone(&half.rules), Arc::clone(&half.checker));
@@ -50,7 +51,8 @@ pub(super) async fn carry(half: HalfLink, mut input: DuplexStream, mut output: D
     let mut chunk = vec![0; CHUNK];
     let (mut under_way, mut has_ended) = (0, false);
     loop {
-        // Biased: nothing passes a broken link, and bytes that are due go out before more are read.
+        // Biased, so that no data passes a broken link and due bytes are written before more are
+        // read.
         tokio::select! { biased;
             () = broken.cancelled() => return,
             step = deliver(&rules, way, queue.front_mut(), &mut output) => match step {
@@ -61,7 +63,8 @@ pub(super) async fn carry(half: HalfLink, mut input: DuplexStream, mut output: D
                     }
                     checker.carried(way);
                 }
-                // The stream has ended, or the reader is gone; then the writer's own pipe tells it.
+                // The stream ended or the reader is gone. Returning closes the pipe, which notifies
+                // the writer.
                 Ok(None) | Err(_) => return,
             },
             read = input.read(&mut chunk), if !has_ended && under_way < IN_FLIGHT => {
@@ -75,10 +78,10 @@ pub(super) async fn carry(half: HalfLink, mut input: DuplexStream, mut output: D
     }
 }
 
-/// Writes the bytes that are due next, once the direction is not cut, and returns how many; `None`
-/// at the end of the stream.
+/// Waits until the direction is open and the next bytes are due, then writes the bytes. Returns the
+/// number of bytes written, or `None` at the end of the stream.
 ///
-/// Cancel safe: written bytes are counted at once.
+/// Cancel safe: written bytes are recorded immediately.
 async fn deliver(
     rules: &SharedRules,
     way: Way,
@@ -103,7 +106,7 @@ async fn deliver(
     Ok(Some(sent))
 }
 
-/// The faults of one direction: which frames are lost or corrupted, and when the others arrive.
+/// Decides which frames of a direction are lost or corrupted, and when the delivered frames arrive.
 #[derive(Debug)]
 struct FaultInjector {
     half: HalfLink,
@@ -112,7 +115,7 @@ struct FaultInjector {
     pace: Pace,
 }
 
-/// The frame that is passing.
+/// The frame currently being forwarded.
 #[derive(Debug)]
 struct Frame {
     kind: FrameKind,
@@ -122,7 +125,7 @@ struct Frame {
     fate: Fate,
 }
 
-/// The decision that the link breaks.
+/// Signals that an injected fault has broken the link.
 #[derive(Debug)]
 struct LinkBreaks;
 
@@ -130,7 +133,7 @@ struct LinkBreaks;
 enum Fate {
     Passes,
     IsLost,
-    /// One bit of this byte is flipped.
+    /// The bit `bit` of the byte at offset `at` is flipped.
     IsCorrupted {
         at: usize,
         bit: u8,
@@ -143,7 +146,8 @@ impl FaultInjector {
         Self { half, cutter: FrameCutter::default(), frame: None, pace: Pace::new() }
     }
 
-    /// Takes the bytes that the writer wrote, none at its end, and returns those that pass.
+    /// Applies faults to the written bytes and returns the data to deliver. An empty `bytes` marks
+    /// the end of the stream.
     fn take(&mut self, mut bytes: &[u8]) -> Result<Vec<InFlight>, LinkBreaks> {
         if bytes.is_empty() {
             return Ok(self.end());
@@ -167,7 +171,7 @@ impl FaultInjector {
         Ok(if out.is_empty() { Vec::new() } else { vec![self.delayed(out)] })
     }
 
-    /// Returns the end of the stream, and before it the bytes of an unfinished frame.
+    /// Returns any buffered bytes of an incomplete frame, followed by the end-of-stream marker.
     fn end(&mut self) -> Vec<InFlight> {
         self.half.trace.note(format_args!("{} #{} end", self.half.way, self.half.link));
         let rest = self.cutter.rest();
@@ -179,8 +183,8 @@ impl FaultInjector {
         let rules = self.half.rules.read();
         let conditions = rules.conditions(self.half.way);
         let rng = &mut self.half.rng;
-        // Every number is drawn in any case, so that a change of one chance does not change the
-        // outcome of the others.
+        // Always draw every random number, so that changing one probability does not affect the
+        // outcome of the other faults.
         let (breaks, loses, corrupts) = (rng.f64(), rng.f64(), rng.f64());
         let (at, bit) = (rng.usize(..size), rng.u8(..8));
         let fate = if breaks < conditions.link_loss {
@@ -203,7 +207,7 @@ impl FaultInjector {
             .note(format_args!("{way} #{link} kind {kind}, {size} bytes {digest} {fate:?}"));
     }
 
-    /// Returns bytes, or the end of the stream if there are none, with their time of arrival.
+    /// Assigns an arrival time to `bytes`. An empty `bytes` marks the end of the stream.
     fn delayed(&mut self, bytes: Vec<u8>) -> InFlight {
         let rules = self.half.rules.read();
         let conditions = rules.conditions(self.half.way);
@@ -232,8 +236,8 @@ impl Frame {
     }
 }
 
-/// The bytes to read at once.
+/// The size of the read buffer, in bytes.
 const CHUNK: usize = 16 * 1024;
-/// The bytes of one direction that may be under way before the writer has to wait, beside those in
-/// the two pipes.
+/// The number of in-flight bytes per direction at which the writer has to wait, excluding the bytes
+/// in the two pipes.
 const IN_FLIGHT: usize = 256 * 1024;

@@ -1,4 +1,4 @@
-//! The checker that asks a network's invariants after every step.
+//! Invariant checker: evaluates a network's invariants after every step.
 
 use std::sync::{OnceLock, Weak};
 
@@ -9,7 +9,7 @@ use super::conditions::Way;
 use super::invariants::{Broken, Invariant, Look, Step};
 use crate::node::Stats;
 
-/// The invariants of a network, and their first failure.
+/// A network's invariants and the first recorded violation.
 pub(super) struct Checker {
     seed: u64,
     invariants: Mutex<Vec<Box<dyn Invariant>>>,
@@ -21,11 +21,11 @@ pub(super) struct Checker {
 #[derive(Debug, Default)]
 struct Found {
     broken: Option<Broken>,
-    /// Whether the test has asked for it.
+    /// Whether `verify` has returned the violation to the test.
     is_reported: bool,
 }
 
-/// The number and the statistics of crashed nodes.
+/// The count and statistics of crashed nodes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Crashed {
     pub(crate) count: usize,
@@ -41,7 +41,7 @@ impl Checker {
 
     /// Sets the network to check.
     pub(super) fn begin(&self, network: Weak<NetworkState>) {
-        // It is set only once.
+        // The network is set only once.
         self.network.set(network).ok();
     }
 
@@ -50,8 +50,8 @@ impl Checker {
         self.step(Step::Carried { from: way.from, to: way.to });
     }
 
-    /// Checks the invariants after a step. Does nothing if another check is going on, in this
-    /// thread or in another one.
+    /// Checks the invariants after a step. Does nothing if a check is already running on any
+    /// thread.
     pub(super) fn step(&self, step: Step) {
         let is_over = self.is_idle || self.found.lock().broken.is_some();
         if let (false, Some(mut invariants)) = (is_over, self.invariants.try_lock()) {
@@ -59,8 +59,8 @@ impl Checker {
         }
     }
 
-    /// Checks the invariants once more, after waiting for other checks, and returns the first
-    /// failure.
+    /// Waits for any running check, checks the invariants again, and returns the first recorded
+    /// violation.
     pub(super) fn verify(&self) -> Result<(), Broken> {
         self.check(&mut self.invariants.lock(), Step::Fault);
         let mut found = self.found.lock();
@@ -68,20 +68,20 @@ impl Checker {
         found.broken.clone().map_or(Ok(()), Err)
     }
 
-    /// Checks the invariants for a network at rest. A failure is not kept, since the network may
-    /// still come to rest.
+    /// Checks the invariants that apply to a quiescent network. A violation is not recorded,
+    /// because the network may still settle.
     pub(super) fn check_end(&self) -> Result<(), Broken> {
         let end = |invariant: &mut dyn Invariant, look: &Look<'_>| invariant.check_end(look);
         self.look(&mut self.invariants.lock(), Step::Fault, end).map_or(Ok(()), Err)
     }
 
-    /// Returns the first failure, unless the test has asked for it.
+    /// Returns the first violation, unless `verify` has already returned the violation to the test.
     pub(super) fn unreported(&self) -> Option<Broken> {
         let found = self.found.lock();
         found.broken.clone().filter(|_| !found.is_reported)
     }
 
-    /// Checks the invariants, and keeps the first failure.
+    /// Checks the invariants and records the first violation.
     fn check(&self, invariants: &mut [Box<dyn Invariant>], step: Step) {
         let check = |invariant: &mut dyn Invariant, look: &Look<'_>| invariant.check(look);
         if let Some(broken) = self.look(invariants, step, check) {
@@ -114,5 +114,5 @@ impl std::fmt::Debug for Checker {
     }
 }
 
-/// The lines of the trace that a failure shows.
+/// The number of trace lines included in a violation report.
 const TAIL: usize = 40;

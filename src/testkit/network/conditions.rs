@@ -1,4 +1,4 @@
-//! The faults of links: delays, losses, corruption and cuts.
+//! Simulated link conditions: latency, loss, corruption and cuts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,30 +8,31 @@ use std::time::Duration;
 use super::NetworkError;
 use crate::wire::FrameKind;
 
-/// The delays, losses and corruption in one direction of a link; by default none.
+/// The delay, loss and corruption applied to one direction of a link. The default applies no
+/// faults.
 ///
-/// Chances are drawn for each frame from the network's seed, and lie between 0 (never) and 1
-/// (always).
+/// Probabilities range from 0 (never) to 1 (always). The outcome for each frame is derived from the
+/// network's random seed.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Conditions {
-    /// The time that every byte is under way. Default 0, at most 1 h; timers round up to whole
-    /// milliseconds.
+    /// The one-way delay of every byte. The default is 0 and the maximum is 1 h. Timers round up to
+    /// whole milliseconds.
     pub latency: Duration,
-    /// The most that is added to the latency, drawn evenly; bytes stay in order. Default 0, at most
-    /// 1 h.
+    /// The maximum of a uniformly distributed delay that is added to the latency. Bytes stay in
+    /// order. The default is 0 and the maximum is 1 h.
     pub jitter: Duration,
-    /// The bytes that pass in a second. Default no limit.
+    /// The bandwidth in bytes per second. Unlimited by default.
     pub bandwidth: Option<NonZeroU64>,
-    /// The chance that a frame is lost, by its kind. Default 0 for all.
+    /// The probability that a frame is lost, by frame kind. The default is 0 for all kinds.
     ///
-    /// TCP does not lose frames out of a stream: this is for losses that a protocol must survive
-    /// for other reasons, such as lost gossip.
+    /// TCP never drops individual frames from a stream. Use this setting to simulate losses that a
+    /// protocol must tolerate for other reasons, such as dropped gossip.
     pub frame_loss: BTreeMap<FrameKind, f64>,
-    /// The chance that the link breaks in place of carrying a frame, in both directions at once.
-    /// Default 0.
+    /// The probability that the link breaks, in both directions at once, instead of delivering a
+    /// frame. The default is 0.
     pub link_loss: f64,
-    /// The chance that one bit of a frame is flipped. Default 0.
+    /// The probability that a single bit of a frame is flipped. The default is 0.
     pub corruption: f64,
 }
 
@@ -50,7 +51,7 @@ fn ensure(what: &'static str, in_range: bool) -> Result<(), NetworkError> {
     if in_range { Ok(()) } else { Err(NetworkError::OutOfRange { what }) }
 }
 
-/// One direction between two nodes.
+/// A direction from one node to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Way {
     pub(super) from: usize,
@@ -58,7 +59,7 @@ pub(super) struct Way {
 }
 
 impl Way {
-    /// Returns the other direction.
+    /// Returns the opposite direction.
     pub(super) fn back(self) -> Self {
         Self { from: self.to, to: self.from }
     }
@@ -74,7 +75,7 @@ impl fmt::Display for Way {
     }
 }
 
-/// The conditions and cuts of a network at this moment.
+/// The current link conditions and cuts of a network.
 #[derive(Debug, Default)]
 pub(super) struct NetworkRules {
     pub(super) usual: Conditions,
@@ -94,7 +95,7 @@ impl NetworkRules {
         self.is_closed || !self.cuts.contains(&way)
     }
 
-    /// Returns the chance that a frame of this kind is lost.
+    /// Returns the probability that a frame of this kind is lost.
     pub(super) fn frame_loss(&self, way: Way, kind: FrameKind) -> f64 {
         if self.ignored.contains(&kind) {
             return 1.0;

@@ -1,33 +1,34 @@
-//! A finder of frame borders in a stream of bytes, since faults apply to whole frames.
+//! Frame boundary detection in a byte stream, needed because faults apply to whole frames.
 //!
-//! Where a stream is not made of frames (a length of 0), the rest of it passes as it is.
+//! After an invalid frame header (a length of 0), the rest of the stream passes through unchanged.
 
 use std::borrow::Cow;
 
 use crate::wire::FrameKind;
 
-/// The frame borders in one direction of a link. It keeps no frame bodies.
+/// Tracks the frame boundaries in one direction of a link, without buffering frame bodies.
 #[derive(Debug, Default)]
 pub(super) struct FrameCutter {
-    /// The length and kind of the next frame, as far as they have come.
+    /// The header bytes (length and kind) of the next frame received so far.
     head: Vec<u8>,
-    /// The bytes of the frame's body that are still to come.
+    /// The number of body bytes remaining in the current frame.
     left: usize,
     has_failed: bool,
 }
 
-/// A part of a frame, or bytes that belong to none.
+/// A part of a frame, or bytes outside any frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct FramePart<'a> {
-    /// The kind and the whole size of the frame that begins here.
+    /// The kind and total size of the frame, if this part starts a frame.
     pub(super) opens: Option<(FrameKind, usize)>,
     pub(super) bytes: Cow<'a, [u8]>,
-    /// Whether the frame ends here.
+    /// Whether this part ends a frame.
     pub(super) closes: bool,
 }
 
 impl FrameCutter {
-    /// Takes the next part from the front of `bytes`; `None` when the rest is kept for later.
+    /// Removes the next part from the front of `bytes`. Returns `None` if more input is needed; an
+    /// incomplete header is buffered.
     pub(super) fn cut<'a>(&mut self, bytes: &mut &'a [u8]) -> Option<FramePart<'a>> {
         if self.has_failed {
             let all = std::mem::take(bytes);
@@ -36,7 +37,7 @@ impl FrameCutter {
         if self.left == 0 { self.cut_head(bytes) } else { self.cut_body(bytes) }
     }
 
-    /// Returns the bytes of an unfinished frame.
+    /// Removes and returns the buffered bytes of an incomplete frame header.
     pub(super) fn rest(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.head)
     }
@@ -71,7 +72,7 @@ fn plain(bytes: Cow<'_, [u8]>) -> FramePart<'_> {
     FramePart { opens: None, bytes, closes: false }
 }
 
-/// The bytes of length and kind.
+/// The size of a frame header (length and kind), in bytes.
 const HEAD: usize = 5;
 
 #[cfg(test)]

@@ -1,57 +1,57 @@
-//! The errors of a [`Network`](super::Network).
+//! The error type of [`Network`](super::Network) operations.
 
 use crate::address::Address;
 use crate::node::StartError;
 
-/// Why a network did not do what it was asked for; nothing was changed.
+/// The error returned when a network operation fails. A failed operation changes nothing.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NetworkError {
-    /// There is no node of this number; the caller's fault.
+    /// The caller specified a node index that does not exist.
     #[error("there is no node {node}: the network has {nodes}")]
     NoSuchNode {
-        /// The number, counted from 0.
+        /// The zero-based node index.
         node: usize,
         /// The number of nodes in the network.
         nodes: usize,
     },
-    /// The address is not that of a node of this network; the caller's fault.
+    /// The caller specified an address that belongs to no node of this network.
     #[error("{address} is not in this network")]
     UnknownAddress {
-        /// The address.
+        /// The unknown address.
         address: Address,
     },
-    /// The node is crashed: restart it first.
+    /// The node has crashed and must be restarted first.
     #[error("node {node} is crashed")]
     Crashed {
-        /// Its number.
+        /// The node's index.
         node: usize,
     },
-    /// The two nodes are the same, and a node has no link to itself; the caller's fault.
+    /// The caller specified the same node for both ends of a link.
     #[error("node {node} has no link to itself")]
     SameNode {
-        /// Its number.
+        /// The node's index.
         node: usize,
     },
-    /// The node is in two groups of a split; the caller's fault.
+    /// The caller listed a node in two groups of a partition.
     #[error("node {node} is in two groups")]
     InTwoGroups {
-        /// Its number.
+        /// The node's index.
         node: usize,
     },
-    /// A network has 1 to [`MAX_NODES`](super::MAX_NODES) nodes; the caller's fault.
+    /// The requested node count is outside the range from 1 to [`MAX_NODES`](super::MAX_NODES).
     #[error("a network cannot have {nodes} nodes")]
     Size {
-        /// The number asked for.
+        /// The requested node count.
         nodes: usize,
     },
-    /// A field of [`Conditions`](super::Conditions) is out of its range; the caller's fault.
+    /// The caller set a field of [`Conditions`](super::Conditions) to a value outside its range.
     #[error("condition `{what}` is out of range; its documentation gives the range")]
     OutOfRange {
         /// The name of the field.
         what: &'static str,
     },
-    /// A node did not start.
+    /// A node failed to start.
     #[error(transparent)]
     Start(#[from] StartError),
 }

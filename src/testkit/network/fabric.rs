@@ -1,4 +1,4 @@
-//! The transport of a network's nodes: it makes links in memory, and breaks them.
+//! In-memory transport of a simulated network, which creates and breaks links.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +22,7 @@ use super::trace::NetworkTrace;
 use crate::address::{Address, Endpoint};
 use crate::transport::{Link, Listener, Privacy, Transport, TransportError};
 
-/// The listeners, the links and the rules of a network.
+/// The shared state of a simulated network: listeners, links and fault rules.
 #[derive(Debug)]
 pub(super) struct Fabric {
     pub(super) places: Vec<Address>,
@@ -34,10 +34,10 @@ pub(super) struct Fabric {
     rng: Mutex<fastrand::Rng>,
 }
 
-/// The links that wait to be accepted by one node.
+/// The queue of links that a node has yet to accept.
 #[derive(Debug)]
 struct AcceptQueue {
-    /// A number that differs from one run of the node to the next.
+    /// A random ID that distinguishes the listeners of successive runs of the node.
     run: u64,
     links: mpsc::Sender<Link>,
 }
@@ -54,7 +54,7 @@ struct OpenLink {
     way: Way,
     since: Instant,
     broken: CancellationToken,
-    /// Whether the dialler and the acceptor still hold their ends.
+    /// Whether the dialer and the acceptor, in this order, still hold their ends of the link.
     held: [Weak<()>; 2],
 }
 
@@ -82,30 +82,31 @@ impl Fabric {
         self.rng.lock().u64(..)
     }
 
-    /// Tells whether a node listens.
+    /// Returns whether the node is listening.
     pub(super) fn is_live(&self, node: usize) -> bool {
         self.listening.lock().get(&node).is_some_and(|queue| !queue.links.is_closed())
     }
 
-    /// Refuses links to a node from now on, and breaks those it has.
+    /// Refuses new links to a node and breaks the node's existing links.
     pub(super) fn take_down(&self, node: usize) {
         self.listening.lock().remove(&node);
         self.break_links(|way| way.touches(node));
     }
 
-    /// Breaks links at once: bytes under way on them are lost, and both sides read a reset.
+    /// Immediately breaks the links selected by `is_struck`. In-flight bytes are lost, and both
+    /// sides see a connection reset.
     pub(super) fn break_links(&self, is_struck: impl Fn(Way) -> bool) {
         let links = self.links.lock();
         let struck = links.open.values().filter(|open| is_struck(open.way));
         let broken: Vec<_> = struck.map(|open| open.broken.clone()).collect();
-        // Outside the lock, since a link that ends locks the list to remove itself.
+        // Release the lock first, because an ending link locks the list to remove itself.
         drop(links);
         for link in broken {
             link.cancel();
         }
     }
 
-    /// Returns the links that nodes hold, the older ones first, without those that are broken.
+    /// Returns the unbroken links that nodes still hold, oldest first.
     pub(super) fn held_links(&self) -> Vec<HeldLink> {
         let links = self.links.lock();
         let open = links.open.iter().filter(|(_, open)| !open.broken.is_cancelled());
@@ -122,7 +123,8 @@ impl Fabric {
         self.places.iter().position(|place| place.endpoint() == *endpoint)
     }
 
-    /// Waits until both directions are open, and for the time of one round trip.
+    /// Simulates a round trip: for each direction, waits until the direction is open and then for
+    /// its latency.
     async fn round_trip(&self, way: Way) {
         for way in [way, way.back()] {
             self.rules.opens(way).await;
@@ -131,7 +133,7 @@ impl Fabric {
         }
     }
 
-    /// Makes a link and puts its far end into the queue of the dialled node.
+    /// Creates a link and puts its remote end into the accept queue of the dialed node.
     fn connect(self: &Arc<Self>, way: Way) -> Result<Link, &'static str> {
         if self.rules.read().is_closed {
             return Err("the network is gone");
@@ -187,7 +189,7 @@ impl Fabric {
     }
 }
 
-/// Takes a link off the list when both of its directions have ended.
+/// Removes a link from the list of open links when both directions have ended.
 #[derive(Debug)]
 pub(super) struct LinkGuard {
     fabric: Weak<Fabric>,
@@ -202,7 +204,6 @@ impl Drop for LinkGuard {
     }
 }
 
-/// The transport of one node.
 #[derive(Debug)]
 pub(super) struct NodeTransport {
     pub(super) fabric: Arc<Fabric>,
@@ -252,7 +253,6 @@ impl Transport for NodeTransport {
     }
 }
 
-/// The listener of one node.
 struct NodeListener {
     fabric: Arc<Fabric>,
     node: usize,
@@ -283,12 +283,12 @@ impl Drop for NodeListener {
 
 debug_by!(NodeListener, |it| endpoint: it.endpoint);
 
-/// One end of one direction of a link; once the link is broken, every use of it fails.
+/// An end of one direction of a link. All I/O fails once the link is broken.
 #[derive(Debug)]
 struct LinkEnd {
     stream: DuplexStream,
     broken: CancellationToken,
-    /// Shows that the node still holds this side of the link.
+    /// A strong reference that shows that the node still holds this side of the link.
     _held: Arc<()>,
 }
 
@@ -334,7 +334,7 @@ impl AsyncWrite for LinkEnd {
 }
 
 pub(super) const SCHEME: &str = "mem";
-/// The bytes in each of the two pipes of a direction.
+/// The capacity of each of a direction's two pipes, in bytes.
 const PIPE: usize = 64 * 1024;
-/// The most links that wait to be accepted by one node.
+/// The capacity of a node's accept queue.
 const BACKLOG: usize = 128;

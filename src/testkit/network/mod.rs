@@ -1,24 +1,26 @@
-//! A network of real nodes in one process, over links that fail on demand.
+//! Simulated network: real nodes in a single process, connected by in-memory links with fault
+//! injection.
 //!
-//! The nodes run the same code as over TCP: encoding, handshakes, pings and back-off. Only the
-//! links are in memory, and a [`Network`] can cut them, break them, slow them down and corrupt what
-//! they carry. It uses tokio's clock, so under paused time (`start_paused`) a minute takes two
-//! nodes milliseconds, and a cluster some seconds.
+//! The nodes run the same code as over TCP, including encoding, handshakes, pings and backoff. Only
+//! the links are simulated, and a [`Network`] can cut, break, delay and corrupt them. The network
+//! uses tokio's clock. With the clock paused (`start_paused`), a simulated minute takes
+//! milliseconds for two nodes, and a few seconds for a cluster.
 //!
-//! Every random number comes from one seed, those of the nodes included. On a current-thread
-//! runtime under paused time the same seed gives the same [`trace`](Network::trace), byte for byte.
+//! All random numbers, including the nodes' own, derive from a single seed. On a current-thread
+//! runtime with the clock paused, the same seed produces a byte-identical
+//! [`trace`](Network::trace).
 //!
-//! After every frame that arrives and after every fault the network checks its [`invariants`], the
-//! standard ones and the test's own.
+//! The network checks its standard and custom [`invariants`] after every frame arrival and every
+//! fault.
 //!
-//! | fault | what the nodes notice | ended by |
+//! | Fault | Effect | Ended by |
 //! |---|---|---|
-//! | [`cut`](Network::cut), [`cut_one_way`](Network::cut_one_way), [`isolate`](Network::isolate), [`split`](Network::split) | silence; nothing is lost unless they give the link up | [`recover`](Network::recover), [`reconnect`](Network::reconnect) |
-//! | [`reset`](Network::reset) | their links break, and new ones can be dialled at once | |
-//! | [`crash`](Network::crash) | its links break, and dials are refused | [`restart`](Network::restart) |
-//! | [`ignore`](Network::ignore) | frames of one kind never arrive | [`recover`](Network::recover) |
-//! | [`clock`](Network::clock) | its wall clock is wrong | setting it right |
-//! | [`set_conditions`](Network::set_conditions) | delay, loss and corruption in one direction | the same with [`Conditions::default`] |
+//! | [`cut`](Network::cut), [`cut_one_way`](Network::cut_one_way), [`isolate`](Network::isolate), [`split`](Network::split) | Links go silent; no data is lost unless the nodes close the link | [`recover`](Network::recover), [`reconnect`](Network::reconnect) |
+//! | [`reset`](Network::reset) | Links break, and the nodes can redial immediately | |
+//! | [`crash`](Network::crash) | The node's links break, and dials are refused | [`restart`](Network::restart) |
+//! | [`ignore`](Network::ignore) | All frames of a given kind are dropped | [`recover`](Network::recover) |
+//! | [`clock`](Network::clock) | The node's wall clock is wrong | Correcting the clock |
+//! | [`set_conditions`](Network::set_conditions) | Delay, loss and corruption in one direction | Calling the method again with [`Conditions::default`] |
 
 mod builder;
 mod carrier;
@@ -54,10 +56,10 @@ pub use self::builder::{MAX_NODES, NetworkBuilder};
 pub use self::conditions::Conditions;
 pub use self::error::NetworkError;
 
-/// A network of nodes, numbered from 0, and the links between them.
+/// A simulated network of nodes, indexed from 0, and the links between them.
 ///
-/// Cheap to clone. When the last clone is dropped, every link breaks, and the nodes end unless
-/// there are other handles to them.
+/// The handle is cheap to clone. Dropping the last clone breaks every link, and stops every node
+/// that has no other handles.
 ///
 /// ```
 /// use std::time::Duration;
@@ -94,118 +96,122 @@ pub struct Network {
 
 struct NetworkState {
     fabric: Arc<Fabric>,
-    /// The running nodes; `None` for one that is crashed.
+    /// The nodes by index, with `None` for a crashed node.
     nodes: Mutex<Vec<Option<Node>>>,
     crashed: Mutex<Crashed>,
     clocks: Vec<TestClock>,
     customise: Arc<Customise>,
-    /// The seed nodes to join through; empty if the nodes are in no cluster.
+    /// The addresses of the seed nodes. Empty if the nodes join no cluster.
     seeds: Vec<Address>,
 }
 
 impl Network {
-    /// Starts two nodes with a link without faults.
+    /// Starts a fault-free network of two nodes.
     ///
     /// # Errors
-    /// As [`NetworkBuilder::start`].
+    /// Returns the same errors as [`NetworkBuilder::start`].
     pub async fn pair() -> Result<Self, NetworkError> {
         Self::mesh(2).await
     }
 
-    /// Starts some nodes that can all reach each other, over links without faults.
+    /// Starts a fault-free network in which all nodes can reach each other.
     ///
     /// # Errors
-    /// As [`NetworkBuilder::start`].
+    /// Returns the same errors as [`NetworkBuilder::start`].
     pub async fn mesh(nodes: usize) -> Result<Self, NetworkError> {
         Self::builder(nodes).start().await
     }
 
-    /// Returns a builder for a network of so many nodes.
+    /// Returns a builder for a network with the given number of nodes.
     pub fn builder(nodes: usize) -> NetworkBuilder {
         NetworkBuilder::new(nodes)
     }
 
-    /// Counts the nodes, crashed ones included.
+    /// Returns the number of nodes, including crashed nodes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.fabric().places.len()
     }
 
-    /// Returns the node with this number.
+    /// Returns the node with the given index.
     ///
     /// # Errors
-    /// [`NetworkError::NoSuchNode`], or [`NetworkError::Crashed`].
+    /// Returns [`NetworkError::NoSuchNode`] if the index is out of range, or
+    /// [`NetworkError::Crashed`] if the node has crashed.
     pub fn node(&self, node: usize) -> Result<Node, NetworkError> {
         self.known(node)?;
         let running = self.inner.nodes.lock().get(node).cloned().flatten();
         running.ok_or(NetworkError::Crashed { node })
     }
 
-    /// Returns the nodes that are not crashed, in the order of their numbers.
+    /// Returns the running nodes in index order.
     #[must_use]
     pub fn nodes(&self) -> Vec<Node> {
         self.inner.nodes.lock().iter().flatten().cloned().collect()
     }
 
-    /// Returns expectations about the cluster, as seen by the nodes that are not crashed.
+    /// Returns a helper for membership assertions that watches all running nodes.
     #[must_use]
     pub fn members(&self) -> Members {
         Members::of(&self.nodes())
     }
 
-    /// Returns the address of a node, crashed or not; it stays the same after a restart.
+    /// Returns the address of a running or crashed node. The address does not change on restart.
     ///
     /// # Errors
-    /// [`NetworkError::NoSuchNode`].
+    /// Returns [`NetworkError::NoSuchNode`] if the index is out of range.
     pub fn address(&self, node: usize) -> Result<Address, NetworkError> {
         self.known(node)?;
         let address = self.fabric().places.get(node).cloned();
         address.ok_or(NetworkError::NoSuchNode { node, nodes: self.size() })
     }
 
-    /// Returns the wall clock of a node, which it keeps when it restarts. At the beginning, those
-    /// of all nodes show the first moment of 2026, in every run.
+    /// Returns a node's wall clock, which persists across restarts.
+    ///
+    /// In every run, all clocks start at 2026-01-01 00:00:00 UTC.
     ///
     /// # Errors
-    /// [`NetworkError::NoSuchNode`].
+    /// Returns [`NetworkError::NoSuchNode`] if the index is out of range.
     pub fn clock(&self, node: usize) -> Result<&TestClock, NetworkError> {
         let clock = self.inner.clocks.get(node);
         clock.ok_or(NetworkError::NoSuchNode { node, nodes: self.size() })
     }
 
-    /// Returns the number of the node at an address.
+    /// Returns the index of the node at `address`.
     ///
     /// # Errors
-    /// [`NetworkError::UnknownAddress`].
+    /// Returns [`NetworkError::UnknownAddress`] if no node has this address.
     pub fn number_of(&self, address: &Address) -> Result<usize, NetworkError> {
         let found = self.fabric().places.iter().position(|place| place == address);
         found.ok_or_else(|| NetworkError::UnknownAddress { address: address.clone() })
     }
 
-    /// Tells whether a node runs, even if nothing can reach it; false for a number without a node.
+    /// Returns whether a node is running, even if unreachable. Returns `false` if the index is out
+    /// of range.
     #[must_use]
     pub fn is_live(&self, node: usize) -> bool {
         self.fabric().is_live(node)
     }
 
-    /// Ends a node without a goodbye: all its links break, bytes under way on them are lost, and
-    /// every handle to it fails with a typed error. Does nothing if the node is crashed already.
+    /// Stops a node abruptly, without notifying its peers. Does nothing if the node has already
+    /// crashed.
     ///
-    /// Tasks of the test's own go on, also actors of kameo, ractor and actix that are registered
-    /// there.
+    /// All of the node's links break, in-flight bytes are lost, and every handle to the node fails
+    /// with a typed error. Tasks spawned by the test keep running, as do kameo, ractor and actix
+    /// actors registered on the node.
     ///
-    /// Not cancel safe: if the call is cancelled, the node has crashed, but some of its tasks may
-    /// still be ending.
+    /// This method is not cancel safe: after a cancellation, the node has crashed but some of its
+    /// tasks may still be stopping.
     ///
     /// # Errors
-    /// [`NetworkError::NoSuchNode`].
+    /// Returns [`NetworkError::NoSuchNode`] if the index is out of range.
     pub async fn crash(&self, node: usize) -> Result<(), NetworkError> {
         self.known(node)?;
         let running = self.inner.nodes.lock().get_mut(node).and_then(Option::take);
         let Some(running) = running else { return Ok(()) };
         self.note(format_args!("crash {node}"));
         self.fabric().take_down(node);
-        // Its links are broken already, so no goodbye gets out.
+        // The links are already broken, so the shutdown cannot notify any peer.
         running.shutdown(Duration::ZERO).await;
         let mut crashed = self.inner.crashed.lock();
         crashed.count += 1;
@@ -215,22 +221,26 @@ impl Network {
         Ok(())
     }
 
-    /// Starts a node anew, with the same address, another uid and no memory of its last run.
-    /// Crashes it first if it runs.
+    /// Restarts a node with the same address, a new UID and no state from its previous run. A
+    /// running node is crashed first.
     ///
     /// # Errors
-    /// [`NetworkError::NoSuchNode`], or the reason why it did not start.
+    /// Returns [`NetworkError::NoSuchNode`] if the index is out of range, or the startup error if
+    /// the node fails to start.
     pub async fn restart(&self, node: usize) -> Result<Node, NetworkError> {
         self.crash(node).await?;
         self.note(format_args!("restart {node}"));
         self.start(node).await
     }
 
-    /// Ends the cuts between a node and the peers that run, and returns the numbers of these peers.
-    /// Cuts to crashed peers and between other nodes stay.
+    /// Heals the cuts between a node and all running peers, and returns the indices of the running
+    /// peers.
+    ///
+    /// Cuts to crashed peers and cuts between other nodes remain.
     ///
     /// # Errors
-    /// [`NetworkError::NoSuchNode`], or [`NetworkError::Crashed`].
+    /// Returns [`NetworkError::NoSuchNode`] if the index is out of range, or
+    /// [`NetworkError::Crashed`] if the node has crashed.
     pub fn reconnect(&self, node: usize) -> Result<Vec<usize>, NetworkError> {
         self.running(node)?;
         let is_peer = |peer: &usize| *peer != node && self.is_live(*peer);
@@ -245,43 +255,46 @@ impl Network {
         Ok(peers)
     }
 
-    /// Lets nothing through between two nodes, in either direction, until
-    /// [`recover`](Self::recover) or [`reconnect`](Self::reconnect). Bytes under way wait, and
-    /// dials hang; the nodes notice nothing but silence.
+    /// Blocks all traffic between two nodes, in both directions, until [`recover`](Self::recover)
+    /// or [`reconnect`](Self::reconnect) is called.
+    ///
+    /// In-flight bytes are held back and dials hang. The nodes see no error.
     ///
     /// # Errors
-    /// [`NetworkError::NoSuchNode`], or [`NetworkError::SameNode`].
+    /// Returns [`NetworkError::NoSuchNode`] if an index is out of range, or
+    /// [`NetworkError::SameNode`] if both indices are equal.
     pub fn cut(&self, one: usize, other: usize) -> Result<(), NetworkError> {
         let way = self.way(one, other)?;
         self.cut_ways(&[way, way.back()]);
         Ok(())
     }
 
-    /// Lets nothing through from one node to another; the other direction stays open, but new links
-    /// need both.
+    /// Blocks all traffic from `from` to `to`. The opposite direction stays open, but establishing
+    /// a new link requires both directions.
     ///
     /// # Errors
-    /// As [`cut`](Self::cut).
+    /// Returns the same errors as [`cut`](Self::cut).
     pub fn cut_one_way(&self, from: usize, to: usize) -> Result<(), NetworkError> {
         self.cut_ways(&[self.way(from, to)?]);
         Ok(())
     }
 
-    /// Cuts a node off from all others.
+    /// Cuts a node off from all other nodes.
     ///
     /// # Errors
-    /// [`NetworkError::NoSuchNode`].
+    /// Returns [`NetworkError::NoSuchNode`] if the index is out of range.
     pub fn isolate(&self, node: usize) -> Result<(), NetworkError> {
         self.known(node)?;
         self.cut_ways(&self.ways(|way| way.touches(node)));
         Ok(())
     }
 
-    /// Cuts every link between nodes of different groups. The nodes that are in none form one more
-    /// group.
+    /// Partitions the network by cutting every link between nodes of different groups. Unlisted
+    /// nodes form an additional group.
     ///
     /// # Errors
-    /// [`NetworkError::NoSuchNode`], or [`NetworkError::InTwoGroups`].
+    /// Returns [`NetworkError::NoSuchNode`] if an index is out of range, or
+    /// [`NetworkError::InTwoGroups`] if a node is listed twice.
     pub fn split(&self, groups: &[&[usize]]) -> Result<(), NetworkError> {
         let mut group_of = vec![None; self.size()];
         for (group, nodes) in groups.iter().enumerate() {
@@ -297,8 +310,8 @@ impl Network {
         Ok(())
     }
 
-    /// Ends every cut and lets every kind of frame through again. Crashed nodes stay crashed, and
-    /// conditions stay as they are.
+    /// Heals all cuts and stops dropping ignored frame kinds. Crashed nodes and link conditions are
+    /// not affected.
     pub fn recover(&self) {
         self.note(format_args!("recover"));
         self.rule(|rules| {
@@ -307,11 +320,11 @@ impl Network {
         });
     }
 
-    /// Breaks the links between two nodes once: bytes under way on them are lost. The nodes may
-    /// dial again at once.
+    /// Breaks the current links between two nodes, discarding in-flight bytes. The nodes can redial
+    /// immediately.
     ///
     /// # Errors
-    /// As [`cut`](Self::cut).
+    /// Returns the same errors as [`cut`](Self::cut).
     pub fn reset(&self, one: usize, other: usize) -> Result<(), NetworkError> {
         let struck = self.way(one, other)?;
         self.note(format_args!("reset {struck}"));
@@ -319,17 +332,19 @@ impl Network {
         Ok(())
     }
 
-    /// Loses every frame of a kind, on every link, until [`recover`](Self::recover).
+    /// Drops every frame of the given kind, on every link, until [`recover`](Self::recover) is
+    /// called.
     pub fn ignore(&self, kind: FrameKind) {
         self.note(format_args!("ignore {}", kind.0));
         self.rule(|rules| rules.ignored.extend([kind]));
     }
 
-    /// Sets the conditions for what one node sends to another from now on. Bytes that are under way
-    /// already are not affected.
+    /// Sets the conditions for subsequent traffic from `from` to `to`. Bytes already in flight are
+    /// not affected.
     ///
     /// # Errors
-    /// As [`cut`](Self::cut), and [`NetworkError::OutOfRange`].
+    /// Returns the same errors as [`cut`](Self::cut), or [`NetworkError::OutOfRange`] if a
+    /// condition is invalid.
     pub fn set_conditions(
         &self,
         from: usize,
@@ -343,35 +358,39 @@ impl Network {
         Ok(())
     }
 
-    /// Returns the transport of a node, to put something else in the place of a crashed one. The
-    /// network's faults apply to it as they do to the node.
+    /// Returns a node's transport, so that a test can put a different peer at the address of a
+    /// crashed node.
+    ///
+    /// The network's faults apply to the replacement as they would to the node.
     ///
     /// # Errors
-    /// [`NetworkError::NoSuchNode`].
+    /// Returns [`NetworkError::NoSuchNode`] if the index is out of range.
     #[doc(hidden)]
     pub fn transport(&self, node: usize) -> Result<impl Transport, NetworkError> {
         self.known(node)?;
         Ok(NodeTransport { fabric: Arc::clone(self.fabric()), node })
     }
 
-    /// Checks every [invariant](invariants) once more, and returns the first failure so far.
+    /// Checks every [invariant](invariants) again, and returns the first violation so far.
     ///
-    /// A network that is dropped with a broken invariant panics, unless this method has returned
-    /// the failure.
+    /// Dropping a network with a violated invariant panics, unless this method has returned the
+    /// violation.
     ///
     /// # Errors
-    /// [`Broken`]: the invariant, the seed, and the last lines of the trace.
+    /// Returns [`Broken`] if an invariant has been violated. The error contains the invariant's
+    /// name, the seed and the end of the trace.
     pub fn verify(&self) -> Result<(), Broken> {
         self.fabric().checker.verify()
     }
 
-    /// Waits until every [invariant](invariants) also holds for a network at rest, checking every
-    /// 5 ms: for instance, that no tell is under way. End the faults first, or it may never come to
-    /// rest.
+    /// Waits until the network is quiescent, as defined by the end conditions of all
+    /// [invariants](invariants), such as the absence of in-flight tells.
+    ///
+    /// The conditions are polled every 5 ms. End all faults first, or the network may never settle.
     ///
     /// # Errors
-    /// [`Broken`] as soon as an invariant does not hold, or if the network is not at rest within
-    /// `limit`.
+    /// Returns [`Broken`] as soon as an invariant is violated, or if the network does not settle
+    /// within `limit`.
     pub async fn settle(&self, limit: Duration) -> Result<(), Broken> {
         let until = tokio::time::Instant::now() + limit;
         loop {
@@ -384,15 +403,15 @@ impl Network {
         }
     }
 
-    /// Returns the frames and the faults so far, a line for each, with the time in microseconds in
-    /// front: `1500 0>1 #3 kind 4, 57 bytes 9ae16a3b2f90404f Passes` is a tell from node 0 to node
-    /// 1 on the third link.
+    /// Returns the trace of all frames and faults so far, with a line per event.
+    ///
+    /// Each line starts with the time in microseconds. For example, `1500 0>1 #3 kind 4, 57 bytes
+    /// 9ae16a3b2f90404f Passes` is a tell from node 0 to node 1 on the third link.
     #[must_use]
     pub fn trace(&self) -> String {
         self.fabric().trace.text()
     }
 
-    /// Starts a node at its address.
     async fn start(&self, node: usize) -> Result<Node, NetworkError> {
         let fabric = Arc::clone(self.fabric());
         let builder = Node::builder(SYSTEM)
@@ -420,7 +439,7 @@ impl Network {
         self.rule(|rules| rules.cuts.extend(ways));
     }
 
-    /// Returns the directions for which `is_meant` is true.
+    /// Returns all directions between distinct nodes for which `is_meant` returns `true`.
     fn ways(&self, is_meant: impl Fn(Way) -> bool) -> Vec<Way> {
         let all =
             (0..self.size()).flat_map(|from| (0..self.size()).map(move |to| Way { from, to }));

@@ -1,14 +1,14 @@
-//! The faults of a network at this moment, shared by all its links.
+//! Fault rules shared by all links of a simulated network.
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::conditions::{NetworkRules, Way};
 
-/// The rules of a network. Tasks that wait for a cut to end are woken in the order in which they
-/// came.
+/// A network's fault rules, with change notification. Tasks waiting for a cut to end are woken in
+/// FIFO order.
 ///
-/// A `watch` channel wakes its receivers in a random order, and then no run could be repeated.
+/// A `watch` channel would wake its receivers in random order and make runs irreproducible.
 #[derive(Debug)]
 pub(super) struct SharedRules {
     rules: Mutex<NetworkRules>,
@@ -29,7 +29,7 @@ impl SharedRules {
         self.changed.notify_waiters();
     }
 
-    /// Waits until a direction is not cut. Cancel safe.
+    /// Waits until the direction is open. Cancel safe.
     pub(super) async fn opens(&self, way: Way) {
         loop {
             let changed = self.changed.notified();

@@ -1,4 +1,4 @@
-//! A record of the frames and faults of a network, to compare two runs.
+//! Event trace of a simulated network: records frames and faults, so that runs can be compared.
 
 use std::fmt::{self, Write};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::hash;
 
-/// The lines of a record, up to a limit.
+/// A trace that retains its first `limit` lines and only counts later lines.
 #[derive(Debug)]
 pub(super) struct NetworkTrace {
     start: Instant,
@@ -28,7 +28,7 @@ impl NetworkTrace {
         Self { start: Instant::now(), limit, lines: Mutex::default() }
     }
 
-    /// Adds a line, with the time in microseconds in front.
+    /// Appends a line, prefixed with the elapsed time in microseconds.
     pub(super) fn note(&self, what: fmt::Arguments<'_>) {
         let micros = self.elapsed().as_micros();
         let mut lines = self.lines.lock();
@@ -37,16 +37,16 @@ impl NetworkTrace {
             return;
         }
         lines.count += 1;
-        // Writing into a text does not fail.
+        // Writing to a `String` cannot fail.
         writeln!(lines.text, "{micros} {what}").ok();
     }
 
-    /// Returns the time since the beginning.
+    /// Returns the time since the trace was created.
     pub(super) fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
 
-    /// Returns the last lines.
+    /// Returns the last `count` retained lines.
     pub(super) fn tail(&self, count: usize) -> Vec<String> {
         let lines = self.lines.lock();
         let mut tail: Vec<_> = lines.text.lines().rev().take(count).map(str::to_owned).collect();
@@ -54,7 +54,8 @@ impl NetworkTrace {
         tail
     }
 
-    /// Returns all lines, and the number of those beyond the limit.
+    /// Returns all retained lines, followed by the number of omitted lines if the limit was
+    /// exceeded.
     pub(super) fn text(&self) -> String {
         let lines = self.lines.lock();
         let mut text = lines.text.clone();
@@ -65,7 +66,7 @@ impl NetworkTrace {
     }
 }
 
-/// A checksum of bytes that shows in a trace whether two frames are the same.
+/// A running checksum of a frame, used to compare frames in traces.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Digest(u64);
 

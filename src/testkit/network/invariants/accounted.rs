@@ -1,18 +1,19 @@
-//! The invariant that every tell ends exactly once: [`Accounted`].
+//! Message accounting invariant: every tell has exactly one outcome. See [`Accounted`].
 
 use super::{Invariant, Look};
 use crate::event::Reason;
 use crate::node::Stats;
 
-/// Every tell ends at most once, delivered or as one dead letter; in a network at rest, every tell
-/// has ended.
+/// Checks that every tell has at most one outcome, either a delivery or a single dead letter. In a
+/// quiescent network, every tell must have an outcome.
 ///
-/// It adds up the statistics of all nodes, so use it only without asks: an ask that was delivered
-/// and gets no reply is a dead letter as well. A tell that was lost with a crashed node may have
-/// been delivered before the crash, so once a node has crashed such dead letters count as doubtful.
+/// The invariant sums the statistics of all nodes, so use this invariant only in tests without
+/// asks: a delivered ask that gets no reply also counts as a dead letter. A tell reported as lost
+/// with a crashed node may have been delivered before the crash, so after any crash such dead
+/// letters count as uncertain.
 ///
-/// Source: "whatever is not delivered becomes exactly one dead letter with a reason",
-/// [`crate::event::Reason`].
+/// The guarantee is documented at [`crate::event::Reason`]: every undelivered message becomes
+/// exactly one dead letter with a reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Accounted;
 
@@ -35,7 +36,7 @@ impl Invariant for Accounted {
         self.check(look)?;
         let totals = Totals::of(look);
         let ended = totals.delivered + totals.dead + totals.doubtful;
-        // Nobody knows which tells a crashed node had received but not yet delivered.
+        // Tells that a crashed node had received but not yet delivered cannot be counted.
         let is_open = ended < totals.sent && look.crashed.count == 0;
         if is_open { Err(totals.text("some have not ended")) } else { Ok(()) }
     }
@@ -46,7 +47,7 @@ struct Totals {
     sent: u64,
     delivered: u64,
     dead: u64,
-    /// The dead letters that may have been delivered.
+    /// The number of dead letters whose messages may have been delivered.
     doubtful: u64,
 }
 
@@ -78,6 +79,6 @@ impl Totals {
     }
 }
 
-/// The reasons of tells that were written to a link, and may have been delivered before the
-/// receiver crashed.
+/// The dead letter reasons of tells that were written to a link and may have been delivered before
+/// the receiver crashed.
 const DOUBTFUL: [Reason; 3] = [Reason::LinkLost, Reason::NewIncarnation, Reason::Quarantined];

@@ -1,15 +1,16 @@
-//! The invariant that queues stay within their limits: [`BoundedQueues`].
+//! Queue limit invariant: [`BoundedQueues`].
 
 use super::{Invariant, Look};
 use crate::lane::Lane;
 use crate::node::{AssociationSnapshot, Node};
 
-/// The messages that wait for a peer stay within the limits of the node's settings, in each lane.
+/// Checks that each lane of each outbox stays within the limits in the node's settings.
 ///
-/// A lane that has any room takes one more whole message. What has waited for credit comes behind
-/// that, a quantum at a time. Replies that find their lane full have a limit of their own.
+/// A lane with any free capacity accepts a whole message, and may therefore exceed its limit.
+/// Messages that waited for credit are added on top, a quantum at a time. Replies that find their
+/// lane full have a separate limit.
 ///
-/// Source: [`OutboxSettings`](crate::settings::OutboxSettings).
+/// The limits are documented at [`OutboxSettings`](crate::settings::OutboxSettings).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BoundedQueues;
 
@@ -31,7 +32,7 @@ impl Invariant for BoundedQueues {
     }
 }
 
-/// Describes a lane in which more waits than the settings allow.
+/// Returns a description of the first queue that exceeds its limit, if any.
 fn excess(node: &Node, peer: &AssociationSnapshot) -> Option<String> {
     let (outbox, inbound) = (&node.settings().outbox, &node.settings().inbound);
     let [control, ordinary, bulk] = Lane::ALL.map(|lane| peer.queued(lane));
@@ -51,6 +52,6 @@ fn excess(node: &Node, peer: &AssociationSnapshot) -> Option<String> {
     over.map(|(what, waits, bound)| format!("{waits} {what} wait, and {bound} may"))
 }
 
-/// By how many bytes the ordinary lane may exceed its limit: a message that does not go through the
-/// bulk lane, and some quanta of those that have waited.
+/// The number of bytes by which the ordinary lane may exceed the limit: a message too small for the
+/// bulk lane, plus a few quanta of messages released by new credit.
 const SMALL: usize = 384 * 1024;

@@ -1,4 +1,4 @@
-//! The invariant that nothing is received from a quarantined incarnation: [`Fenced`].
+//! Quarantine invariant: [`Fenced`].
 
 use std::collections::BTreeMap;
 
@@ -6,14 +6,14 @@ use super::{Invariant, Look};
 use crate::address::UniqueAddress;
 use crate::association::AssociationState;
 
-/// No tell or reply is received from an incarnation after it was quarantined, and its association
-/// does not come up again.
+/// Checks that a node receives no tell or reply from a quarantined incarnation, and that the
+/// association does not come up again.
 ///
-/// Source: [`Node::quarantine`](crate::Node::quarantine).
+/// The guarantee is documented at [`Node::quarantine`](crate::Node::quarantine).
 #[derive(Debug, Default)]
 pub struct Fenced {
-    /// The number of messages that each incarnation had received from each that it then
-    /// quarantined.
+    /// The number of messages received at the time of the quarantine, keyed by the local
+    /// incarnation and the quarantined incarnation.
     received: BTreeMap<(UniqueAddress, UniqueAddress), u64>,
 }
 
@@ -37,7 +37,8 @@ impl Invariant for Fenced {
                         let more = seen.received - before;
                         return Err(format!("node {number} has received {more} from {peer}"));
                     }
-                    // A count begins anew shortly before the peer's next incarnation is seen.
+                    // The counter is reset shortly before the peer's next incarnation becomes
+                    // visible.
                     Some(before) if seen.received < before => {
                         self.received.insert(key, seen.received);
                     }

@@ -1,4 +1,4 @@
-//! The invariant that messages arrive in the order in which they were sent: [`InOrder`].
+//! Message ordering invariant: [`InOrder`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,11 +9,12 @@ use parking_lot::Mutex;
 use super::{Invariant, Look};
 use crate::node::{Delivery, Mailbox, Refused, Room};
 
-/// Each actor gets the messages of each sender in order, and none of them twice; some may be
-/// missing.
+/// Checks that each actor receives each sender's messages in order and without duplicates. Gaps are
+/// allowed.
 ///
-/// Only the test knows the sender and the number of a message, so it wraps the actor's mailbox with
-/// [`around`](Self::around). Cheap to clone; all clones are one invariant.
+/// Only the test knows a message's sender and sequence number, so the test must wrap the actor's
+/// mailbox with [`around`](Self::around). The invariant is cheap to clone, and all clones share
+/// their state.
 ///
 /// ```
 /// use tellwire::testkit::Network;
@@ -52,21 +53,22 @@ pub struct InOrder {
 
 #[derive(Debug, Default)]
 struct Received {
-    /// The last number from each sender, by actor and sender.
+    /// The last sequence number received, keyed by actor and sender.
     last: BTreeMap<(String, String), u64>,
-    /// The first failure.
+    /// The first violation.
     fault: Option<String>,
 }
 
 impl InOrder {
-    /// Returns the invariant; give a clone of it to
+    /// Creates the invariant. Pass a clone to
     /// [`NetworkBuilder::invariant`](crate::testkit::network::NetworkBuilder::invariant).
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Wraps the mailbox of an actor; `number` returns the sender and the number of a message.
+    /// Wraps an actor's mailbox to check the order of deliveries. `number` returns a message's
+    /// sender and sequence number.
     pub fn around<M, S: fmt::Display>(
         &self,
         actor: impl Into<String>,
@@ -115,7 +117,8 @@ where
     fn try_deliver(&self, delivery: Delivery<M>) -> Result<(), Refused<M>> {
         let (from, number) = (self.number)(&delivery.message);
         self.mailbox.try_deliver(delivery)?;
-        // Noted only now: a refused message is offered again, or becomes a dead letter.
+        // Record only accepted messages: a refused message is offered again or becomes a dead
+        // letter.
         self.order.note(&self.actor, from.to_string(), number);
         Ok(())
     }

@@ -1,18 +1,18 @@
-//! Invariants of a network of real nodes: what must hold after every step.
+//! Invariants of a simulated network: conditions that must hold after every step.
 //!
-//! A step is a fault, or a frame, or a part of one, that has reached its reader. Invariants are
-//! checked before the reader has processed the frame, so its effects show at the next step;
-//! [`verify`](super::Network::verify) checks once more at the end.
+//! A step is either a fault or the arrival of a frame, or part of a frame, at a node. Invariants
+//! are checked before the node has processed the frame, so the frame's effects become visible at
+//! the next step. [`verify`](super::Network::verify) performs a final check.
 //!
-//! | invariant | meaning |
+//! | Invariant | Condition |
 //! |---|---|
-//! | [`OneLink`] | a node keeps one link to a peer once they have agreed |
-//! | [`BoundedQueues`] | no more messages wait than the settings allow |
-//! | [`Fenced`] | nothing is received from an incarnation after it was quarantined |
-//! | [`Accounted`] | every tell ends exactly once; not standard, since it only works without asks |
-//! | [`InOrder`] | an actor gets the messages of each sender in order, none twice; not standard, since it wraps a mailbox |
+//! | [`OneLink`] | After the handshake, a node has a single link to each peer |
+//! | [`BoundedQueues`] | Queues stay within the configured limits |
+//! | [`Fenced`] | No message is received from a quarantined incarnation |
+//! | [`Accounted`] | Every tell has exactly one outcome; not enabled by default, because the check works only without asks |
+//! | [`InOrder`] | An actor receives each sender's messages in order and without duplicates; not enabled by default, because the check wraps a mailbox |
 //!
-//! Write another one as a closure, or as a type that implements [`Invariant`]:
+//! Write a custom invariant as a closure, or as a type that implements [`Invariant`]:
 //!
 //! ```
 //! use std::time::Duration;
@@ -70,26 +70,26 @@ use crate::node::Node;
 
 /// A condition that must hold after every step.
 pub trait Invariant: Send {
-    /// Returns what must hold, in words, for the report of a failure.
+    /// Returns a short description of the condition, for use in violation reports.
     fn name(&self) -> &str;
 
-    /// Checks the network after a step. It must neither wait nor change anything in the network.
+    /// Checks the network after a step. Implementations must not block or modify the network.
     ///
     /// # Errors
-    /// What was found instead.
+    /// Returns a description of the violation if the invariant does not hold.
     fn check(&mut self, look: &Look<'_>) -> Result<(), String>;
 
-    /// Checks a network at rest, when nothing is under way any more;
-    /// [`settle`](super::Network::settle) calls it.
+    /// Checks a quiescent network, in which no messages are in flight. Called by
+    /// [`settle`](super::Network::settle).
     ///
     /// # Errors
-    /// What was found instead.
+    /// Returns a description of the violation if the invariant does not hold.
     fn check_end(&mut self, look: &Look<'_>) -> Result<(), String> {
         self.check(look)
     }
 }
 
-/// Returns an invariant that calls a closure.
+/// Creates an invariant from a closure.
 pub fn that<F>(name: &'static str, check: F) -> impl Invariant + use<F>
 where
     F: FnMut(&Look<'_>) -> Result<(), String> + Send,
@@ -112,13 +112,13 @@ impl<F: FnMut(&Look<'_>) -> Result<(), String> + Send> Invariant for ClosureInva
     }
 }
 
-/// Returns the invariants that hold in every network, whatever its nodes do.
+/// Returns the default invariants, which hold in every network regardless of the workload.
 #[must_use]
 pub fn standard() -> Vec<Box<dyn Invariant>> {
     vec![Box::new(OneLink::default()), Box::new(BoundedQueues), Box::new(Fenced::default())]
 }
 
-/// The network after a step.
+/// A view of the network after a step.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Look<'a> {
@@ -129,37 +129,37 @@ pub struct Look<'a> {
     pub(super) links: Vec<HeldLink>,
 }
 
-/// The event that invariants are checked after.
+/// The event that triggered an invariant check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Step {
     /// Bytes have reached a node.
     Carried {
-        /// The node that sent them.
+        /// The index of the sending node.
         from: usize,
-        /// The node that has them.
+        /// The index of the receiving node.
         to: usize,
     },
-    /// A fault has begun or ended, a node has started, or this is the last check.
+    /// A fault has started or ended, a node has started, or the check is the final check.
     Fault,
 }
 
-/// A link, as held by the node at one of its ends.
+/// A link, from the perspective of a node that holds an end of the link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct HeldLink {
-    /// The node.
+    /// The index of the node that holds the link.
     pub node: usize,
-    /// The node at the other end.
+    /// The index of the node at the other end.
     pub peer: usize,
-    /// The link's number, as in the trace.
+    /// The link's ID, as shown in the trace.
     pub link: u64,
-    /// The time since the link was made.
+    /// The time since the link was created.
     pub age: Duration,
 }
 
 impl Look<'_> {
-    /// Returns the event that the invariants are checked after.
+    /// Returns the event that triggered the check.
     #[must_use]
     pub fn step(&self) -> Step {
         self.step
@@ -171,13 +171,13 @@ impl Look<'_> {
         self.elapsed
     }
 
-    /// Returns the nodes that are not crashed, with their numbers.
+    /// Returns the running nodes with their indices.
     pub fn nodes(&self) -> impl Iterator<Item = (usize, &Node)> {
         self.nodes.iter().enumerate().filter_map(|(number, node)| Some((number, node.as_ref()?)))
     }
 
-    /// Returns the nodes that the step may have changed: both ends of the link, or all after a
-    /// fault.
+    /// Returns the nodes that the step may have affected: both ends of the link after a transfer,
+    /// or all nodes after a fault.
     pub fn touched(&self) -> impl Iterator<Item = (usize, &Node)> {
         let is_touched = |node: usize| match self.step {
             Step::Carried { from, to } => node == from || node == to,
@@ -186,26 +186,26 @@ impl Look<'_> {
         self.nodes().filter(move |(number, _)| is_touched(*number))
     }
 
-    /// Returns the links that nodes hold, the older ones first.
+    /// Returns the links that nodes hold, oldest first.
     #[must_use]
     pub fn links(&self) -> &[HeldLink] {
         &self.links
     }
 }
 
-/// The error of an invariant that did not hold, with the time and the last lines of the trace.
+/// An invariant violation, with its time and the end of the trace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Broken {
-    /// The seed of the network.
+    /// The network's random seed.
     pub seed: u64,
     /// The time since the network started.
     pub at: Duration,
     /// The name of the invariant.
     pub invariant: String,
-    /// What the invariant found.
+    /// The invariant's description of the violation.
     pub why: String,
-    /// The last lines of the trace.
+    /// The last retained lines of the trace.
     pub trace: Vec<String>,
 }
 

@@ -1,18 +1,18 @@
-//! The invariant that two nodes agree on one link: [`OneLink`].
+//! Single-link invariant: [`OneLink`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Invariant, Look};
 
-/// A node keeps one link to a peer. There may be two when both nodes dial at the same time, but
-/// only until the handshake is over.
+/// Checks that a node has at most one link to each peer.
 ///
-/// Source: "Which link" in the association's own documentation: tells flow on one chosen link.
+/// When both nodes dial simultaneously, two links may exist until the handshake completes. The
+/// association then chooses a single link for all tells.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OneLink {
-    /// The longest time that there may be two links. Default 5 s, enough for a handshake and a
-    /// goodbye with [`Settings::local`](crate::Settings::local).
+    /// The maximum time for which two links may coexist. The default is 5 s, enough for a handshake
+    /// and a graceful close with [`Settings::local`](crate::Settings::local).
     pub patience: Duration,
 }
 
