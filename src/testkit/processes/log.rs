@@ -1,5 +1,4 @@
-//! The output of a process: its last lines, up to a bound, and a signal for those who wait for a
-//! line.
+//! Captured process output: a bounded buffer of the latest lines, with notification of new lines.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,11 +7,11 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::watch;
 
-/// The last lines that a process has printed.
+/// The most recent output lines of a process.
 #[derive(Debug)]
 pub(super) struct OutputLog {
     kept: Mutex<Kept>,
-    /// The number of lines so far and of open streams, for those who wait.
+    /// Notifies waiters of the total line count and the number of open streams.
     progress: watch::Sender<Progress>,
     max_bytes: usize,
 }
@@ -21,7 +20,7 @@ pub(super) struct OutputLog {
 struct Kept {
     lines: VecDeque<String>,
     bytes: usize,
-    /// The number of older lines that were thrown away.
+    /// The number of older lines that were discarded.
     left_off: u64,
 }
 
@@ -40,8 +39,8 @@ impl OutputLog {
         self.progress.subscribe()
     }
 
-    /// Returns the first kept line from number `from` on for which `is_it` is true, and the number
-    /// of the line after it.
+    /// Searches the retained lines, starting at line number `from`, for the first line that matches
+    /// `is_it`. Returns the line and the number of the following line.
     pub(super) fn find(&self, from: u64, is_it: impl Fn(&str) -> bool) -> Option<(String, u64)> {
         let kept = self.kept.lock();
         let known = usize::try_from(from.saturating_sub(kept.left_off)).unwrap_or(usize::MAX);
@@ -50,7 +49,7 @@ impl OutputLog {
         found.map(|(number, line)| (line.clone(), number + 1))
     }
 
-    /// Returns everything that is kept.
+    /// Returns all retained lines, preceded by the number of discarded lines, if any.
     pub(super) fn text(&self) -> String {
         let kept = self.kept.lock();
         let mut text = String::new();
@@ -64,12 +63,12 @@ impl OutputLog {
         text
     }
 
-    /// Notes that a stream is going to be read.
+    /// Counts a stream as open. Called before `read`.
     pub(super) fn open(&self) {
         self.progress.send_modify(|progress| progress.open += 1);
     }
 
-    /// Reads a stream to its end.
+    /// Appends a stream's lines to the log until the stream ends.
     pub(super) async fn read(self: Arc<Self>, mut stream: impl AsyncRead + Unpin) {
         let (mut line, mut chunk) = (Vec::new(), vec![0; CHUNK]);
         while let Ok(read @ 1..) = stream.read(&mut chunk).await {
@@ -102,9 +101,9 @@ impl OutputLog {
     }
 }
 
-/// The bytes to read at once.
+/// The size of the read buffer, in bytes.
 const CHUNK: usize = 4 * 1024;
-/// The most bytes of a line; the rest of a longer one is thrown away.
+/// The maximum line length, in bytes. Longer lines are truncated.
 const LONGEST_LINE: usize = 4 * 1024;
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
-//! Child processes of a test: started, waited for without sleeping, and ended whatever happens.
+//! Child processes for tests, with output capture, event-driven waiting and automatic cleanup.
 //!
-//! A process runs a test function of the running test binary, an example, or any program. Its
-//! output is kept, up to a bound, and shown in every error, and when the test panics. It is killed
-//! when its [`Process`] handle is dropped; a process that calls [`end_with_parent`] ends even when
-//! the test binary itself is killed.
+//! A child process runs a test function of the current test binary, an example, or any other
+//! program. The process's output is captured up to a limit, included in errors, and printed when
+//! the test panics. Dropping the [`Process`] handle kills the process. A process that calls
+//! [`end_with_parent`] exits even if the test binary itself is killed.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -48,19 +48,20 @@ use tokio::sync::mpsc;
 use self::log::OutputLog;
 use super::barrier::{BarrierError, Controller, Participant};
 
-/// A process that a test has started. Dropping it kills the process.
+/// A child process started by a test. Dropping the handle kills the process.
 #[derive(Debug)]
 pub struct Process {
     name: String,
     child: Child,
-    /// The standard input of the process; when it ends, the process knows that this handle is gone.
+    /// The child's standard input. The child treats the end of input as a sign that this handle is
+    /// gone.
     stdin: Option<ChildStdin>,
     log: Arc<OutputLog>,
-    /// The number of the line that [`line`](Process::line) continues at.
+    /// The line number at which the next call to [`line`](Process::line) starts searching.
     next: u64,
 }
 
-/// The program, arguments and environment of a process to start.
+/// A builder that configures the program, arguments and environment of a child process.
 #[derive(Debug)]
 #[must_use = "the process starts with `start`"]
 pub struct ProcessBuilder {
@@ -71,60 +72,64 @@ pub struct ProcessBuilder {
     max_output: usize,
 }
 
-/// Why a process failed the test; the text contains its output.
+/// An error from starting, awaiting or controlling a child process. The message of an early exit or
+/// a timeout includes the process's output.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProcessError {
-    /// There is no such example beside the test binary. Build it first; `cargo test` does.
+    /// The example binary does not exist in the target directory. Build the example first, as
+    /// `cargo test` does.
     #[error("no example at {path}")]
     NotBuilt {
-        /// The path where it should be.
+        /// The expected path of the binary.
         path: PathBuf,
     },
-    /// The operating system did not start it.
+    /// The operating system failed to start the process.
     #[error("process {name} did not start")]
     Start {
-        /// Its name.
+        /// The name of the process.
         name: String,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// It ended, or closed its output, before it printed the line that was waited for.
+    /// The process exited or closed its output before printing the expected line.
     #[error("process {name} {} too early; it said:\n{output}", ending(*.status))]
     EndedEarly {
-        /// Its name.
+        /// The name of the process.
         name: String,
-        /// How it ended, if it has.
+        /// The exit status, or `None` if the process is still running.
         status: Option<ExitStatus>,
-        /// What it said.
+        /// The captured output.
         output: String,
     },
-    /// It still runs, and did not print the line or end within the limit.
+    /// The process is still running, and did not print the expected line or exit before the
+    /// timeout.
     #[error("process {name} took longer than {limit:?}; it said:\n{output}")]
     Late {
-        /// Its name.
+        /// The name of the process.
         name: String,
-        /// The limit.
+        /// The timeout.
         limit: Duration,
-        /// What it said.
+        /// The captured output.
         output: String,
     },
-    /// The operating system could not signal it, write to it or tell its status.
+    /// The operating system failed to signal the process, write to its input or report its status.
     #[error("process {name} cannot be handled")]
     System {
-        /// Its name.
+        /// The name of the process.
         name: String,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
 
 impl Process {
-    /// Returns a builder for a process that runs one test function of this test binary, given by
-    /// its full path such as `module::name`, ignored or not.
+    /// Returns a builder for a process that runs a single test function of the current test binary,
+    /// even if the function is ignored.
     ///
-    /// `name` is what the process is called in messages, and at its controller. The test harness
-    /// prints its own text in front of the first line that the function prints.
+    /// `test` is the function's full path, such as `module::name`. `name` identifies the process in
+    /// messages and to its controller. The test harness prefixes its own text to the function's
+    /// first line of output.
     pub fn this_test(test: &str, name: impl Into<String>) -> ProcessBuilder {
         let name = name.into();
         let program = std::env::current_exe()
@@ -154,27 +159,27 @@ impl Process {
         ProcessBuilder::new(name.into(), Ok(program.into()))
     }
 
-    /// Returns the name that it was given.
+    /// Returns the name of the process.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Returns its output so far, of standard output and standard error; of a long output only the
-    /// end.
+    /// Returns the standard output and standard error captured so far. Only the end of a long
+    /// output is retained.
     #[must_use]
     pub fn output(&self) -> String {
         self.log.text()
     }
 
-    /// Waits for the next line of output for which `is_it` is true, after the line that the last
-    /// call returned.
+    /// Waits for the next output line that matches `is_it`. The search starts after the line
+    /// returned by the previous call.
     ///
-    /// Cancel safe: a cancelled call skips no line.
+    /// This method is cancel safe: a cancelled call skips no lines.
     ///
     /// # Errors
-    /// [`ProcessError::EndedEarly`] as soon as no more lines can come, [`ProcessError::Late`] at
-    /// the limit.
+    /// Returns [`ProcessError::EndedEarly`] as soon as the output ends without a match, or
+    /// [`ProcessError::Late`] if `limit` elapses.
     pub async fn line(
         &mut self,
         is_it: impl Fn(&str) -> bool,
@@ -202,11 +207,12 @@ impl Process {
         }
     }
 
-    /// Writes a line to its standard input, where [`orders`] reads it. Not cancel safe: half a line
-    /// may be written.
+    /// Writes a line to the process's standard input, which the process can read with [`orders`].
+    ///
+    /// This method is not cancel safe: a partial line may be written.
     ///
     /// # Errors
-    /// [`ProcessError::System`] if its standard input is closed.
+    /// Returns [`ProcessError::System`] if the standard input is closed.
     pub async fn say(&mut self, line: &str) -> Result<(), ProcessError> {
         let stdin = self.stdin.as_mut();
         let said = match stdin {
@@ -216,17 +222,19 @@ impl Process {
         said.map_err(|source| self.system(source))
     }
 
-    /// Waits until it has ended, and returns its exit status. Cancel safe.
+    /// Waits for the process to exit and returns its exit status.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// [`ProcessError::Late`] at the limit, [`ProcessError::System`] if the operating system cannot
-    /// tell.
+    /// Returns [`ProcessError::Late`] if `limit` elapses, or [`ProcessError::System`] if the
+    /// operating system cannot report the status.
     pub async fn ended(&mut self, limit: Duration) -> Result<ExitStatus, ProcessError> {
         let mut progress = self.log.progress();
         let ending = async {
             let status = self.child.wait().await?;
-            // Its last lines may still be on their way; but a child of its own may keep the streams
-            // open.
+            // Wait for the remaining output, but only briefly, because a grandchild process may
+            // keep the streams open.
             let silence = progress.wait_for(|progress| progress.open == 0);
             drop(tokio::time::timeout(LAST_WORDS, silence).await);
             Ok(status)
@@ -237,34 +245,36 @@ impl Process {
         }
     }
 
-    /// Kills it, and waits until it is gone.
+    /// Kills the process and waits for its exit.
     ///
     /// # Errors
-    /// [`ProcessError::System`] if the operating system does not allow it.
+    /// Returns [`ProcessError::System`] if the operating system refuses to kill the process.
     pub async fn kill(&mut self) -> Result<(), ProcessError> {
         self.child.kill().await.map_err(|source| self.system(source))?;
-        // A process that is just being started may hold the other end open for a moment.
+        // Another process that is being spawned may briefly hold the read end of the pipe open.
         self.stdin = None;
         Ok(())
     }
 
-    /// Suspends it until [`resume`](Self::resume), like a machine that swaps or sleeps.
+    /// Suspends the process until [`resume`](Self::resume) is called, to simulate a process pause
+    /// caused by swapping or system sleep.
     ///
     /// # Errors
-    /// [`ProcessError::System`] if it has ended, or where there is no program `kill`.
+    /// Returns [`ProcessError::System`] if the process has exited or the `kill` program is
+    /// unavailable.
     pub async fn pause(&mut self) -> Result<(), ProcessError> {
         self.signal("-STOP").await?;
-        // The others go on until one of its threads has had its turn and seen that.
+        // The process keeps running until one of its threads is scheduled and handles the signal.
         while self.child.id().is_some_and(still_runs) {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         Ok(())
     }
 
-    /// Lets a suspended process run on.
+    /// Resumes a suspended process.
     ///
     /// # Errors
-    /// As [`pause`](Self::pause).
+    /// Returns the same errors as [`pause`](Self::pause).
     pub async fn resume(&mut self) -> Result<(), ProcessError> {
         self.signal("-CONT").await
     }
@@ -281,7 +291,7 @@ impl Process {
     }
 
     async fn ended_early(&mut self) -> ProcessError {
-        // A process that closes its output usually ends at once.
+        // A process that closes its output usually exits immediately afterwards.
         let status = tokio::time::timeout(LAST_WORDS, self.child.wait()).await;
         let status = status.ok().and_then(Result::ok);
         ProcessError::EndedEarly { name: self.name.clone(), status, output: self.output() }
@@ -322,28 +332,30 @@ impl ProcessBuilder {
         self
     }
 
-    /// Sets a variable of its environment.
+    /// Sets an environment variable.
     pub fn env(mut self, key: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> Self {
         self.env.push((key.as_ref().to_owned(), value.as_ref().to_owned()));
         self
     }
 
-    /// Passes it the address of its controller and its name there; [`participant`] reads both.
+    /// Passes the controller's address and the process's name to the process, where [`participant`]
+    /// reads both.
     pub fn controller(self, controller: &Controller) -> Self {
         let name = self.name.clone();
         self.env(CONTROLLER, controller.address().to_string()).env(NODE, name)
     }
 
-    /// Sets the most bytes of its output that are kept. Default 256 KiB.
+    /// Sets the maximum number of output bytes to retain. The default is 256 KiB.
     pub fn max_output(mut self, bytes: usize) -> Self {
         self.max_output = bytes;
         self
     }
 
-    /// Starts the process; must run inside a tokio runtime.
+    /// Starts the process. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// [`ProcessError::NotBuilt`], or [`ProcessError::Start`].
+    /// Returns [`ProcessError::NotBuilt`] if the example binary is missing, or
+    /// [`ProcessError::Start`] if the process cannot be spawned.
     pub fn start(self) -> Result<Process, ProcessError> {
         let Self { name, program, args, env, max_output } = self;
         let mut command = Command::new(program?);
@@ -361,22 +373,23 @@ impl ProcessBuilder {
             log.open();
             tokio::spawn(Arc::clone(&log).read(stream));
         }
-        // Taken out, since `Child::wait` closes a standard input that it finds in the child.
+        // Take the standard input, because `Child::wait` would otherwise close the pipe.
         let stdin = child.stdin.take();
         Ok(Process { name, child, stdin, log, next: 0 })
     }
 }
 
-/// Describes how a process ended: it may also have closed its output and run on.
+/// Describes a process's exit. `None` means that the process closed its output but is still
+/// running.
 fn ending(status: Option<ExitStatus>) -> String {
     status.map_or("closed its output".to_owned(), |status| format!("ended ({status})"))
 }
 
-/// Joins the controller that [`ProcessBuilder::controller`] passed to this process; `None` if there
-/// is none.
+/// Joins the controller that [`ProcessBuilder::controller`] passed to this process. Returns `None`
+/// if no controller was passed.
 ///
 /// # Errors
-/// As [`Participant::join`].
+/// Returns the same errors as [`Participant::join`].
 pub async fn participant() -> Result<Option<Participant>, BarrierError> {
     let (Ok(address), Ok(name)) = (std::env::var(CONTROLLER), std::env::var(NODE)) else {
         return Ok(None);
@@ -387,10 +400,10 @@ pub async fn participant() -> Result<Option<Participant>, BarrierError> {
     Participant::join(controller, &name).await.map(Some)
 }
 
-/// Ends this process when the one that started it is gone, even if that was killed. Does nothing in
-/// a process without a [controller](ProcessBuilder::controller).
+/// Makes this process exit when its parent process exits or is killed. Does nothing in a process
+/// without a [controller](ProcessBuilder::controller).
 ///
-/// It reads standard input to its end on a thread of its own.
+/// A dedicated thread detects the parent's exit by reading standard input to its end.
 pub fn end_with_parent() {
     if std::env::var_os(CONTROLLER).is_none() {
         return;
@@ -401,17 +414,18 @@ pub fn end_with_parent() {
     });
 }
 
-/// Returns the lines that the test [says](Process::say) to this process, and ends the process when
-/// the one that started it is gone, even if that was killed.
+/// Returns a channel of the lines that the test [writes](Process::say) to this process, and makes
+/// this process exit when its parent process exits or is killed.
 ///
-/// It reads standard input to its end on a thread of its own, so call it once, and in place of
+/// A dedicated thread reads standard input to its end. Call this function only once, and instead of
 /// [`end_with_parent`].
 #[must_use]
 pub fn orders() -> mpsc::Receiver<String> {
     let (sender, orders) = mpsc::channel(MAX_ORDERS);
     std::thread::spawn(move || {
         for line in io::stdin().lines().map_while(Result::ok) {
-            // Read on even if nobody takes the lines: the end of the input ends the process.
+            // Keep reading after the receiver is dropped, because the end of input must still end
+            // the process.
             drop(sender.blocking_send(line));
         }
         std::process::exit(ORPHANED);
@@ -419,23 +433,25 @@ pub fn orders() -> mpsc::Receiver<String> {
     orders
 }
 
-/// Returns whether a process has not stood still yet; false where the system does not say that.
+/// Returns whether a process is still running rather than stopped. Returns `false` on systems
+/// without `/proc`.
 fn still_runs(id: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).unwrap_or_default();
-    // Its name comes before that, in brackets.
+    // The state follows the process name, which is enclosed in parentheses.
     let state = stat.rsplit_once(") ").and_then(|(_, state)| state.chars().next());
     state.is_some_and(|state| "RSD".contains(state))
 }
 
-/// The environment variable with the address of the controller.
+/// The environment variable that contains the controller's address.
 pub const CONTROLLER: &str = "TELLWIRE_CONTROLLER";
-/// The environment variable with the name of the process at its controller.
+/// The environment variable that contains the name by which the controller knows the process.
 pub const NODE: &str = "TELLWIRE_NODE";
-/// The exit status of a process whose parent is gone.
+/// The exit status of a process whose parent has exited.
 const ORPHANED: i32 = 3;
-/// The most lines that may wait to be taken.
+/// The capacity of the channel returned by `orders`, in lines.
 const MAX_ORDERS: usize = 16;
-/// The time that the last output of a process may take to arrive once it has ended.
+/// The timeout for the remaining output of an exited process, and for the exit of a process that
+/// closed its output.
 const LAST_WORDS: Duration = Duration::from_millis(500);
-/// The time between two looks whether a process stands still.
+/// The interval for polling whether a process has stopped.
 const LOOK_EVERY: Duration = Duration::from_millis(1);

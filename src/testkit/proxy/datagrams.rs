@@ -1,7 +1,7 @@
-//! The datagrams of a proxy: for networks over UDP, such as QUIC.
+//! UDP forwarding for the fault proxy, used with transports such as QUIC.
 //!
-//! Whoever sends to the proxy gets a socket of its own towards the target, as behind a home router.
-//! What a fault holds back is lost, as it is on real networks, and nobody is told of a reset.
+//! Like a NAT router, the proxy opens a separate socket to the target for each client. As on a real
+//! network, datagrams blocked by a fault are lost, and a reset notifies neither side.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -18,18 +18,18 @@ use super::link::StopSignals;
 use super::{Direction, ProxyRules, ProxyState};
 use crate::testkit::pace::{InFlight, Pace};
 
-/// Carries the datagrams of all who send to the proxy, until it is dropped.
+/// Forwards the datagrams of all clients until the proxy is dropped.
 pub(super) async fn carry(near: UdpSocket, shared: Arc<ProxyState>, end: CancellationToken) {
     let near = Arc::new(near);
     let mut guests: HashMap<SocketAddr, mpsc::Sender<Vec<u8>>> = HashMap::new();
     let mut buffer = vec![0; LONGEST];
     loop {
-        // Biased: a dropped proxy carries nothing more.
+        // Biased, so that a dropped proxy forwards no more datagrams.
         let received = tokio::select! { biased;
             () = end.cancelled() => return,
             received = near.recv_from(&mut buffer) => received,
         };
-        // An error is about a datagram that could not be delivered earlier.
+        // A receive error refers to an earlier datagram that could not be delivered.
         let Ok((length, from)) = received else { continue };
         if guests.get(&from).is_none_or(mpsc::Sender::is_closed) {
             guests.retain(|_, guest| !guest.is_closed());
@@ -52,13 +52,13 @@ pub(super) async fn carry(near: UdpSocket, shared: Arc<ProxyState>, end: Cancell
             guests.insert(from, sender);
         }
         if let Some(guest) = guests.get(&from) {
-            // Lost where too many are under way.
+            // The datagram is dropped if the client's queue is full.
             drop(guest.try_send(buffer.get(..length).unwrap_or_default().to_vec()));
         }
     }
 }
 
-/// Somebody who sends to the proxy.
+/// The forwarding state of a client of the proxy.
 struct Guest {
     near: Arc<UdpSocket>,
     from: SocketAddr,
@@ -66,7 +66,7 @@ struct Guest {
     down: Way,
 }
 
-/// One direction, with the datagrams that are under way.
+/// One direction of a client's traffic, with its in-flight datagrams.
 struct Way {
     direction: Direction,
     rules: watch::Receiver<ProxyRules>,
@@ -76,7 +76,7 @@ struct Way {
 }
 
 impl Guest {
-    /// Carries both directions until nothing has come for long, or one of the signals comes.
+    /// Forwards both directions until the idle timeout expires or a stop signal arrives.
     async fn serve(
         mut self,
         target: SocketAddr,
@@ -95,7 +95,7 @@ impl Guest {
                 drop(self.near.send_to(&datagram, self.from).await);
             }
             let next = self.up.next().into_iter().chain(self.down.next()).min();
-            // Biased: nothing passes once a signal has come.
+            // Biased, so that no datagram is forwarded after a stop signal.
             tokio::select! { biased;
                 () = signals.end.cancelled() => return Ok(()),
                 () = signals.reset.cancelled() => return Ok(()),
@@ -104,7 +104,7 @@ impl Guest {
                     Some(datagram) => self.up.take(datagram),
                     None => return Ok(()),
                 },
-                // An error says that nobody listens there at the moment.
+                // An error means that the target is currently not listening.
                 received = far.recv(&mut buffer) => if let Ok(length) = received {
                     self.down.take(buffer.get(..length).unwrap_or_default().to_vec());
                 },
@@ -120,7 +120,8 @@ impl Way {
         Self { direction, rules, rng, pace: Pace::new(), queue: VecDeque::new() }
     }
 
-    /// Sends a datagram on its way, unless it is lost.
+    /// Queues a datagram for delivery. Drops the datagram if the direction is stalled or the queue
+    /// is full.
     fn take(&mut self, mut datagram: Vec<u8>) {
         let rules = self.rules.borrow();
         let way = rules.way(self.direction);
@@ -133,13 +134,13 @@ impl Way {
         self.queue.push_back(InFlight::new(due, datagram));
     }
 
-    /// Returns the next datagram if it is due.
+    /// Removes and returns the next datagram if its delivery time has come.
     fn due(&mut self) -> Option<Vec<u8>> {
         self.next().filter(|due| *due <= Instant::now())?;
         self.queue.pop_front().map(|datagram| datagram.bytes)
     }
 
-    /// Returns when the next datagram is due.
+    /// Returns the delivery time of the next datagram.
     fn next(&self) -> Option<Instant> {
         self.queue.front().map(|datagram| datagram.due)
     }
@@ -152,9 +153,9 @@ async fn wait_until(due: Option<Instant>) {
     }
 }
 
-/// The longest datagram, in bytes.
+/// The maximum datagram size, in bytes.
 const LONGEST: usize = 64 * 1024;
-/// Datagrams of one direction that may be under way; more are lost.
+/// The maximum number of in-flight datagrams per direction. Further datagrams are dropped.
 const MOST_UNDER_WAY: usize = 4 * 1024;
-/// Time without a datagram after which a way through the proxy ends.
+/// The idle timeout after which the proxy discards a client's forwarding state.
 const SILENCE: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! A TCP transport that dials proxies in place of peers: [`Detours`].
+//! A transport wrapper that redirects dials through proxies: [`Detours`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,23 +11,26 @@ use async_trait::async_trait;
 use crate::address::{Address, Endpoint};
 use crate::transport::{Link, Listener, Privacy, TcpTransport, Transport, TransportError};
 
-/// A transport that dials a proxy in place of each address that it knows one for: TCP, unless it is
-/// laid [over](Self::over) another one. With one proxy for each peer, every pair of nodes can be
-/// cut apart by itself. Give it to [`NodeBuilder::transport`](crate::node::NodeBuilder::transport).
+/// A transport that dials a configured proxy instead of the peer's own address.
 ///
-/// It can be written as text and read back, to pass it to a process in its environment.
+/// The underlying transport is TCP unless changed with [`over`](Self::over). With a proxy per peer,
+/// each pair of nodes can be partitioned independently. Pass the transport to
+/// [`NodeBuilder::transport`](crate::node::NodeBuilder::transport).
+///
+/// The redirections can be formatted as text and parsed again, in order to pass them to a child
+/// process in an environment variable.
 #[derive(Debug, Clone)]
 pub struct Detours {
     network: Arc<dyn Transport>,
-    /// The proxy to dial, by the address that it replaces.
+    /// The proxy addresses, keyed by the peer address that each proxy replaces.
     proxies: BTreeMap<SocketAddr, SocketAddr>,
 }
 
-/// The error of a text that does not describe detours.
+/// The error returned when a string cannot be parsed as `Detours`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not a detour: expected ADDRESS=ADDRESS")]
 pub struct DetourError {
-    /// The part of the text that is wrong.
+    /// The invalid part of the string.
     pub text: String,
 }
 
@@ -38,19 +41,19 @@ impl Default for Detours {
 }
 
 impl Detours {
-    /// Goes the same ways over another transport, such as TLS, or QUIC through proxies for UDP.
-    /// They pass on what they cannot read.
+    /// Applies the same redirections to another transport, such as TLS, or QUIC with UDP proxies.
+    /// The proxies forward encrypted data without interpreting the data.
     #[must_use]
     pub fn over(self, network: impl Transport) -> Self {
         Self { network: Arc::new(network), ..self }
     }
 
-    /// Makes dials to `known` go to a proxy from now on.
+    /// Redirects subsequent dials of the address `known` to `proxy`.
     pub fn lead(&mut self, known: SocketAddr, proxy: SocketAddr) {
         self.proxies.insert(known, proxy);
     }
 
-    /// Returns the address of the proxy to dial in place of `to`, if there is one.
+    /// Returns the proxy address to dial instead of `to`, if a proxy is configured.
     fn place_of(&self, to: &Address) -> Option<Address> {
         let known = SocketAddr::new(to.host().parse().ok()?, to.port());
         let proxy = self.proxies.get(&known)?;

@@ -1,50 +1,51 @@
-//! What a proxy does to the bytes of one direction: [`Flow`].
+//! Traffic shaping for one direction of a proxy: [`Flow`].
 
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::time::Duration;
 
-/// One direction of the links of a proxy.
+/// A direction of traffic through a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// From whoever dialled the proxy to its target.
+    /// From the client that dialed the proxy to the target.
     ToTarget,
-    /// From the target to whoever dialled the proxy.
+    /// From the target to the client that dialed the proxy.
     FromTarget,
 }
 
-/// The delays and damage that the bytes of one direction suffer; by default none.
+/// The delay and corruption applied to one direction of traffic. The default applies no faults.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Flow {
-    /// The time that every byte is under way. Default 0; timers round up to whole milliseconds.
+    /// The one-way delay of every byte. The default is 0. Timers round up to whole milliseconds.
     pub latency: Duration,
-    /// The most that is added to the latency, drawn evenly; bytes stay in order. Default 0.
+    /// The maximum of a uniformly distributed delay that is added to the latency. Bytes stay in
+    /// order. The default is 0.
     pub jitter: Duration,
-    /// The bytes that pass in a second. Default no limit.
+    /// The bandwidth in bytes per second. Unlimited by default.
     pub bandwidth: Option<NonZeroU64>,
-    /// A few bytes at a time, if set. Default off.
+    /// If set, data is delivered a few bytes at a time. Disabled by default.
     pub drip: Option<Drip>,
-    /// The chance that one bit is flipped in each chunk that is read, of up to 16 KiB. From 0
-    /// (never, the default) to 1 (always).
+    /// The probability that a single bit is flipped in each chunk of up to 16 KiB that the proxy
+    /// reads. Ranges from 0 (never, the default) to 1 (always).
     pub corruption: f64,
 }
 
-/// A flow of a few bytes at a time, so that the reader sees frames come in pieces.
+/// Settings for delivering a few bytes at a time, so that the reader receives fragmented frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Drip {
-    /// The bytes that pass at a time.
+    /// The maximum number of bytes per write.
     pub bytes: NonZeroUsize,
-    /// The time between them.
+    /// The interval between writes.
     pub every: Duration,
 }
 
 impl Flow {
-    /// Draws how long bytes are under way.
+    /// Returns the latency plus a random jitter.
     pub(super) fn delay(&self, rng: &mut fastrand::Rng) -> Duration {
         self.latency.saturating_add(self.jitter.mul_f64(rng.f64()))
     }
 
-    /// Flips one bit, with the chance of `corruption`.
+    /// Flips a random bit with probability `corruption`.
     pub(super) fn corrupt(&self, bytes: &mut [u8], rng: &mut fastrand::Rng) {
         if rng.f64() >= self.corruption || bytes.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! One link of a proxy: two directions, each with a queue of bytes that are under way.
+//! TCP forwarding for a single proxied link, with a queue of in-flight bytes per direction.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Direction, ProxyRules};
 use crate::testkit::pace::{InFlight, Pace};
 
-/// The signals that end a link from outside.
+/// The cancellation tokens that terminate a link from outside.
 #[derive(Debug)]
 pub(super) struct StopSignals {
     pub(super) reset: CancellationToken,
@@ -22,7 +22,7 @@ pub(super) struct StopSignals {
     pub(super) end: CancellationToken,
 }
 
-/// Carries both directions until they end, break, or one of the signals comes.
+/// Forwards both directions until both have ended, an I/O error occurs or a stop signal arrives.
 pub(super) async fn run(
     mut near: TcpStream,
     mut far: TcpStream,
@@ -34,7 +34,7 @@ pub(super) async fn run(
         let ((near_in, near_out), (far_in, far_out)) = (near.split(), far.split());
         let up = Carrier::new(Direction::ToTarget, rules.clone(), rng.fork());
         let down = Carrier::new(Direction::FromTarget, rules, rng);
-        // Biased: nothing passes once a signal has come.
+        // Biased, so that no data is forwarded after a stop signal.
         tokio::select! { biased;
             () = signals.end.cancelled() => false,
             () = signals.reset.cancelled() => false,
@@ -49,14 +49,14 @@ pub(super) async fn run(
     }
 }
 
-/// Makes the socket end with a reset when it is dropped.
+/// Configures the socket to send a TCP reset when dropped.
 pub(super) fn reset(stream: &TcpStream) {
     if let Err(error) = socket2::SockRef::from(stream).set_linger(Some(Duration::ZERO)) {
         tracing::debug!(%error, "a link of the proxy ends in order instead of by reset");
     }
 }
 
-/// The carrier of one direction of a link.
+/// Forwards one direction of a link.
 struct Carrier {
     direction: Direction,
     rules: watch::Receiver<ProxyRules>,
@@ -64,7 +64,7 @@ struct Carrier {
     pace: Pace,
     queue: VecDeque<InFlight>,
     under_way: usize,
-    /// The number of times that the direction had been closed when the link began.
+    /// The direction's half-close count at the time the link was opened.
     closes: u64,
 }
 
@@ -81,8 +81,8 @@ impl Carrier {
         let mut chunk = vec![0; CHUNK];
         let mut has_ended = false;
         loop {
-            // Biased: a closed direction carries nothing more, and bytes that are due go out before
-            // more are read.
+            // Biased, so that a closed direction forwards no more data and due bytes are written
+            // before more are read.
             tokio::select! { biased;
                 closed = closed_after(&mut closing, direction, closes) => {
                     closed?;
@@ -116,8 +116,10 @@ impl Carrier {
     }
 }
 
-/// Writes the bytes that are due next, once the direction is not stalled, and returns how many;
-/// `None` at the end of the stream. Cancel safe: written bytes are counted at once.
+/// Waits until the direction is not stalled and the next bytes are due, then writes the bytes.
+/// Returns the number of bytes written, or `None` at the end of the stream.
+///
+/// Cancel safe: written bytes are recorded immediately.
 async fn deliver(
     rules: &mut watch::Receiver<ProxyRules>,
     direction: Direction,
@@ -148,7 +150,7 @@ async fn deliver(
     Ok(Some(sent))
 }
 
-/// Waits until a direction is closed for more than the `closes`th time.
+/// Waits until the direction's half-close count exceeds `closes`.
 async fn closed_after(
     rules: &mut watch::Receiver<ProxyRules>,
     direction: Direction,
@@ -158,7 +160,7 @@ async fn closed_after(
     closed.map(drop).map_err(|_| gone())
 }
 
-/// Reads to the end and throws the bytes away.
+/// Reads and discards input until the end of the stream.
 async fn discard(mut input: ReadHalf<'_>, mut chunk: Vec<u8>) -> io::Result<()> {
     while input.read(&mut chunk).await? > 0 {}
     Ok(())
@@ -168,7 +170,7 @@ fn gone() -> io::Error {
     io::ErrorKind::ConnectionAborted.into()
 }
 
-/// The bytes to read at once.
+/// The size of the read buffer, in bytes.
 const CHUNK: usize = 16 * 1024;
-/// The bytes of one direction that may be under way before the writer has to wait.
+/// The number of in-flight bytes per direction at which the writer has to wait.
 const IN_FLIGHT: usize = 256 * 1024;

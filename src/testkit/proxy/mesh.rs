@@ -1,50 +1,52 @@
-//! Proxies between any two of a set of nodes: [`Mesh`].
+//! A full mesh of fault proxies between a set of nodes: [`Mesh`].
 
 use std::io;
 use std::net::SocketAddr;
 
 use super::{Detours, Direction, FaultProxy, ProxyHandle};
 
-/// One proxy for each way from a node to another, so that each pair of nodes can be cut apart by
-/// itself, also in one direction only.
+/// A set of proxies, one per ordered pair of nodes. Each pair can be partitioned independently, in
+/// one direction or both.
 ///
 /// ```text
 ///   node 0 ──► way(0, 1) ──► node 1           each node listens where it likes, advertises `endpoint(n)`,
 ///   node 0 ◄── way(1, 0) ◄── node 1           and dials through `detours(n)`
 /// ```
-/// All addresses are known before the first node starts, and stay the same when a node restarts:
-/// only its [target](Self::set_target) changes. Dropping the mesh ends every link.
+///
+/// All addresses are known before the first node starts. When a node restarts, the addresses stay
+/// the same and only the node's [target](Self::set_target) changes. Dropping the mesh closes every
+/// link.
 #[derive(Debug)]
 pub struct Mesh {
-    /// The proxies by dialler and then by target. The one from a node to itself has the address
-    /// that the node advertises, for diallers without detours.
+    /// The proxies, indexed by dialer and then by target. The proxy from a node to itself provides
+    /// the node's advertised address, and serves dialers that do not use `Detours`.
     ways: Vec<Vec<FaultProxy>>,
 }
 
-/// How nodes notice a cut.
+/// How a cut appears to the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Cut {
-    /// By silence: links stay open and new ones are accepted, but nothing passes. Everything sent
+    /// Links stay open and new links are accepted, but no data passes. All data sent during the cut
     /// arrives when the cut ends.
     Silent,
-    /// By resets, of open links and of new ones.
+    /// Open links and new links are reset.
     Reset,
 }
 
 impl Mesh {
-    /// Starts the proxies between so many nodes.
+    /// Starts TCP proxies for the given number of nodes.
     ///
     /// # Errors
-    /// The operating system's, if it does not give enough ports.
+    /// Returns an I/O error if not enough ports can be bound.
     pub async fn start(nodes: usize) -> io::Result<Self> {
         Self::of(nodes, FaultProxy::bind).await
     }
 
-    /// The same for nodes that talk over UDP: see [`FaultProxy::bind_udp`].
+    /// Starts UDP proxies for the given number of nodes. See [`FaultProxy::bind_udp`].
     ///
     /// # Errors
-    /// The operating system's, if it does not give enough ports.
+    /// Returns an I/O error if not enough ports can be bound.
     pub async fn start_udp(nodes: usize) -> io::Result<Self> {
         Self::of(nodes, FaultProxy::bind_udp).await
     }
@@ -61,17 +63,17 @@ impl Mesh {
         Ok(Self { ways })
     }
 
-    /// Returns the endpoint that a node over TCP is to advertise; others have the same under a
-    /// scheme of their own.
+    /// Returns the `tcp` endpoint that a node should advertise. For other transports, use the same
+    /// host and port with the transport's scheme.
     ///
     /// # Panics
-    /// If there is no such node, as all other methods do.
+    /// Panics if the node index is out of range, as do all other methods of the mesh.
     #[must_use]
     pub fn endpoint(&self, node: usize) -> String {
         format!("tcp://{}", self.way(node, node).address())
     }
 
-    /// Returns the transport of a node.
+    /// Returns the transport through which a node should dial its peers.
     #[must_use]
     pub fn detours(&self, node: usize) -> Detours {
         let mut detours = Detours::default();
@@ -81,20 +83,20 @@ impl Mesh {
         detours
     }
 
-    /// Sets the address that a node listens at, from now on.
+    /// Sets the address on which a node actually listens. Applies to new links.
     pub fn set_target(&self, node: usize, target: SocketAddr) {
         for from in 0..self.ways.len() {
             self.way(from, node).set_target(target);
         }
     }
 
-    /// Returns the proxy that links dialled by `from` pass on their way to `to`.
+    /// Returns the proxy for links dialed from `from` to `to`.
     #[must_use]
     pub fn way(&self, from: usize, to: usize) -> &ProxyHandle {
         self.ways[from][to].handle()
     }
 
-    /// Cuts two nodes apart until [`heal`](Self::heal).
+    /// Cuts the links between two nodes until [`heal`](Self::heal) is called.
     pub fn cut(&self, one: usize, other: usize, cut: Cut) {
         for way in [self.way(one, other), self.way(other, one)] {
             match cut {
@@ -107,19 +109,19 @@ impl Mesh {
         }
     }
 
-    /// Lets nothing pass from one node to another; the other direction stays open.
+    /// Blocks all traffic from `from` to `to`. The opposite direction stays open.
     pub fn deafen(&self, from: usize, to: usize) {
         self.way(from, to).stall(Direction::ToTarget);
         self.way(to, from).stall(Direction::FromTarget);
     }
 
-    /// Cuts every node of one side apart from every node of the other.
+    /// Partitions the mesh by cutting every node in `side` off from all remaining nodes.
     pub fn split(&self, side: &[usize], cut: Cut) {
         let others = || (0..self.ways.len()).filter(|node| !side.contains(node));
         side.iter().for_each(|one| others().for_each(|other| self.cut(*one, other, cut)));
     }
 
-    /// Ends every cut.
+    /// Heals all cuts.
     pub fn heal(&self) {
         self.ways.iter().flatten().for_each(|way| way.handle().pass());
     }

@@ -1,16 +1,17 @@
-//! Proxies that cut, delay and corrupt links over TCP or UDP on demand: faults for nodes in
-//! processes of their own.
+//! Fault injection proxies that cut, delay and corrupt TCP or UDP links between nodes in separate
+//! processes.
 //!
 //! ```text
 //!   dialler ──► proxy.address() ──[ ToTarget   ]──► target
 //!           ◄───────────────────[ FromTarget ]◄────
 //! ```
 //!
-//! A node behind a proxy advertises the proxy's address in place of its own; a [`Mesh`] has one
-//! proxy for each way between several nodes. Each fault can be switched on and off at any time, and
-//! applies to open links as well. Time is real here, and even with the same seed a run depends on
-//! how the sockets split the bytes. Use [`Network`](crate::testkit::Network) for faults that must
-//! repeat exactly.
+//! A node behind a proxy advertises the proxy's address instead of its own. A [`Mesh`] provides a
+//! proxy for each ordered pair of nodes. Each fault can be enabled or disabled at any time, and
+//! also applies to open links.
+//!
+//! Proxies run in real time, and even with the same seed a run depends on how the sockets split the
+//! data. Use [`Network`](crate::testkit::Network) for exactly reproducible faults.
 
 mod datagrams;
 #[cfg(feature = "tcp")]
@@ -36,8 +37,8 @@ use self::link::StopSignals;
 #[cfg(feature = "tcp")]
 pub use self::mesh::{Cut, Mesh};
 
-/// A proxy that forwards TCP links to a target, with faults. Dropping it ends all its links and
-/// tasks.
+/// A proxy that forwards TCP links to a target and injects faults. Dropping the proxy closes all
+/// its links and stops its tasks.
 ///
 /// ```
 /// use tellwire::testkit::FaultProxy;
@@ -67,8 +68,9 @@ pub struct FaultProxy {
     _end: DropGuard,
 }
 
-/// The switches for the faults of a [`FaultProxy`]. Cheap to clone; does nothing once the proxy is
-/// dropped.
+/// A handle that controls the faults of a [`FaultProxy`].
+///
+/// The handle is cheap to clone, and has no effect once the proxy is dropped.
 #[derive(Clone)]
 pub struct ProxyHandle {
     address: SocketAddr,
@@ -78,13 +80,13 @@ pub struct ProxyHandle {
 #[derive(Debug)]
 struct ProxyState {
     rules: watch::Sender<ProxyRules>,
-    /// Cancelled by the next reset, which puts a new token in its place.
+    /// The token that the next reset cancels and replaces.
     reset: Mutex<CancellationToken>,
     rng: Mutex<fastrand::Rng>,
     places: Arc<Semaphore>,
 }
 
-/// The target and the faults of a proxy at this moment.
+/// The current target and faults of a proxy.
 #[derive(Debug, Default)]
 struct ProxyRules {
     target: Option<SocketAddr>,
@@ -98,7 +100,7 @@ struct ProxyRules {
 struct DirectionRules {
     flow: Flow,
     is_stalled: bool,
-    /// The number of times that it was closed; a link ends its stream when that grows.
+    /// The number of half-closes so far. Open links end their streams when the count increases.
     closes: u64,
 }
 
@@ -119,33 +121,37 @@ impl ProxyRules {
 }
 
 impl FaultProxy {
-    /// Starts a proxy for a target, on a free port of the loopback.
+    /// Starts a proxy for `target` on a free loopback port.
     ///
     /// # Errors
-    /// The operating system's, if it gives no port.
+    /// Returns an I/O error if no port can be bound.
     pub async fn to(target: SocketAddr) -> io::Result<Self> {
         let proxy = Self::bind().await?;
         proxy.handle.set_target(target);
         Ok(proxy)
     }
 
-    /// Starts a proxy that refuses links until it has a [target](ProxyHandle::set_target): for a
-    /// node that must know the proxy's address before it has one of its own.
+    /// Starts a proxy that refuses links until its [target](ProxyHandle::set_target) is set.
+    ///
+    /// Use this function when a node must know the proxy's address before the node's own address is
+    /// known.
     ///
     /// # Errors
-    /// The operating system's, if it gives no port.
+    /// Returns an I/O error if no port can be bound.
     pub async fn bind() -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
         Ok(Self::start(address, |shared, end| accept(listener, shared, end)))
     }
 
-    /// The same for datagrams (UDP), such as those of QUIC. A stalled direction loses them, a reset
-    /// cuts open links without a word, a corrupted one is lost to who checks it, and what is about
-    /// streams does nothing.
+    /// Starts a UDP proxy without a target, for transports such as QUIC.
+    ///
+    /// Faults behave differently than over TCP. A stalled direction drops datagrams, a reset severs
+    /// open links silently, and a receiver that checks integrity discards corrupted datagrams.
+    /// Faults specific to streams have no effect.
     ///
     /// # Errors
-    /// The operating system's, if it gives no port.
+    /// Returns an I/O error if no port can be bound.
     pub async fn bind_udp() -> io::Result<Self> {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = socket.local_addr()?;
@@ -167,13 +173,13 @@ impl FaultProxy {
         Self { handle: ProxyHandle { address, shared }, _end: end.drop_guard() }
     }
 
-    /// Returns the address to dial in place of the target's.
+    /// Returns the proxy's address, which clients dial instead of the target's address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.handle.address
     }
 
-    /// Returns the switches for the faults.
+    /// Returns the handle that controls the proxy's faults.
     #[must_use]
     pub fn handle(&self) -> &ProxyHandle {
         &self.handle
@@ -181,42 +187,43 @@ impl FaultProxy {
 }
 
 impl ProxyHandle {
-    /// Returns the address to dial in place of the target's.
+    /// Returns the proxy's address, which clients dial instead of the target's address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Sets the target of links from now on; open links stay as they are.
+    /// Sets the target for new links. Open links are not affected.
     pub fn set_target(&self, target: SocketAddr) {
         self.rule(|rules| rules.target = Some(target));
     }
 
-    /// Sets the delays and damage of one direction, for bytes that come in from now on.
+    /// Sets the delay and corruption of a direction. Applies to bytes that the proxy receives after
+    /// this call.
     pub fn set_flow(&self, direction: Direction, flow: Flow) {
         self.rule(|rules| rules.way_mut(direction).flow = flow);
     }
 
-    /// Sets the seed of the random numbers, for links from now on. Default 0.
+    /// Sets the random seed for new links. The default is 0.
     pub fn seed(&self, seed: u64) {
         *self.shared.rng.lock() = fastrand::Rng::with_seed(seed);
     }
 
-    /// Lets nothing through in one direction, not even the end of a stream, until
-    /// [`pass`](Self::pass).
+    /// Blocks all traffic in a direction, including the end of a stream, until [`pass`](Self::pass)
+    /// is called.
     pub fn stall(&self, direction: Direction) {
         self.rule(|rules| rules.way_mut(direction).is_stalled = true);
     }
 
-    /// Lets nothing through in either direction until [`pass`](Self::pass). New links are accepted,
-    /// and stay silent.
+    /// Blocks all traffic in both directions until [`pass`](Self::pass) is called. New links are
+    /// accepted but carry no data.
     pub fn blackhole(&self) {
         self.stall(Direction::ToTarget);
         self.stall(Direction::FromTarget);
     }
 
-    /// Ends stalls, refusals and flows: bytes pass unchanged again, and those that were held back
-    /// go on.
+    /// Clears all stalls, refusals and flow settings. Data passes unchanged again, and held-back
+    /// bytes are delivered.
     pub fn pass(&self) {
         self.rule(|rules| {
             rules.refuses = false;
@@ -227,8 +234,8 @@ impl ProxyHandle {
         });
     }
 
-    /// Ends one direction of every open link, as if its writer had closed it; bytes that the writer
-    /// still sends are thrown away.
+    /// Closes a direction of every open link, as if the writer had shut down. Further bytes from
+    /// the writer are discarded.
     pub fn half_close(&self, direction: Direction) {
         self.rule(|rules| rules.way_mut(direction).closes += 1);
     }
@@ -238,12 +245,12 @@ impl ProxyHandle {
         std::mem::take(&mut *self.shared.reset.lock()).cancel();
     }
 
-    /// Resets every new link until [`pass`](Self::pass); open links stay.
+    /// Resets every new link until [`pass`](Self::pass) is called. Open links are not affected.
     pub fn refuse(&self) {
         self.rule(|rules| rules.refuses = true);
     }
 
-    /// Counts the open links.
+    /// Returns the number of open links.
     #[must_use]
     pub fn links(&self) -> usize {
         MAX_LINKS - self.shared.places.available_permits()
@@ -255,7 +262,7 @@ impl ProxyHandle {
 }
 
 impl ProxyState {
-    /// Returns the target of a new link; `None` if it is to be refused.
+    /// Returns the target for a new link, or `None` if the link must be refused.
     fn target(&self) -> Option<SocketAddr> {
         let rules = self.rules.borrow();
         rules.target.filter(|_| !rules.refuses)
@@ -271,7 +278,8 @@ async fn accept(listener: TcpListener, shared: Arc<ProxyState>, end: Cancellatio
             accepted = listener.accept() => accepted,
         };
         let Ok((near, _)) = accepted else {
-            // Usually there are no file descriptors left; without a pause this loop would spin.
+            // The usual cause is file descriptor exhaustion. Without a backoff, the loop would
+            // spin.
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
@@ -294,6 +302,6 @@ async fn accept(listener: TcpListener, shared: Arc<ProxyState>, end: Cancellatio
 
 debug_by!(ProxyHandle, |it| address: it.address, rules: *it.shared.rules.borrow());
 
-/// The most links that one proxy carries at the same time; more are reset.
+/// The maximum number of concurrent links per proxy. Further links are reset.
 pub const MAX_LINKS: usize = 1_024;
 const ACCEPT_PAUSE: std::time::Duration = std::time::Duration::from_millis(5);
