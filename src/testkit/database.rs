@@ -11,12 +11,12 @@ use super::Leases;
 use crate::lease::Lease;
 use crate::store::{SimulatedLink, Store};
 
-/// A database in memory that the nodes of a test share, as they would share PostgreSQL.
+/// An in-memory database that the nodes of a test share, in place of PostgreSQL.
 ///
 /// Each node gets its own [connection](Self::connect), which the test can cut. Entity states and
 /// leases behave as with a real database: calls wait up to 30 s for an outage to end, and a write
-/// can be committed although its answer is lost. Test journals that nodes share against a real
-/// server instead.
+/// can be committed although its response is lost. To test shared journals, use a real server
+/// instead.
 ///
 /// ```
 /// use tellwire::testkit::SimulatedDatabase;
@@ -35,7 +35,7 @@ pub struct SimulatedDatabase {
     latency: Duration,
 }
 
-/// One node's connection to a [`SimulatedDatabase`].
+/// A node's connection to a [`SimulatedDatabase`].
 #[derive(Debug, Clone)]
 pub struct DatabaseConnection {
     store: Store,
@@ -56,7 +56,7 @@ impl SimulatedDatabase {
         Self { store: Store::in_memory(), leases: Leases::new(), latency: Duration::ZERO }
     }
 
-    /// Sets the one-way latency of the connections that are opened from now on.
+    /// Sets the one-way latency of subsequently opened connections.
     #[must_use]
     pub fn latency(self, latency: Duration) -> Self {
         Self { latency, ..self }
@@ -85,7 +85,7 @@ impl DatabaseConnection {
         self.store.clone()
     }
 
-    /// Begins an outage of this connection.
+    /// Starts an outage of this connection.
     pub fn cut(&self) {
         self.link.is_up.send_replace(false);
         self.link.leases.set_away(true);
@@ -112,5 +112,5 @@ impl SimulatedLink for Link {
     }
 }
 
-/// The same as for PostgreSQL.
+/// How long a call waits for an outage to end. Matches the timeout of the PostgreSQL store.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);

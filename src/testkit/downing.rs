@@ -1,9 +1,9 @@
-//! Checks of a downing strategy of your own: what every cluster relies on.
+//! Conformance tests for custom downing strategies.
 //!
-//! [`conforms`] shows the strategy every split of small clusters into two sides, from both sides,
-//! with members of every status, role and age. It also shows clusters in which single links are
-//! broken, and views that make no sense. A strategy must never let both sides of a split go on, for
-//! then there are two clusters.
+//! [`conforms`] presents the strategy with every two-way partition of small clusters, as seen from
+//! both sides, with members of every status, role and age. The tests also cover clusters with
+//! individual broken links, and inconsistent views. A strategy must never let both sides of a
+//! partition survive, because the result is a split brain.
 //!
 //! ```
 //! use tellwire::membership::downing::{Decision, DowningStrategy, View};
@@ -29,9 +29,10 @@
 //! conforms(&KeepArchive, &["archive"], &[Gap::UnevenNews]);
 //! ```
 //!
-//! Two promises need no check. A strategy is asked only while a member is unreachable; and it
-//! cannot down a node that is not a member, since
-//! [`Decision::nodes`](crate::membership::downing::Decision::nodes) picks the nodes from the view.
+//! Two guarantees need no test. A strategy is consulted only while a member is unreachable. A
+//! strategy also cannot down a non-member, because
+//! [`Decision::nodes`](crate::membership::downing::Decision::nodes) selects the nodes from the
+//! view.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -41,27 +42,29 @@ use crate::membership::downing::{
     Decision, DowningStrategy, Unreachability, View, ViewMember, ViewStatus,
 };
 
-/// A promise that a strategy does not keep.
+/// A guarantee that a strategy is known not to provide.
 ///
-/// A gap must be real: a strategy that keeps the promise after all fails the run.
+/// A declared gap must exist: the test fails if the strategy passes the corresponding check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Gap {
-    /// Both sides of a split may go on although both know the same members. Never use such a
-    /// strategy with data that matters.
+    /// Both sides of a partition may survive even if both have the same member list. Never use such
+    /// a strategy with important data.
     BothSides,
-    /// Both sides of a split may go on if only one of them has heard that some members are Up, or
-    /// Exiting.
+    /// Both sides of a partition may survive if only one side has learned that some members became
+    /// `Up` or `Exiting`.
     UnevenNews,
-    /// Two members that cannot reach each other may both stay.
+    /// Two members that cannot reach each other may both remain in the cluster.
     IndirectlyConnected,
 }
 
-/// Runs every check, except for the gaps. Each member of the sample clusters has all of `roles`, or
-/// none.
+/// Runs all conformance checks on `strategy`. The checks listed in `gaps` are expected to fail.
+///
+/// Each member of the sample clusters has either all of `roles` or no roles.
 ///
 /// # Panics
-/// If a check fails; the text shows the view and the decision.
+/// Panics if a check fails, with a message that shows the view and the decision. Also panics if the
+/// strategy passes a check listed in `gaps`.
 pub fn conforms(strategy: &dyn DowningStrategy, roles: &[&str], gaps: &[Gap]) {
     let roles = roles.iter().map(ToString::to_string).collect();
     let candidate = Candidate { strategy, roles, nodes: (0..MOST).map(node).collect() };
@@ -84,22 +87,24 @@ pub fn conforms(strategy: &dyn DowningStrategy, roles: &[&str], gaps: &[Gap]) {
 struct Candidate<'a> {
     strategy: &'a dyn DowningStrategy,
     roles: BTreeSet<String>,
-    /// The nodes by their places; made once, since that takes longer than a decision.
+    /// The node addresses by member index. Precomputed, because creating an address takes longer
+    /// than a decision.
     nodes: Vec<UniqueAddress>,
 }
 
-/// A cluster to decide about. Its members are numbered; the number is called a place.
+/// A sample cluster for the strategy to decide on. Members are identified by their index (`place`).
 #[derive(Debug, Clone)]
 struct SampleCluster {
     statuses: Vec<ViewStatus>,
-    /// The places whose members have the roles, a bit each.
+    /// Bit mask of the members that have the roles.
     with_role: u32,
     ages: Ages,
-    /// The places whose members were not Up before, a bit each: they are younger than the others.
+    /// Bit mask of the members that were not initially `Up`. Such members are younger than the
+    /// others.
     late: u32,
 }
 
-/// The order of age.
+/// The age order of the members, by index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ages {
     FirstIsOldest,
@@ -108,7 +113,8 @@ enum Ages {
 }
 
 impl Candidate<'_> {
-    /// Asks the strategy, and names the view if it panics.
+    /// Returns the strategy's decision. If the strategy panics, panics again with a description of
+    /// the view.
     fn decide(&self, view: &View) -> Decision {
         let decided = catch_unwind(AssertUnwindSafe(|| self.strategy.decide(view)));
         decided.unwrap_or_else(|_| panic!("{:?} panicked at {}", self.strategy, describe(view)))
@@ -120,7 +126,7 @@ impl Candidate<'_> {
         }
     }
 
-    /// Checks that the strategy answers the same whatever it was asked in between.
+    /// Checks that the strategy is pure: a decision does not depend on earlier calls.
     fn repeats_itself(&self) {
         let views = self.odd_views();
         let first: Vec<_> = views.iter().map(|view| self.decide(view)).collect();
@@ -136,7 +142,8 @@ impl Candidate<'_> {
 
     fn keeps_one_side(&self) -> Result<(), String> {
         for cluster in self.clusters() {
-            // Both sides see the same cluster, so the first member may always be on the same side.
+            // Both sides see the same cluster, so by symmetry the first member can always be in
+            // `here`.
             for here in (1..cluster.everybody()).step_by(2) {
                 self.keeps_one(&cluster, &cluster, here)?;
             }
@@ -144,7 +151,7 @@ impl Candidate<'_> {
         Ok(())
     }
 
-    /// Checks splits in which one side has not heard of the leader's last step.
+    /// Checks partitions in which one side has not seen the leader's latest status changes.
     fn keeps_one_side_of_uneven_news(&self) -> Result<(), String> {
         let old = [ViewStatus::Up, ViewStatus::Leaving, ViewStatus::Joining, ViewStatus::WeaklyUp];
         let [two, three] = [2, 3].map(|size| words(&old, size));
@@ -160,7 +167,8 @@ impl Candidate<'_> {
         Ok(())
     }
 
-    /// Checks that not both sides go on, when the side `here` sees `one` and the rest sees `other`.
+    /// Checks that at most one side survives when the members in `here` see the cluster as `one`
+    /// and the remaining members see the cluster as `other`.
     fn keeps_one(
         &self,
         one: &SampleCluster,
@@ -179,8 +187,10 @@ impl Candidate<'_> {
         }
     }
 
-    /// Returns a view in which a side goes on if its first or its last member decides, and the
-    /// decision; `None` if the whole side is downed.
+    /// Returns a view and a decision under which `side` survives, or `None` if the whole side is
+    /// downed.
+    ///
+    /// Tries the first and the last eligible member of the side as the deciding member.
     fn survives(&self, cluster: &SampleCluster, side: u32) -> Option<(View, Decision)> {
         let may_act = |status| matches!(status, ViewStatus::Up | ViewStatus::WeaklyUp);
         let mut deciders = cluster.places(side).filter(|place| may_act(cluster.statuses[*place]));
@@ -194,8 +204,8 @@ impl Candidate<'_> {
         })
     }
 
-    /// Checks every way in which up to four members can report each other as unreachable while both
-    /// stay connected to the rest.
+    /// Checks every combination of unreachability reports among up to four members that still
+    /// receive each other's gossip.
     fn keeps_nobody_indirectly_connected(&self) -> Result<(), String> {
         for size in 2..=4 {
             let cluster = self.cluster(vec![ViewStatus::Up; size]);
@@ -210,8 +220,8 @@ impl Candidate<'_> {
         Ok(())
     }
 
-    /// Checks that of two members, one of which reports the other, not both stay once all decisions
-    /// are carried out.
+    /// Checks that no observer and subject of an unreachability report both remain after all
+    /// decisions are applied.
     fn keeps_nobody_accused(
         &self,
         cluster: &SampleCluster,
@@ -233,8 +243,8 @@ impl Candidate<'_> {
         }
     }
 
-    /// Returns the clusters to split: every size with every choice of roles, then every mix of
-    /// statuses.
+    /// Returns the clusters to partition: each size with each assignment of roles, followed by each
+    /// combination of statuses.
     fn clusters(&self) -> Vec<SampleCluster> {
         let mut clusters = Vec::new();
         for size in 2..=5 {
@@ -260,8 +270,8 @@ impl Candidate<'_> {
         SampleCluster { statuses, with_role: u32::MAX, ages: Ages::FirstIsOldest, late }
     }
 
-    /// Returns the view of one side of a clean split: all members here report all members there,
-    /// who have not seen it.
+    /// Returns the view of member `own` in a clean partition. All members in `side` report all
+    /// other members as unreachable, and the other members have not seen the reports.
     fn split(&self, cluster: &SampleCluster, side: u32, own: usize) -> View {
         let there = !side & cluster.everybody();
         let is_told = |place: &usize| cluster.statuses[*place] != ViewStatus::Down;
@@ -303,7 +313,7 @@ impl Candidate<'_> {
         self.nodes[place].clone()
     }
 
-    /// Returns views that a node should never see.
+    /// Returns inconsistent views that should never occur on a real node.
     fn odd_views(&self) -> Vec<View> {
         let three = self.cluster(vec![ViewStatus::Up; 3]);
         let all_lost = [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)];
@@ -352,7 +362,7 @@ impl SampleCluster {
         (1 << self.statuses.len()) - 1
     }
 
-    /// Returns the places whose bits are set.
+    /// Returns the member indices whose bits are set in `bits`.
     fn places(&self, bits: u32) -> impl Iterator<Item = usize> + use<> {
         (0..self.statuses.len()).filter(move |place| bits >> place & 1 == 1)
     }
@@ -367,8 +377,8 @@ impl SampleCluster {
         }
     }
 
-    /// Returns the cluster after its leader has moved these members to their next status; `None` if
-    /// one of them has none.
+    /// Returns the cluster after the leader has advanced the members in `moved` to their next
+    /// status, or `None` if any such member has no next status.
     fn after(&self, moved: u32) -> Option<Self> {
         let mut after = self.clone();
         for place in self.places(moved) {
@@ -383,7 +393,7 @@ impl SampleCluster {
     }
 }
 
-/// Returns every sequence of so many statuses.
+/// Returns every sequence of `length` statuses drawn from `letters`.
 fn words(letters: &[ViewStatus], length: usize) -> Vec<Vec<ViewStatus>> {
     (0..length).fold(vec![Vec::new()], |words, _| {
         let longer = words.iter().flat_map(|word| {
@@ -393,14 +403,14 @@ fn words(letters: &[ViewStatus], length: usize) -> Vec<Vec<ViewStatus>> {
     })
 }
 
-/// Returns the node at a place.
+/// Returns the address of the member with index `place`.
 fn node(place: usize) -> UniqueAddress {
     let address = Address::new("mem", "Test", &format!("node-{place}"), 1);
     let address = address.unwrap_or_else(|error| panic!("node {place}: {error}"));
     UniqueAddress::new(address, Uid::new(1 + place as u64))
 }
 
-/// Writes a view in a line: `node-0 of [node-0:Up node-1:Up(unreachable)]`.
+/// Formats a view as a single line, such as `node-0 of [node-0:Up node-1:Up(unreachable)]`.
 fn describe(view: &View) -> String {
     let members = view.members().iter().map(|member| {
         let mark = if view.is_reachable(&member.address) { "" } else { "(unreachable)" };
@@ -411,9 +421,9 @@ fn describe(view: &View) -> String {
     format!("{} of [{}]", view.own().address().host(), members.join(" "))
 }
 
-/// The members of the largest view, and one more.
+/// The number of precomputed addresses: the member count of the largest view plus one.
 const MOST: usize = 32;
-/// All statuses there are.
+/// All member statuses.
 const STATUSES: [ViewStatus; 6] = [
     ViewStatus::Joining,
     ViewStatus::WeaklyUp,
@@ -422,6 +432,6 @@ const STATUSES: [ViewStatus; 6] = [
     ViewStatus::Exiting,
     ViewStatus::Down,
 ];
-/// The statuses to try in a cluster of four, which keeps the run short.
+/// The statuses used in clusters of four members. A subset keeps the test short.
 const SOME_STATUSES: [ViewStatus; 4] =
     [ViewStatus::Joining, ViewStatus::Up, ViewStatus::Leaving, ViewStatus::Exiting];

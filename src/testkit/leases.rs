@@ -1,4 +1,4 @@
-//! Leases in memory, for all nodes of one test.
+//! In-memory leases, shared by the nodes of a test.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 use crate::lease::{Lease, LeaseError, Taken};
 
-/// Leases that exist as long as the test: give a clone to each node. They go by tokio's clock,
-/// which a test may have paused.
+/// An in-memory lease store for tests. Give a clone to each node.
+///
+/// Expiry uses tokio's clock, which a test can pause.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -42,19 +43,21 @@ struct Table {
 }
 
 impl Leases {
-    /// Makes some that nobody has.
+    /// Creates a store in which no lease is held.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Returns another way to the same leases, to be [cut](Self::set_away) by itself.
+    /// Returns a new connection to the same leases, which can be [cut](Self::set_away)
+    /// independently.
     #[must_use]
     pub fn another_way(&self) -> Self {
         Self { table: Arc::clone(&self.table), is_away: Arc::default() }
     }
 
-    /// Sets whether each call fails that comes by this way.
+    /// Starts or ends a simulated outage. While `is_away` is true, every `Lease` call on this
+    /// connection and its clones fails.
     pub fn set_away(&self, is_away: bool) {
         self.is_away.store(is_away, Ordering::Relaxed);
     }
@@ -66,13 +69,13 @@ impl Leases {
         }
     }
 
-    /// Returns the names of all leases that somebody has, or has had.
+    /// Returns the names of all leases that are held or have ever been held.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         self.table.lock().by_name.keys().cloned().collect()
     }
 
-    /// Returns who has a lease.
+    /// Returns the current holder of a lease, or `None` if the lease is free or has expired.
     #[must_use]
     pub fn holder(&self, name: &str) -> Option<String> {
         let table = self.table.lock();

@@ -1,4 +1,4 @@
-//! Checks of a mailbox of your own: what every node relies on.
+//! Conformance tests for custom mailboxes.
 //!
 //! ```
 //! use tellwire::node::{Delivery, Mailbox};
@@ -35,24 +35,23 @@ use crate::node::{Delivery, Envelope, Mailbox, Refused};
 
 /// Both ends of a mailbox under test.
 pub trait Subject<M> {
-    /// Returns the end that a node delivers to.
+    /// Returns the sending end, to which a node delivers messages.
     fn mailbox(&self) -> &dyn Mailbox<M>;
 
-    /// Takes the next message, as the actor would; `None` if there is none.
+    /// Receives the next message as the actor would, or returns `None` if the mailbox is empty.
     fn take(&mut self) -> Option<M>;
 
     /// Closes the mailbox from the actor's side.
     fn close(&mut self);
 }
 
-/// Runs every check. `make` returns a new mailbox for so many messages, `message` a message for a
-/// number.
+/// Runs all conformance checks on a mailbox implementation.
 ///
-/// A mailbox may hold more than `make` was asked for, but not without bound: 65 536 messages at
-/// most.
+/// `make` creates a mailbox with the given capacity, and `message` creates a message from a number.
+/// A mailbox may exceed the requested capacity, but must not hold more than 65,536 messages.
 ///
 /// # Panics
-/// If a check fails; the text says which promise was broken.
+/// Panics if a check fails, with a message that names the violated guarantee.
 pub fn conforms<M, S>(make: impl Fn(usize) -> S, message: impl Fn(u32) -> M)
 where
     M: PartialEq + Debug + 'static,
@@ -136,8 +135,8 @@ fn a_closed_mailbox_is_gone_for_ever<M: PartialEq + Debug + 'static>(
     }
 }
 
-/// Delivers until the mailbox is full; returns how many messages it took, and the one that it gave
-/// back.
+/// Delivers messages until the mailbox is full. Returns the number of accepted messages, and the
+/// first refused message.
 fn fill<M: Debug + 'static>(subject: &impl Subject<M>, message: impl Fn(u32) -> M) -> (u32, M) {
     for number in 0..=MOST {
         if let Err(refused) = subject.mailbox().try_deliver(delivery(message(number))) {
@@ -169,5 +168,5 @@ fn delivery<M>(message: M) -> Delivery<M> {
     Delivery::new(message, Envelope::default())
 }
 
-/// The most messages that a mailbox may hold when it was asked to hold 8.
+/// The maximum number of messages that a mailbox with a requested capacity of 8 may hold.
 const MOST: u32 = 65_536;

@@ -1,4 +1,4 @@
-//! Expectations about a cluster, as its nodes see it: [`Members`].
+//! Assertions on cluster membership: [`Members`].
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -16,11 +16,11 @@ use crate::membership::state::ClusterState;
 use crate::node::Node;
 use crate::node::cluster::{Cluster, ClusterUpdate, ClusterUpdates};
 
-/// The members of a cluster, as seen by each of the nodes that a test watches.
+/// Asserts on cluster membership as seen by a set of watched nodes.
 ///
-/// An expectation must be met by every watched node, except those that have stopped or are no
-/// longer members. It waits for the nodes' cluster events, without polling, up to the
-/// [limit](Self::within). If it fails, the panic shows every node's view and
+/// An expectation must hold on every watched node, except for nodes that have stopped or are no
+/// longer members. Each expectation waits for cluster events, without polling, up to a
+/// [timeout](Self::within). On failure, the panic message shows every node's view and
 /// [explanation](Cluster::explain).
 ///
 /// ```
@@ -52,7 +52,7 @@ pub struct Members {
     limit: Duration,
 }
 
-/// One node that is watched.
+/// A watched node and its event subscription.
 struct WatchedNode {
     cluster: Cluster,
     updates: ClusterUpdates,
@@ -60,7 +60,7 @@ struct WatchedNode {
 }
 
 impl Members {
-    /// Watches some nodes. An expectation waits for up to 60 s.
+    /// Starts watching `nodes`. Expectations time out after 60 s by default.
     #[must_use]
     pub fn of<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Self {
         let mut members = Self { watches: Vec::new(), known: BTreeSet::new(), limit: USUAL };
@@ -68,13 +68,13 @@ impl Members {
         members
     }
 
-    /// Sets how long an expectation waits at most.
+    /// Sets the timeout of each expectation.
     #[must_use]
     pub fn within(self, limit: Duration) -> Self {
         Self { limit, ..self }
     }
 
-    /// Watches one more node, such as one that was restarted.
+    /// Watches an additional node, such as a restarted node.
     pub fn watch(&mut self, node: &Node) {
         let cluster = node.cluster();
         let updates = cluster.subscribe();
@@ -83,11 +83,11 @@ impl Members {
         self.watches.push(watch);
     }
 
-    /// Expects all nodes to see the same `count` members, themselves among them, all Up and
-    /// reachable.
+    /// Waits until all watched nodes see the same `count` members, including themselves, and every
+    /// member is `Up` and reachable.
     ///
     /// # Panics
-    /// Fails the test if it does not come to that in time, or if nobody is left to be asked.
+    /// Panics on timeout, or if no watched node is left.
     #[track_caller]
     pub fn all_up(&mut self, count: usize) -> impl Future<Output = ()> {
         let what = format!("all see the same {count} members Up and reachable");
@@ -102,11 +102,11 @@ impl Members {
         })
     }
 
-    /// Expects all other nodes to see that this incarnation of a node is no longer a member.
+    /// Waits until no other watched node lists this incarnation of `node` as a member.
     ///
     /// # Panics
-    /// At once if no watched node has ever seen it as a member, or if no watched node is left; at
-    /// the limit if it has not come true.
+    /// Panics on timeout. Panics immediately if no watched node has ever seen `node` as a member,
+    /// or if no watched node is left.
     #[track_caller]
     pub fn removed(&mut self, node: &UniqueAddress) -> impl Future<Output = ()> {
         let (what, gone) = (format!("{node} is removed"), node.clone());
@@ -114,10 +114,10 @@ impl Members {
         self.expect(what, Some(node), move |states| states.iter().all(&is_gone))
     }
 
-    /// Expects all other nodes to see a member as unreachable.
+    /// Waits until all other watched nodes see `node` as unreachable.
     ///
     /// # Panics
-    /// As [`removed`](Self::removed).
+    /// Panics under the same conditions as [`removed`](Self::removed).
     #[track_caller]
     pub fn unreachable(&mut self, node: &UniqueAddress) -> impl Future<Output = ()> {
         let (what, lost) = (format!("{node} is unreachable"), node.clone());
@@ -125,10 +125,10 @@ impl Members {
         self.expect(what, Some(node), move |states| states.iter().all(&is_lost))
     }
 
-    /// Expects all other nodes to see a node as a member that is reachable.
+    /// Waits until all other watched nodes see `node` as a reachable member.
     ///
     /// # Panics
-    /// As [`removed`](Self::removed).
+    /// Panics under the same conditions as [`removed`](Self::removed).
     #[track_caller]
     pub fn reachable(&mut self, node: &UniqueAddress) -> impl Future<Output = ()> {
         let (what, found) = (format!("{node} is a reachable member"), node.clone());
@@ -138,10 +138,10 @@ impl Members {
         self.expect(what, Some(node), move |states| states.iter().all(&is_found))
     }
 
-    /// Expects all nodes to see this node as the leader.
+    /// Waits until all watched nodes see `node` as the leader.
     ///
     /// # Panics
-    /// Fails the test if it does not come to that in time, or if nobody is left to be asked.
+    /// Panics on timeout, or if no watched node is left.
     #[track_caller]
     pub fn leader_is(&mut self, node: &UniqueAddress) -> impl Future<Output = ()> {
         let (what, leader) = (format!("{node} leads"), node.clone());
@@ -149,11 +149,13 @@ impl Members {
         self.expect(what, None, move |states| states.iter().all(&is_leader))
     }
 
-    /// Expects `is_so` to be true of every node's state; it is asked after each event, and at the
-    /// limit.
+    /// Waits until the predicate `is_so` holds for the state of every watched node.
+    ///
+    /// The predicate is evaluated after each event, and once more at the timeout.
     ///
     /// # Panics
-    /// At the limit, naming `what`, or at once if no watched node is left.
+    /// Panics on timeout, with `what` in the message. Panics immediately if no watched node is
+    /// left.
     #[track_caller]
     pub fn until(
         &mut self,
@@ -163,7 +165,7 @@ impl Members {
         self.expect(what.to_owned(), None, move |states| states.iter().all(&is_so))
     }
 
-    /// Waits until `is_so` is true of the states of all nodes but `about`. Cancel safe.
+    /// Waits until `is_so` holds for the states of all watched nodes except `about`. Cancel safe.
     #[track_caller]
     fn expect(
         &mut self,
@@ -209,11 +211,12 @@ impl Members {
         }
     }
 
-    /// Waits until any of the nodes has an event.
+    /// Waits for an event from any watched node except `about`.
     async fn news(&mut self, about: Option<&UniqueAddress>) {
         let asked = self.watches.iter_mut().filter(|watch| watch.is_asked(about));
         let mut told: Vec<_> = asked.map(|watch| Box::pin(watch.hear())).collect();
-        // The first is enough; the events of the others are taken before the next check.
+        // The first event suffices, because the other nodes' events are drained before the next
+        // check.
         let first = std::future::poll_fn(|cx| {
             let mut polled = told.iter_mut().map(|told| told.as_mut().poll(cx));
             polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
@@ -226,7 +229,7 @@ impl Members {
         asked.map(|watch| watch.cluster.state()).collect()
     }
 
-    /// Describes what each node sees, and why.
+    /// Formats each node's view and explanation for a panic message.
     async fn standing(&self) -> String {
         let mut text = String::new();
         for watch in &self.watches {
@@ -237,12 +240,12 @@ impl Members {
 }
 
 impl WatchedNode {
-    /// Tells whether this node's view matters for an expectation about a node.
+    /// Returns whether this node's view counts for an expectation about the node `about`.
     fn is_asked(&self, about: Option<&UniqueAddress>) -> bool {
         !self.has_ended && about != Some(self.cluster.state().own())
     }
 
-    /// Takes the events that are there already.
+    /// Drains pending events without waiting, and adds the mentioned members to `known`.
     fn catch_up(&mut self, known: &mut BTreeSet<UniqueAddress>) {
         let mut cx = Context::from_waker(Waker::noop());
         while !self.has_ended {
@@ -251,8 +254,8 @@ impl WatchedNode {
         }
     }
 
-    /// Waits for the node's next event, or its end, and returns the members that it is about.
-    /// Cancel safe.
+    /// Waits for the node's next event or the end of the subscription, and returns the members that
+    /// the event mentions. Cancel safe.
     async fn hear(&mut self) -> Vec<UniqueAddress> {
         let told = self.updates.next().await;
         self.has_ended = told.is_none() || matches!(self.cluster.phase(), Phase::Stopped(_));
@@ -275,7 +278,7 @@ impl WatchedNode {
             format!("    {} {}{mark}\n", member.node(), member.status())
         });
         let members: String = members.collect();
-        // Writing into a text does not fail.
+        // Writing to a `String` cannot fail.
         write!(text, "{} sees\n{members}", state.own()).ok();
         match tokio::time::timeout(PATIENCE, self.cluster.explain()).await {
             Ok(Ok(explanation)) => {
@@ -298,7 +301,7 @@ fn is_all_up(state: &ClusterState, count: usize) -> bool {
 
 debug_by!(Members, |it| watched: it.watches.len(), limit: it.limit);
 
-/// The time that an expectation waits unless the test sets another one.
+/// The default timeout of an expectation.
 const USUAL: Duration = Duration::from_secs(60);
-/// The time that a node may take to explain its view.
+/// The timeout for obtaining a node's explanation of its view.
 const PATIENCE: Duration = Duration::from_secs(1);

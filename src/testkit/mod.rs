@@ -1,10 +1,11 @@
-//! Tools to test your own actors: under partitions and crashes, in one process and in many.
+//! Test utilities for running actors under network partitions and crashes, in a single process or
+//! in several.
 //!
-//! Behind the feature `testkit`, and no other module depends on it. An expectation that is not met
-//! fails the test by panicking; a call that cannot be carried out returns a typed error. Everything
-//! that waits has a time limit.
+//! This module requires the `testkit` feature, and no other module depends on the test kit. An
+//! unmet expectation fails the test by panicking, whereas an operation that cannot be carried out
+//! returns a typed error. Every wait has a timeout.
 //!
-//! # Test your own actors in ten lines, with a partition
+//! # Example: testing an actor under a partition
 //!
 //! ```
 //! use std::time::Duration;
@@ -54,40 +55,41 @@
 //! # }
 //! ```
 //!
-//! Under tokio's paused time (`start_paused`) the minute at the end takes milliseconds. The example
-//! `partition_test` goes on from here: it runs one scenario with many seeds until an assertion
-//! fails, and repeats that run.
+//! With tokio's clock paused (`start_paused`), the final one-minute wait takes milliseconds. The
+//! `partition_test` example builds on this test by running a scenario with many random seeds until
+//! an assertion fails, and then replaying the failed run.
 //!
-//! # What is there
+//! # Tools
 //!
-//! | to | use |
+//! | Goal | Tool |
 //! |---|---|
-//! | run nodes in one process, and cut, break and slow down the links between them | [`network`] |
-//! | check after every step what must always hold | [`network::invariants`] |
-//! | cut, break and slow down the links of nodes in processes of their own | [`proxy`] |
-//! | let those processes wait for each other, exchange values and take commands | [`barrier`] |
-//! | start them, wait for their output, end them | [`processes`] |
-//! | simulate the membership of clusters of any size, in virtual time, from a seed | [`cluster`] |
-//! | simulate how the states of many members spread | [`Spread`] |
-//! | set, step and drift the wall clock of one node | [`Network::clock`], [`TestClock`] |
-//! | have leases that all nodes of a test can ask for | [`Leases`] |
-//! | have a PostgreSQL server for [stores](crate::service::journal::Store) that nodes share | `Postgres`, on Unix |
-//! | cut single nodes off from the database of their entities, in virtual time | `SimulatedDatabase` |
-//! | stand in for an actor | [`Probe`] |
-//! | expect who is a member, who is unreachable, who leads | [`Members`] |
-//! | expect dead letters, or wait until a condition holds | [`DeadLetters`], [`eventually`] |
-//! | take all tells of a node, still encoded | [`RecordingSink`] |
+//! | Run nodes in a single process, and cut, break or slow down their links | [`network`] |
+//! | Check invariants after every step | [`network::invariants`] |
+//! | Cut, break or slow down the links of nodes in separate processes | [`proxy`] |
+//! | Synchronize test processes, exchange values and send commands | [`barrier`] |
+//! | Start processes, wait for their output and stop them | [`processes`] |
+//! | Simulate the membership of a cluster of any size, in virtual time, from a random seed | [`cluster`] |
+//! | Simulate the replication of shared state among many members | [`Spread`] |
+//! | Set, step or drift a node's wall clock | [`Network::clock`], [`TestClock`] |
+//! | Share leases among the nodes of a test | [`Leases`] |
+//! | Run a PostgreSQL server for shared [stores](crate::service::journal::Store) | `Postgres`, on Unix |
+//! | Disconnect individual nodes from their entity database, in virtual time | `SimulatedDatabase` |
+//! | Replace an actor with a test probe | [`Probe`] |
+//! | Assert on membership, reachability and leadership | [`Members`] |
+//! | Expect dead letters, or wait until a condition holds | [`DeadLetters`], [`eventually`] |
+//! | Record all tells that a node receives, in encoded form | [`RecordingSink`] |
 //!
-//! # Check your own transport, codec, mailbox or downing strategy
+//! # Conformance tests
 //!
-//! | for your own | call | with |
+//! | Trait | Test function | Required input |
 //! |---|---|---|
-//! | [`Transport`](crate::transport::Transport) | [`transport::conforms`] | an endpoint to listen at, and an address where nobody listens |
-//! | [`Codec`](crate::codec::Codec) | [`codec::conforms`], [`codec::message_conforms`] | the promises that the format cannot keep |
-//! | [`Mailbox`](crate::node::Mailbox) | [`mailbox::conforms`] | how to make one, take messages from it and close it |
-//! | [`DowningStrategy`](crate::membership::downing::DowningStrategy) | [`downing::conforms`] | the roles it knows, and the promises that it does not keep |
+//! | [`Transport`](crate::transport::Transport) | [`transport::conforms`] | An endpoint to listen on, and an address without a listener |
+//! | [`Codec`](crate::codec::Codec) | [`codec::conforms`], [`codec::message_conforms`] | The guarantees that the format cannot provide |
+//! | [`Mailbox`](crate::node::Mailbox) | [`mailbox::conforms`] | Functions to create, receive from and close a mailbox |
+//! | [`DowningStrategy`](crate::membership::downing::DowningStrategy) | [`downing::conforms`] | The roles that the strategy uses, and the guarantees that the strategy does not provide |
 //!
-//! Each of these checks what nodes rely on, and fails by panicking with the check that failed.
+//! Each function checks the behavior that nodes rely on, and panics with a description of the
+//! failed check.
 
 pub mod barrier;
 pub mod cluster;
@@ -133,12 +135,13 @@ pub use self::proxy::FaultProxy;
 pub use crate::node::clock::TestClock;
 pub use crate::service::state::spread::Spread;
 
-/// Records the tells that a node receives, still encoded, in place of its directory.
+/// A sink that records a node's incoming tells in encoded form, instead of delivering them to
+/// mailboxes.
 ///
-/// Cheap to clone: give one clone to [`NodeBuilder::sink`](crate::node::NodeBuilder::sink) and look
-/// into the other. It keeps as many tells as it has capacity; further ones are refused with
-/// [`Reason::SinkRefused`], so that they are dead letters like any other. An ask ends with
-/// [`Reason::NoReply`].
+/// The sink is cheap to clone: pass a clone to
+/// [`NodeBuilder::sink`](crate::node::NodeBuilder::sink) and inspect the original. Tells beyond the
+/// sink's capacity are refused with [`Reason::SinkRefused`] and become ordinary dead letters. An
+/// ask fails with [`Reason::NoReply`].
 ///
 /// ```
 /// use std::time::Duration;
@@ -169,29 +172,30 @@ pub struct RecordingSink {
     shared: Arc<Recording>,
 }
 
-/// A tell as it came in.
+/// A received tell, with its payload still encoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecordedTell {
-    /// The local path it was for.
+    /// The local path of the target actor.
     pub target: String,
     /// The codec and the manifest of the payload, as `codec:manifest`.
     pub wire_name: String,
     /// The encoded message.
     pub payload: Vec<u8>,
-    /// The actor that sent it, if it gave its path.
+    /// The path of the sending actor, if the sender provided a path.
     pub sender: Option<ActorPath>,
 }
 
-/// The error when fewer tells came in than were waited for; those that did are still recorded.
+/// The error returned when fewer tells arrived than expected. The tells that did arrive remain
+/// recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{recorded} tells came in within {deadline:?}, not {wanted}")]
 pub struct TooFew {
-    /// The number waited for.
+    /// The expected number of tells.
     pub wanted: usize,
-    /// The number recorded.
+    /// The number of recorded tells.
     pub recorded: usize,
-    /// The time waited.
+    /// The timeout of the wait.
     pub deadline: Duration,
 }
 
@@ -202,37 +206,39 @@ struct Recording {
 }
 
 impl RecordingSink {
-    /// Returns a sink that keeps up to `capacity` tells until they are taken.
+    /// Creates a sink that buffers at most `capacity` tells until they are taken.
     #[must_use]
     pub fn new(capacity: usize) -> Self {
         let tells = Mutex::default();
         Self { shared: Arc::new(Recording { tells, capacity, arrived: Notify::new() }) }
     }
 
-    /// Takes the recorded tells, in the order in which they came in.
+    /// Removes and returns the recorded tells, in order of arrival.
     #[must_use]
     pub fn take(&self) -> Vec<RecordedTell> {
         std::mem::take(&mut *self.shared.tells.lock())
     }
 
-    /// Counts the recorded tells.
+    /// Returns the number of recorded tells.
     #[must_use]
     pub fn len(&self) -> usize {
         self.shared.tells.lock().len()
     }
 
-    /// Tells whether nothing is recorded.
+    /// Returns `true` if no tells are recorded.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Waits until at least `count` tells are recorded and takes all of them. Cancel safe: a
-    /// cancelled call takes nothing.
+    /// Waits until at least `count` tells are recorded, then removes and returns all recorded
+    /// tells.
+    ///
+    /// This method is cancel safe: a cancelled call removes no tells.
     ///
     /// # Errors
-    /// [`TooFew`] when `deadline` is over, or at once if `count` is more than the capacity; nothing
-    /// is taken.
+    /// Returns [`TooFew`] if `deadline` elapses first, or immediately if `count` exceeds the
+    /// capacity. No tells are removed in either case.
     pub async fn wait_for(
         &self,
         count: usize,
@@ -248,7 +254,8 @@ impl RecordingSink {
     async fn until(&self, count: usize) {
         loop {
             let mut arrived = std::pin::pin!(self.shared.arrived.notified());
-            // Enabled before the count is read, so that no arrival between the two is missed.
+            // Enable the notification before reading the count, so that no arrival in between is
+            // missed.
             arrived.as_mut().enable();
             if self.len() >= count {
                 return;

@@ -1,6 +1,8 @@
-//! A PostgreSQL server of a test's own: in a temporary folder, on a Unix socket there.
+//! Temporary PostgreSQL server for tests, running in a temporary directory and listening on a Unix
+//! socket there.
 //!
-//! It ends with the [`Postgres`], or with the process of the test, however that ends.
+//! The server stops when the [`Postgres`] value is dropped or the test process exits for any
+//! reason.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::{MetadataExt, chown};
@@ -13,7 +15,10 @@ use std::{env, fs, thread};
 
 use parking_lot::Mutex;
 
-/// A server for tests, in which everybody is let in who has no password.
+/// A temporary PostgreSQL server for tests.
+///
+/// Users connect without a password, except for members of the role `guarded`, which must
+/// authenticate on the Unix socket.
 ///
 /// ```no_run
 /// # async fn test() -> Result<(), Box<dyn std::error::Error>> {
@@ -31,15 +36,16 @@ use parking_lot::Mutex;
 pub struct Postgres {
     programs: PathBuf,
     folder: PathBuf,
-    /// Whose the processes are, if the tests run as root, which the server refuses.
+    /// The user and group IDs of the server's processes. Set if the tests run as root, because
+    /// PostgreSQL refuses to run as root.
     user: Option<(u32, u32)>,
     keeper: Mutex<Keeper>,
-    /// It is part of the name of the socket.
+    /// The port number, which is part of the socket's file name.
     port: u16,
     databases: AtomicU32,
 }
 
-/// The process that starts the server and ends it: it lives as long as somebody talks to it.
+/// A shell process that starts and stops the server, and runs until its standard input is closed.
 #[derive(Debug)]
 struct Keeper {
     child: Child,
@@ -48,26 +54,29 @@ struct Keeper {
 }
 
 impl Postgres {
-    /// Starts a server; returns none if this machine has no such program. It looks for `postgres`
-    /// in the `PATH`, and where Debian has it; the variable `TELLWIRE_POSTGRES` names the folder of
-    /// another one. Blocks for some seconds.
+    /// Starts a server, or returns `None` if PostgreSQL is not installed. Blocks for a few seconds.
+    ///
+    /// Searches for `postgres` in `PATH` and in Debian's installation directories. Set the
+    /// environment variable `TELLWIRE_POSTGRES` to use the programs in another directory.
     ///
     /// # Errors
-    /// The server does not start, or is not where the variable says.
+    /// Returns an error if the server fails to start, or if the directory in `TELLWIRE_POSTGRES`
+    /// lacks the programs.
     pub fn start() -> io::Result<Option<Self>> {
         Self::start_with(&[])
     }
 
-    /// Starts one with settings such as `fsync=on`, which is off here otherwise.
+    /// Starts a server with additional settings, such as `fsync=on`. By default, the test server
+    /// runs with fsync disabled.
     ///
     /// # Errors
-    /// As for [`start`](Self::start).
+    /// Returns the same errors as [`start`](Self::start).
     pub fn start_with(settings: &[&str]) -> io::Result<Option<Self>> {
         let Some(programs) = programs()? else { return Ok(None) };
         let name = format!("tellwire-{:08x}", fastrand::u32(..));
         let folder = env::temp_dir().join(name);
         fs::create_dir(&folder)?;
-        // Whoever makes files there is root, or has no other user.
+        // The owner of the new directory shows whether this process runs as root.
         let is_root = fs::metadata(&folder)?.uid() == 0;
         let user = if is_root { user_of_server() } else { None };
         if let Some((user, group)) = user {
@@ -98,14 +107,15 @@ impl Postgres {
         user: Option<(u32, u32)>,
         settings: &[&str],
     ) -> io::Result<Self> {
-        // Who has a password must know it.
+        // Members of the role `guarded` need a password. All other users are trusted.
         let rules = "local all +guarded scram-sha-256\nlocal all all trust\nhost all all 127.0.0.1/32 trust\n";
         fs::write(folder.join("data/pg_hba.conf"), rules)?;
         let mut keeper = as_user(Path::new("/bin/sh"), user);
         keeper.current_dir(folder).args(["-c", KEEPER, "keeper"]);
         keeper.arg(programs.join("postgres")).arg(folder);
         keeper.args(settings.iter().flat_map(|setting| ["-c", setting]));
-        // A ctrl-c ends the test, and that ends the server.
+        // Use a separate process group: Ctrl-C ends only the test, whose exit then stops the
+        // server.
         keeper.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         let mut child = keeper.spawn()?;
         let none = || io::Error::other("the shell has no pipes");
@@ -119,17 +129,18 @@ impl Postgres {
         Ok(server)
     }
 
-    /// Makes a new database, and returns its URL.
+    /// Creates a new database and returns its URL.
     ///
     /// # Errors
-    /// The server refuses to.
+    /// Returns an error if the server fails to create the database.
     pub fn database(&self) -> io::Result<String> {
         let name = format!("test{}", self.databases.fetch_add(1, Ordering::Relaxed));
         self.run(&self.url("postgres", "postgres"), &format!("CREATE DATABASE {name}"))?;
         Ok(self.url("postgres", &name))
     }
 
-    /// Returns the URL of a database for a user, who may have a password: `name:password`.
+    /// Returns the connection URL for a user and a database. To include a password, pass `user` as
+    /// `name:password`.
     #[must_use]
     pub fn url(&self, user: &str, database: &str) -> String {
         let folder = self.folder.to_string_lossy().replace('/', "%2F");
@@ -137,39 +148,39 @@ impl Postgres {
         format!("postgres://{user}@{folder}:{}/{database}", self.port)
     }
 
-    /// Returns the socket at which it listens.
+    /// Returns the path of the server's Unix socket.
     #[must_use]
     pub fn socket(&self) -> PathBuf {
         self.folder.join(format!(".s.PGSQL.{}", self.port))
     }
 
-    /// Does some SQL, and returns what comes of it: a line for each row, with `|` between columns.
+    /// Executes SQL and returns the output, with a line per row and `|` between columns.
     ///
     /// # Errors
-    /// What the server says.
+    /// Returns an error with the server's message if the SQL fails.
     pub fn run(&self, url: &str, sql: &str) -> io::Result<String> {
         let mut psql = as_user(&self.programs.join("psql"), self.user);
         psql.args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-c", sql, url]);
         Ok(run(psql.current_dir(&self.folder))?.trim_end().to_owned())
     }
 
-    /// Kills the server as a crash does.
+    /// Kills the server to simulate a crash.
     ///
     /// # Errors
-    /// Nobody is there to do it.
+    /// Returns an error if the shell process that controls the server has exited.
     pub fn crash(&self) -> io::Result<()> {
         self.keeper.lock().order("crash")
     }
 
-    /// Starts it again, and waits until it answers.
+    /// Restarts the server and waits until the server answers queries.
     ///
     /// # Errors
-    /// It does not.
+    /// Returns an error if the server does not answer within 60 s.
     pub fn start_again(&self) -> io::Result<()> {
         let until = Instant::now() + TO_START;
         let url = self.url("postgres", "postgres");
         loop {
-            // What is left of the last one may still be in its way.
+            // Retry the start, because leftovers of the previous server may block the new server.
             self.keeper.lock().order("start")?;
             for _ in 0..LOOKS {
                 match self.run(&url, "SELECT 1") {
@@ -196,13 +207,14 @@ impl Keeper {
 
 impl Drop for Keeper {
     fn drop(&mut self) {
-        // It ends the server, and removes the folder.
+        // Closing the shell's input makes the shell stop the server and remove the directory.
         self.orders = None;
         drop(self.child.wait());
     }
 }
 
-/// Returns the folder with the programs; the newest one, if Debian has several.
+/// Returns the directory of the PostgreSQL programs. Prefers the newest version among Debian's
+/// installations.
 fn programs() -> io::Result<Option<PathBuf>> {
     let are_in = |folder: &PathBuf| {
         ["postgres", "initdb", "psql"].iter().all(|it| folder.join(it).is_file())
@@ -228,7 +240,8 @@ fn programs() -> io::Result<Option<PathBuf>> {
     Ok(folders.find(are_in))
 }
 
-/// Returns the user and the group that Debian has made for the server, or else those of nobody.
+/// Returns the user and group IDs of the `postgres` user that Debian creates, falling back to the
+/// `nobody` user.
 fn user_of_server() -> Option<(u32, u32)> {
     let users = fs::read_to_string("/etc/passwd").ok()?;
     let ids = |name: &str| {
@@ -244,7 +257,7 @@ fn as_user(program: &Path, user: Option<(u32, u32)>) -> Command {
     if let Some((user, group)) = user {
         command.uid(user).gid(group);
     }
-    // Those of the machine say where its own server is.
+    // Inherited `PG*` variables would point to the machine's own server.
     for (name, _) in env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PG")) {
         command.env_remove(name);
     }
@@ -259,9 +272,10 @@ fn run(command: &mut Command) -> io::Result<String> {
     }
 }
 
-/// The variable that names the folder of the server's programs.
+/// The environment variable that specifies the directory of the PostgreSQL programs.
 const PROGRAMS: &str = "TELLWIRE_POSTGRES";
-/// Does what it is told, and ends the server when nobody is there any more to tell it something.
+/// A shell script that executes `start` and `crash` commands from standard input. At the end of
+/// input, the script stops the server and removes its directory.
 const KEEPER: &str = r#"
     trap '' INT TERM HUP
     program=$1 folder=$2
@@ -279,9 +293,9 @@ const KEEPER: &str = r#"
     kill -QUIT "$server" 2>/dev/null; wait "$server" 2>/dev/null
     cd / && rm -rf "$folder"
 "#;
-/// The one that clients take without another word.
+/// The default PostgreSQL port.
 const PORT: u16 = 5_432;
 const TO_START: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Looks whether it answers, before it is started once more.
+/// The number of readiness polls before the server is started again.
 const LOOKS: u32 = 40;

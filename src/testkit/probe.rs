@@ -1,4 +1,4 @@
-//! Stand-ins for actors, and expectations about messages and dead letters.
+//! Test probes, and assertions on messages and dead letters.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use crate::event::{DeadLetter, Reason};
 use crate::node::{DeadLetterStream, Delivery, Envelope, Node, Observed, RegisterError};
 use crate::path::{ActorPath, IntoActorPath};
 
-/// An actor that belongs to the test: it takes the messages for one path, and the test says what it
-/// expects of them.
+/// A test probe: a stand-in for an actor that receives the messages for a path, so that a test can
+/// assert on the messages.
 ///
 /// ```
 /// use std::time::Duration;
@@ -41,36 +41,41 @@ pub struct Probe<M> {
 }
 
 impl<M: RemoteMessage + Debug> Probe<M> {
-    /// Registers a probe at a local path of a node. It holds up to 1 024 messages and refuses more.
+    /// Registers a probe at a local path of `node`. The probe buffers up to 1,024 messages and
+    /// refuses further messages.
     ///
     /// # Errors
-    /// [`RegisterError`] if the path is taken or wrong; nothing is registered then.
+    /// Returns [`RegisterError`] if the path is taken or invalid. No probe is registered in that
+    /// case.
     pub fn register(node: &Node, path: impl IntoActorPath) -> Result<Self, RegisterError> {
         let (outbox, inbox) = mpsc::channel(CAPACITY);
         let path = node.register::<M, mpsc::Sender<Delivery<M>>>(path, outbox)?;
         Ok(Self { path, inbox })
     }
 
-    /// Returns the path that it is registered at, with the node's address.
+    /// Returns the probe's full path, including the node's address.
     #[must_use]
     pub fn path(&self) -> &ActorPath {
         &self.path
     }
 
-    /// Returns the next message with its sender and the way to reply, if it comes within 10 s.
+    /// Waits up to 10 s for the next message, and returns the message with its sender and reply
+    /// handle.
     ///
     /// # Panics
-    /// Fails the test if none comes.
+    /// Panics if no message arrives in time.
     #[track_caller]
     pub fn receive(&mut self) -> impl Future<Output = Delivery<M>> {
         self.receive_within(USUAL)
     }
 
-    /// Returns the next message with its sender and the way to reply, if it comes in time. Cancel
-    /// safe.
+    /// Waits up to `limit` for the next message, and returns the message with its sender and reply
+    /// handle.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Panics
-    /// Fails the test if none comes.
+    /// Panics if no message arrives in time.
     #[track_caller]
     pub fn receive_within(&mut self, limit: Duration) -> impl Future<Output = Delivery<M>> {
         let caller = std::panic::Location::caller();
@@ -83,10 +88,11 @@ impl<M: RemoteMessage + Debug> Probe<M> {
         }
     }
 
-    /// Expects the next message to equal `expected`, within 10 s, and returns its envelope.
+    /// Asserts that the next message arrives within 10 s and equals `expected`. Returns the
+    /// message's envelope.
     ///
     /// # Panics
-    /// Fails the test if another one comes, or none.
+    /// Panics if a different message arrives, or if no message arrives in time.
     #[track_caller]
     pub fn expect(&mut self, expected: &M) -> impl Future<Output = Envelope>
     where
@@ -95,11 +101,13 @@ impl<M: RemoteMessage + Debug> Probe<M> {
         self.expect_within(expected, USUAL)
     }
 
-    /// Expects the next message to equal `expected`, within `limit`, and returns its envelope.
-    /// Cancel safe.
+    /// Asserts that the next message arrives within `limit` and equals `expected`. Returns the
+    /// message's envelope.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Panics
-    /// Fails the test if another one comes, or none.
+    /// Panics if a different message arrives, or if no message arrives in time.
     #[track_caller]
     pub fn expect_within(&mut self, expected: &M, limit: Duration) -> impl Future<Output = Envelope>
     where
@@ -118,10 +126,10 @@ impl<M: RemoteMessage + Debug> Probe<M> {
         }
     }
 
-    /// Expects no message for the whole of `time`.
+    /// Asserts that no message arrives during `time`.
     ///
     /// # Panics
-    /// Fails the test if one comes.
+    /// Panics if a message arrives.
     #[track_caller]
     pub fn expect_none(&mut self, time: Duration) -> impl Future<Output = ()> {
         let caller = std::panic::Location::caller();
@@ -132,15 +140,16 @@ impl<M: RemoteMessage + Debug> Probe<M> {
                 Ok(Some(Delivery { message, .. })) => {
                     panic!("{caller}: {} got {message:?} and should get nothing", self.path)
                 }
-                // A stopped node brings no more messages, but the caller counts on the time to
-                // pass.
+                // A stopped node delivers no more messages, but the caller expects the full time to
+                // elapse.
                 Ok(None) => tokio::time::sleep_until(until).await,
             }
         }
     }
 }
 
-/// Waits until a condition holds that nothing notifies of, checking it every 5 ms.
+/// Polls a condition every 5 ms until the condition holds. Intended for conditions without a change
+/// notification.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -157,7 +166,7 @@ impl<M: RemoteMessage + Debug> Probe<M> {
 /// ```
 ///
 /// # Panics
-/// If it does not hold within `limit`; the text names `what`.
+/// Panics if the condition does not hold within `limit`, with `what` in the message.
 #[track_caller]
 pub fn eventually(
     what: &str,
@@ -177,7 +186,7 @@ pub fn eventually(
     }
 }
 
-/// The dead letters of a node, from the moment it is watched.
+/// Asserts on the dead letters that a node produces after this value is created.
 ///
 /// ```
 /// use std::time::Duration;
@@ -208,16 +217,18 @@ pub struct DeadLetters {
 }
 
 impl DeadLetters {
-    /// Watches a node.
+    /// Subscribes to the dead letters of `node`.
     #[must_use]
     pub fn of(node: &Node) -> Self {
         Self { letters: node.dead_letters() }
     }
 
-    /// Expects the next dead letter to have this reason, within 10 s, and returns it.
+    /// Asserts that the next dead letter arrives within 10 s and has the given reason. Returns the
+    /// dead letter.
     ///
     /// # Panics
-    /// If another one comes, or none, or if some were missed because the test read too slowly.
+    /// Panics if the dead letter has a different reason, if no dead letter arrives in time, or if
+    /// dead letters were missed because the test read too slowly.
     #[track_caller]
     pub fn expect(&mut self, reason: Reason) -> impl Future<Output = DeadLetter> {
         let caller = std::panic::Location::caller();
@@ -233,10 +244,10 @@ impl DeadLetters {
         }
     }
 
-    /// Expects no dead letter for the whole of `time`.
+    /// Asserts that no dead letter occurs during `time`.
     ///
     /// # Panics
-    /// Fails the test if one comes.
+    /// Panics if a dead letter occurs.
     #[track_caller]
     pub fn expect_none(&mut self, time: Duration) -> impl Future<Output = ()> {
         let caller = std::panic::Location::caller();
@@ -267,8 +278,8 @@ fn describe(found: Option<Observed<DeadLetter>>) -> String {
 
 debug_by!(Probe<M>, |it| path: it.path.to_string());
 
-/// The most messages that a probe holds.
+/// The capacity of a probe's mailbox, in messages.
 const CAPACITY: usize = 1_024;
-/// The time that an expectation waits if the call names none.
+/// The default timeout of an expectation.
 const USUAL: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(5);

@@ -1,7 +1,7 @@
-//! A peer that speaks the wire format by hand: the test decides which frames a node gets.
+//! Scripted peer for wire protocol tests: the test controls every frame that a node receives.
 //!
-//! A [`RawPeer`] completes the handshake if [asked to](RawPeer::join), and leaves the rest to the
-//! test: whole frames, halves of frames, frames out of turn. The module [`wire`] encodes them.
+//! A [`RawPeer`] completes the handshake [on request](RawPeer::join). The test can then send
+//! complete, partial or out-of-order frames, encoded with the [`wire`] module.
 //!
 //! ```
 //! use tellwire::testkit::{Network, Probe, raw::RawPeer};
@@ -45,7 +45,7 @@ use crate::frame::{encode_control, encode_hello, versions};
 use crate::transport::{Link, Transport, TransportError};
 use crate::wire::{self, Define, Dictionary, FrameDecoder, FrameKind, TellHeader, TextRef};
 
-/// One link to a node, driven by the test. Everything that waits fails the test after 10 s.
+/// A link to a node, driven frame by frame by a test. Every wait panics after 10 s.
 pub struct RawPeer {
     reader: Box<dyn AsyncRead + Send + Unpin>,
     writer: Box<dyn AsyncWrite + Send + Unpin>,
@@ -55,25 +55,25 @@ pub struct RawPeer {
     node: Address,
 }
 
-/// A tell as it came from the node, with the numbers of its texts replaced by the texts.
+/// A tell received from the node, with dictionary IDs resolved to strings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RawTell {
-    /// The local path it is for.
+    /// The local path of the target actor.
     pub target: String,
     /// The codec and the manifest of the payload, as `codec:manifest`.
     pub wire_name: String,
-    /// The number of the ask, if it is one.
+    /// The correlation ID, if the message is an ask.
     pub correlation: Option<u64>,
     /// The encoded message.
     pub payload: Vec<u8>,
 }
 
 impl RawPeer {
-    /// Dials a node, and sends nothing yet; `claims` is who this peer will claim to be.
+    /// Dials a node without sending any data. `claims` is the identity that this peer will present.
     ///
     /// # Errors
-    /// As [`Transport::dial`].
+    /// Returns the same errors as [`Transport::dial`].
     pub async fn dial(
         transport: &impl Transport,
         node: &Address,
@@ -82,7 +82,7 @@ impl RawPeer {
         Ok(Self::over(transport.dial(node).await?, node.clone(), claims))
     }
 
-    /// Returns a peer on a link that is open already, such as one that the node has dialled.
+    /// Creates a peer on an open link, such as a link that the node has dialed.
     #[must_use]
     pub fn over(link: Link, node: Address, claims: UniqueAddress) -> Self {
         let (reader, writer) = link.split();
@@ -90,11 +90,10 @@ impl RawPeer {
         Self { reader, writer, decoder, dictionary, claims, node }
     }
 
-    /// Completes a correct handshake as the side that has dialled. Tells pass afterwards, in both
-    /// directions.
+    /// Completes a valid handshake as the dialer. Afterwards, tells can pass in both directions.
     ///
     /// # Panics
-    /// Fails the test if the node refuses.
+    /// Panics if the node refuses the handshake.
     pub async fn join(&mut self) {
         self.send_hello().await;
         let mut activate = Vec::new();
@@ -120,10 +119,10 @@ impl RawPeer {
         }
     }
 
-    /// Sends a correct Hello, and nothing else.
+    /// Sends only a valid `Hello` frame.
     ///
     /// # Panics
-    /// Fails the test if the node does not take it.
+    /// Panics if the write fails or times out.
     pub async fn send_hello(&mut self) {
         let hello = Hello {
             from: self.claims.clone(),
@@ -137,10 +136,10 @@ impl RawPeer {
         self.send(&out).await;
     }
 
-    /// Sends any bytes, frames or not.
+    /// Sends arbitrary bytes, which need not form valid frames.
     ///
     /// # Panics
-    /// Fails the test if the node does not take them.
+    /// Panics if the write fails or times out.
     pub async fn send(&mut self, bytes: &[u8]) {
         let written = soon("the node to take bytes", self.writer.write_all(bytes)).await;
         if let Err(error) = written {
@@ -151,7 +150,7 @@ impl RawPeer {
     /// Sends a frame.
     ///
     /// # Panics
-    /// Fails the test if the node does not take it.
+    /// Panics if the write fails or times out.
     pub async fn send_frame(&mut self, kind: FrameKind, body: &[u8]) {
         let mut out = Vec::new();
         let mark = wire::begin(&mut out, kind);
@@ -163,7 +162,7 @@ impl RawPeer {
     /// Sends a tell to a local path of the node.
     ///
     /// # Panics
-    /// Fails the test if a text is too long, or the node does not take it.
+    /// Panics if `target` or `wire_name` is too long, or if the write fails or times out.
     pub async fn tell(&mut self, target: &str, wire_name: &str, payload: &[u8]) {
         let header = TellHeader::new(TextRef::Literal(target), TextRef::Literal(wire_name));
         let mut body = Vec::new();
@@ -172,28 +171,31 @@ impl RawPeer {
         self.send_frame(FrameKind::TELL, &body).await;
     }
 
-    /// Reads the next frame of any kind; `None` when the link has ended or broken.
+    /// Reads the next frame of any kind. Returns `None` if the link is closed or broken.
     ///
     /// # Panics
-    /// If nothing comes, or something that is not a frame.
+    /// Panics on timeout, or if the data is not a valid frame.
     pub async fn next_frame(&mut self) -> Option<(FrameKind, Vec<u8>)> {
         soon("the node to send a frame", self.read_frame()).await
     }
 
-    /// Reads up to the next frame of a kind and returns its body. On the way it answers pings,
-    /// learns definitions, and passes over other control frames.
+    /// Reads until a frame of the given kind arrives, and returns its body.
+    ///
+    /// While reading, the peer answers pings, records dictionary definitions and skips other
+    /// control frames.
     ///
     /// # Panics
-    /// Fails the test if a frame of another kind comes, or none.
+    /// Panics if a frame of another kind arrives, or if no matching frame arrives in time.
     pub async fn expect_frame(&mut self, kind: FrameKind) -> Vec<u8> {
-        // One time limit for all of them, since pings keep coming.
+        // Use a single timeout for all frames, because pings would keep resetting a per-frame
+        // timeout.
         soon(&format!("a frame of {kind:?}"), self.find_frame(kind)).await
     }
 
-    /// Reads up to the next tell, as [`expect_frame`](Self::expect_frame) does.
+    /// Reads until a tell arrives, in the same way as [`expect_frame`](Self::expect_frame).
     ///
     /// # Panics
-    /// Fails the test if something else comes, or nothing.
+    /// Panics if a frame of another kind arrives, or if no tell arrives in time.
     pub async fn expect_tell(&mut self) -> RawTell {
         let body = self.expect_frame(FrameKind::TELL).await;
         let (header, payload) = in_order(TellHeader::parse(&body));
@@ -206,10 +208,10 @@ impl RawPeer {
         }
     }
 
-    /// Reads to the end of the link, whether it is closed or reset.
+    /// Reads until the link is closed or reset.
     ///
     /// # Panics
-    /// Fails the test if the node keeps it open.
+    /// Panics if the node keeps the link open.
     pub async fn expect_end(&mut self) {
         let to_the_end = async { while self.read_frame().await.is_some() {} };
         soon("the node to end the link", to_the_end).await;
@@ -270,7 +272,7 @@ impl RawPeer {
     }
 }
 
-/// Returns the value, or fails the test on an error.
+/// Unwraps `result`, and panics with a wire format message on error.
 fn in_order<T, E: fmt::Display>(result: Result<T, E>) -> T {
     match result {
         Ok(value) => value,
@@ -287,7 +289,7 @@ async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
 
 debug_by!(RawPeer, |it| claims: it.claims, node: it.node);
 
-/// The largest message that the peer claims to take, in bytes.
+/// The maximum message size that the peer advertises, in bytes.
 const MAX_MESSAGE: u32 = 1 << 20;
-/// The time limit of everything that waits.
+/// The timeout of every wait.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! Checks of a transport of your own: what every node relies on.
+//! Conformance tests for custom transports.
 //!
 //! ```
 //! use std::sync::Arc;
@@ -32,21 +32,21 @@ use tokio::task::JoinSet;
 use crate::address::{Address, Endpoint};
 use crate::transport::{Link, Listener, Transport, TransportError};
 
-/// The transport under test, and what the checks need to know about it.
+/// The transport under test, and the addresses that the checks need.
 #[derive(Debug, Clone)]
 pub struct Subject {
     /// The transport.
     pub transport: Arc<dyn Transport>,
-    /// An endpoint where it can listen, with port 0.
+    /// An endpoint with port 0 on which the transport can listen.
     pub anywhere: Endpoint,
-    /// An address where nobody listens during the checks.
+    /// An address that has no listener during the checks.
     pub nobody: Address,
 }
 
-/// Runs every check, each for 20 s at most.
+/// Runs all conformance checks, with a timeout of 60 s per check.
 ///
 /// # Panics
-/// If a check fails, or hangs; the text of a hang names the check.
+/// Panics if a check fails or times out. The message of a timeout names the check.
 pub async fn conforms(subject: Subject) {
     let subject = &subject;
     within("bytes", bytes_travel_both_ways_in_order_and_intact(subject)).await;
@@ -103,7 +103,8 @@ async fn writing_to_a_dropped_link_fails(subject: &Subject) {
     drop(far);
     let (_near_in, mut near_out) = near.split();
     let chunk = noise(64 * 1024, 4);
-    // A full pipe must fail as well; if it hangs, the deadline around the check ends it.
+    // A write to a full pipe must also fail. If the write hangs, the check's timeout fails the
+    // test.
     while near_out.write_all(&chunk).await.is_ok() {}
 }
 
@@ -149,7 +150,8 @@ async fn a_taken_address_is_reported_as_such(subject: &Subject) {
     drop((dialled, accepted.unwrap()));
 }
 
-/// Networks that cannot tell at once may be silent for a while, or fail at the first read.
+/// A transport that cannot detect the missing listener immediately may time out, or fail at the
+/// first read.
 async fn dialling_nobody_is_unreachable(subject: &Subject) {
     match subject.transport.dial(&subject.nobody).await {
         Err(TransportError::Unreachable { endpoint, source }) => {
@@ -206,8 +208,8 @@ async fn a_cancelled_accept_loses_no_link(subject: &Subject) {
     let mut listener = listen(subject).await;
     let at = listener.endpoint().clone();
     tokio::select! {
-        biased; // the accept must have been polled before it is dropped
-        // Somebody who looks for another program that had the port before.
+        biased; // poll the accept future before dropping the future
+        // An unrelated client may still be dialing the previous owner of the port.
         stranger = listener.accept() => drop(stranger),
         () = std::future::ready(()) => {}
     }
@@ -221,12 +223,12 @@ async fn a_cancelled_accept_loses_no_link(subject: &Subject) {
 }
 
 async fn a_dropped_listener_gives_its_address_back(subject: &Subject) {
-    // Another process may take the port while it is free, so one success in a few rounds is enough.
+    // Another process may bind the released port, so a single success in several rounds suffices.
     for _ in 0..5 {
         let mut listener = listen(subject).await;
         let at = listener.endpoint().clone();
         let _dialled = dial(subject, &at).await;
-        // The acceptor closes first: with TCP its port now lingers in TIME_WAIT.
+        // The acceptor closes first, so with TCP the listener's port remains in `TIME_WAIT`.
         drop(listener.accept().await.unwrap());
         drop(listener);
         match subject.transport.listen(&at).await {
@@ -251,7 +253,7 @@ async fn fifty_links_work_at_once(subject: &Subject) {
         let dialling = dial_from(Arc::clone(&subject.transport), at.clone());
         clients.spawn(async move { hear_own_echo(dialling.await, number).await });
     }
-    // All links stay open until the last one is accepted.
+    // Keep all links open until the last link is accepted.
     let mut links = Vec::new();
     while links.len() < 50 {
         links.push(listener.accept().await.unwrap());
@@ -287,7 +289,7 @@ async fn dial_from(transport: Arc<dyn Transport>, to: Endpoint) -> Link {
     transport.dial(&to.with_system("Test").unwrap()).await.unwrap()
 }
 
-/// Returns both sides of one link: the dialler's, then the acceptor's.
+/// Returns both ends of a new link: the dialer's end, then the acceptor's end.
 async fn pair(subject: &Subject) -> (Link, Link) {
     let mut listener = listen(subject).await;
     let at = listener.endpoint().clone();
@@ -295,8 +297,8 @@ async fn pair(subject: &Subject) -> (Link, Link) {
     (near, far.unwrap())
 }
 
-/// Returns both sides of a link that was used already: it may make its handshake then, and is no
-/// pipe before.
+/// Returns both ends of a link that has already carried data. A transport may defer its handshake
+/// until first use, and does not behave like a pipe before then.
 async fn open(subject: &Subject) -> (Halves, Halves) {
     let (near, far) = pair(subject).await;
     let (mut near, mut far) = (near.split(), far.split());
@@ -339,9 +341,10 @@ async fn expect_bytes(reader: &mut (impl AsyncRead + Unpin), expected: &[u8]) {
     assert_eq!(differs, None, "first byte that differs");
 }
 
-/// Writes what fits at this moment; returns `None` when nothing does.
+/// Writes as many bytes as possible without waiting. Returns `None` if the write would block.
 async fn write_now(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Option<usize> {
-    // Unconstrained, because a spent scheduling budget looks just like a full pipe.
+    // Unconstrained, because an exhausted cooperative scheduling budget is indistinguishable from a
+    // full pipe.
     let attempt = std::future::poll_fn(|cx| {
         std::task::Poll::Ready(match Pin::new(&mut *writer).poll_write(cx, bytes) {
             std::task::Poll::Ready(written) => Some(written.unwrap()),
@@ -351,7 +354,7 @@ async fn write_now(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Opti
     tokio::task::unconstrained(attempt).await
 }
 
-/// Returns bytes without a short period, so that a lost or repeated chunk shows.
+/// Returns pseudorandom bytes with a long period, so that a lost or repeated chunk is detected.
 fn noise(len: usize, seed: u8) -> Vec<u8> {
     let mut generator = noise_generator(u64::from(seed));
     (0..len).map(|_| generator()).collect()
@@ -375,5 +378,5 @@ fn address(text: &str) -> Address {
     text.parse().unwrap()
 }
 
-/// The time limit of one check: ample, because the machine may be busy.
+/// The timeout of each check. Generous, because the machine may be busy.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! The bound that tells codecs built on serde from others: [`SerdeCodec`].
+//! The [`SerdeCodec`] trait bound, which identifies codecs built on serde.
 
 use std::collections::HashMap;
 
@@ -11,10 +11,10 @@ use super::zoo::{
 };
 use crate::codec::Codec;
 
-/// Declares [`SerdeCodec`] for everything that carries all the listed types.
+/// Declares [`SerdeCodec`] and implements the trait for every codec that supports all listed types.
 macro_rules! serde_codec {
     ($($message:ty),* $(,)?) => {
-        /// A codec built on serde; implemented for every codec that can carry all the sample types.
+        /// A codec built on serde. Implemented for every codec that supports all sample types.
         pub trait SerdeCodec: $(Codec<$message> +)* Codec<Panics<Self>> + Sized {}
 
         impl<C> SerdeCodec for C where C: $(Codec<$message> +)* Codec<Panics<C>> {}

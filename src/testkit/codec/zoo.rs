@@ -1,7 +1,8 @@
-//! The message types that a serde codec has to carry, and samples of them.
+//! Sample message types and values for the conformance tests of serde codecs.
 //!
-//! Each type tests one part of serde's data model. All of them are composite, so that neither a
-//! shorter nor a longer input can be a message of the same type in any format that marks its end.
+//! Each type tests a part of serde's data model. All types are composite, so that in any format
+//! that marks the end of a value, neither a shorter nor a longer input is a valid message of the
+//! same type.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -99,7 +100,7 @@ impl Texts {
     }
 }
 
-/// Raw bytes, given to the format as such.
+/// Raw bytes, serialized with `serialize_bytes`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Blob(pub(super) Vec<u8>);
 
@@ -128,7 +129,7 @@ impl<'de> Visitor<'de> for BlobVisitor {
         Ok(Blob(bytes.to_vec()))
     }
 
-    // Formats without raw bytes write a list.
+    // Formats without a byte string type encode the bytes as a sequence.
     fn visit_seq<A: SeqAccess<'de>>(self, mut bytes: A) -> Result<Blob, A::Error> {
         let mut blob = Vec::new();
         while let Some(byte) = bytes.next_element()? {
@@ -162,7 +163,7 @@ impl Choices {
     }
 }
 
-/// Options whose present value looks like an absent one in some formats.
+/// Options whose `Some` value is indistinguishable from `None` in some formats.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NestedChoices {
     unit: Option<()>,
@@ -175,31 +176,31 @@ impl NestedChoices {
     }
 }
 
-/// Every kind of enum variant, nested in each other.
+/// A recursive enum with every kind of variant.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Shape {
-    /// Nothing.
+    /// A unit variant.
     Unit,
-    /// One value.
+    /// A newtype variant.
     Newtype(u8),
-    /// Several values.
+    /// A tuple variant.
     Tuple(i16, String),
-    /// Named values.
+    /// A struct variant.
     Struct {
-        /// A text.
+        /// A string field.
         name: String,
-        /// A list.
+        /// A sequence of nested shapes.
         inner: Vec<Shape>,
     },
-    /// Another shape.
+    /// A boxed nested shape.
     Boxed(Box<Shape>),
-    /// Shapes by name.
+    /// A map of nested shapes, keyed by name.
     Named(BTreeMap<String, Shape>),
-    /// A value without content.
+    /// A newtype variant that contains the unit type.
     Empty(()),
 }
 
-/// Every kind of struct, and shapes.
+/// Every kind of struct, together with a sequence of `Shape` values.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Shapes {
     unit: (),
@@ -210,15 +211,15 @@ pub struct Shapes {
     shapes: Vec<Shape>,
 }
 
-/// Nothing.
+/// A unit struct.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Marker;
 
-/// One value.
+/// A newtype struct.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Wrapped(Vec<Marker>);
 
-/// Two values.
+/// A tuple struct.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Pair(u64, String);
 
@@ -250,7 +251,7 @@ impl Shapes {
     }
 }
 
-/// Maps with plain keys, and sets.
+/// Sets, and maps with string, integer or character keys.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Maps {
     texts: BTreeMap<String, u32>,
@@ -274,7 +275,7 @@ impl Maps {
     }
 }
 
-/// A map whose keys are neither text nor numbers.
+/// A map whose keys are neither strings nor numbers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct StructuredKeys {
     map: BTreeMap<(u8, String), u8>,
@@ -286,7 +287,7 @@ impl StructuredKeys {
     }
 }
 
-/// Types whose structure only the input can tell.
+/// Types that can be deserialized only from a self-describing format.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SelfDescribed {
     loose: Vec<Loose>,
@@ -297,36 +298,36 @@ pub struct SelfDescribed {
     rest: BTreeMap<String, Loose>,
 }
 
-/// An enum whose variant is not written.
+/// An untagged enum.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Loose {
-    /// A number.
+    /// An integer.
     Number(i64),
-    /// A text.
+    /// A string.
     Text(String),
-    /// A list.
+    /// A sequence of nested values.
     Many(Vec<Loose>),
-    /// Named values.
+    /// A struct variant.
     Named {
-        /// A number.
+        /// An integer field.
         number: u64,
-        /// A fraction.
+        /// A floating-point field.
         fraction: f64,
     },
 }
 
-/// An enum whose variant is written among its fields.
+/// An internally tagged enum.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind")]
 pub enum Tagged {
-    /// Nothing.
+    /// A unit variant.
     Gift,
-    /// Named values.
+    /// A struct variant.
     Item {
-        /// A text.
+        /// A string field.
         sku: String,
-        /// A number.
+        /// An integer field.
         pieces: u16,
     },
 }
@@ -345,14 +346,14 @@ impl SelfDescribed {
     }
 }
 
-/// The fields of [`Less`], and one more.
+/// A struct with the fields of [`Less`] and an additional field.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct More {
     pub(super) kept: u8,
     pub(super) more: NestedLists,
 }
 
-/// The fields of [`More`], but for one.
+/// A struct that lacks the last field of [`More`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Less {
     pub(super) kept: u8,
