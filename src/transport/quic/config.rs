@@ -1,4 +1,4 @@
-//! The sockets and configurations of connections.
+//! QUIC socket and connection configuration.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use crate::transport::tls::Identity;
 use crate::transport::tls::keys::Clients;
 
-/// Returns the configuration for dialling, with the certificate as it is.
+/// Returns the configuration for outgoing connections, using the current certificate.
 pub(super) fn client(identity: &Identity) -> io::Result<ClientConfig> {
     let mut tls = Arc::unwrap_or_clone(identity.keys().client_config(VERSIONS)?);
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
@@ -24,7 +24,7 @@ pub(super) fn client(identity: &Identity) -> io::Result<ClientConfig> {
     Ok(config)
 }
 
-/// Returns the configuration for connections that peers open, with the certificate as it is.
+/// Returns the configuration for incoming connections, using the current certificate.
 pub(super) fn server(identity: &Identity) -> io::Result<ServerConfig> {
     let tls = identity.keys().server_config(VERSIONS, Clients::ShowCertificates)?;
     let mut tls = Arc::unwrap_or_clone(tls);
@@ -49,13 +49,14 @@ fn transport() -> TransportConfig {
     config
 }
 
-/// Binds a socket; `server` is none for one that only dials.
+/// Binds a UDP socket. `server` is `None` for a socket that only dials.
 pub(super) fn bind(at: SocketAddr, server: Option<ServerConfig>) -> io::Result<quinn::Endpoint> {
     let socket = Socket::new(Domain::for_address(at), Type::DGRAM, Some(Protocol::UDP))?;
     if at.is_ipv6() && at.ip().is_unspecified() {
         socket.set_only_v6(false)?;
     }
-    // The kernel may cap them lower (Linux: `net.core.rmem_max`), which costs speed alone.
+    // The kernel may cap the buffer sizes (Linux: `net.core.rmem_max`), which affects only
+    // performance.
     for sized in [socket.set_recv_buffer_size(BUFFER), socket.set_send_buffer_size(BUFFER)] {
         if let Err(error) = sized {
             tracing::debug!(%error, "a buffer keeps its size");
@@ -67,15 +68,17 @@ pub(super) fn bind(at: SocketAddr, server: Option<ServerConfig>) -> io::Result<q
 }
 
 const VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13];
-/// What both sides must name in the handshake (RFC 7301).
+/// The ALPN protocol name that both sides must offer in the handshake (RFC 7301).
 const PROTOCOL: &[u8] = b"tellwire";
-/// Silence after which a connection is lost.
+/// The idle timeout after which a connection is considered lost, in milliseconds.
 const IDLE_TIMEOUT_MS: u32 = 30_000;
-/// Silence after which a sign of life is sent: two of them may get lost.
+/// The keep-alive interval. Two keep-alive packets can be lost before the idle timeout expires.
 const KEEP_ALIVE: Duration = Duration::from_secs(9);
-/// Bytes that a peer may send on a stream before they are read: 1 Gbit/s over 80 ms.
+/// The per-stream receive window, in bytes. Sized for 1 Gbit/s at a round-trip time of 80 ms.
 const RECEIVE_WINDOW: u32 = 10 << 20;
-/// Bytes that are left for the first stream when the other one waits for a packet.
+/// The part of the connection window, in bytes, that remains for the main stream while the bulk
+/// stream waits for a lost packet.
 const FIRST_STREAM: u32 = 1 << 20;
-/// Bytes in the kernel, for all connections of a socket: 8 ms at 1 Gbit/s.
+/// The kernel buffer size in bytes, shared by all connections of a socket. Holds 8 ms of traffic at
+/// 1 Gbit/s.
 const BUFFER: usize = 1 << 20;

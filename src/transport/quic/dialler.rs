@@ -1,4 +1,4 @@
-//! The socket for all dials of a transport.
+//! Outgoing QUIC connections, which share a single socket per transport.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,14 +14,15 @@ use super::error_text::{explain, is_refusal};
 use crate::transport::tcp::dialling::race;
 use crate::transport::tls::Identity;
 
-/// The socket, which is bound at the first dial; clones share it.
+/// The socket for outgoing connections, bound on the first dial and shared by all clones.
 #[derive(Clone, Default)]
 pub(super) struct Dialler(Arc<Mutex<Option<quinn::Endpoint>>>);
 
 impl Dialler {
-    /// Returns the connection to the first address that answers.
+    /// Returns a connection to the first address that responds.
     ///
-    /// An answer may be a refusal, which the connection then ends with.
+    /// The response may be a TLS rejection, in which case the returned connection fails with the
+    /// rejection.
     pub(super) async fn dial(
         &self,
         addresses: Vec<SocketAddr>,
@@ -45,7 +46,8 @@ impl Dialler {
         let mut bound = self.0.lock();
         if let Some(socket) = &*bound {
             match socket.connect_with(config.clone(), address, host) {
-                // The socket has failed, or the runtime that it was bound in has ended.
+                // The socket has failed, or the runtime in which the socket was bound has shut
+                // down.
                 Err(ConnectError::EndpointStopping) => {}
                 connecting => return connecting.map_err(io::Error::other),
             }
@@ -57,13 +59,13 @@ impl Dialler {
     }
 }
 
-/// Binds a socket for both families, or for IPv4 where there is no other.
+/// Binds a dual-stack socket, or an IPv4 socket if IPv6 is unavailable.
 fn bind_anywhere() -> io::Result<quinn::Endpoint> {
     config::bind((Ipv6Addr::UNSPECIFIED, 0).into(), None)
         .or_else(|_| config::bind((Ipv4Addr::UNSPECIFIED, 0).into(), None))
 }
 
-/// Waits for the first answer of the other side.
+/// Waits for the peer's first handshake response.
 async fn answered(mut connecting: Connecting, identity: &Identity) -> io::Result<Connecting> {
     match timeout(ANSWER_TIMEOUT, connecting.handshake_data()).await {
         Ok(Err(error)) if !is_refusal(&error) => Err(explain(error.into(), identity)),
@@ -72,7 +74,9 @@ async fn answered(mut connecting: Connecting, identity: &Identity) -> io::Result
     }
 }
 
-/// Time after which an address is given up: the first packet is sent three times by then.
+/// The timeout for a response from an address. The initial packet is sent three times within this
+/// period.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The first packets are as large as any path has to carry (RFC 9000, section 14.1).
+/// The timeout message. The message mentions the MTU because initial packets are padded to the
+/// minimum size that every path must support (RFC 9000, section 14.1).
 const UNANSWERED: &str = "nobody answers, or packets of 1200 bytes are lost on the way (MTU)";

@@ -1,4 +1,5 @@
-//! What has failed, in the words of [`tls`](crate::transport::tls) where it is about certificates.
+//! QUIC error translation. Certificate failures get the same messages as in
+//! [`tls`](crate::transport::tls).
 
 use std::error::Error;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use rustls::{AlertDescription, CertificateError, OtherError};
 
 use crate::transport::tls::{Identity, error_text};
 
-/// Returns the error with the cause in words.
+/// Replaces a refused connection or a TLS failure with a descriptive error. Returns other errors
+/// unchanged.
 pub(super) fn explain(error: io::Error, own: &Identity) -> io::Error {
     match cause(&error) {
         Some(ConnectionError::ConnectionClosed(close))
@@ -27,16 +29,17 @@ pub(super) fn explain(error: io::Error, own: &Identity) -> io::Error {
     }
 }
 
-/// Returns whether one of the sides has refused the other in the handshake.
+/// Returns whether either side rejected the other in the TLS handshake.
 pub(super) fn is_refusal(error: &ConnectionError) -> bool {
     of_tls(error).is_some()
 }
 
-/// Returns whether the peer has dropped the link.
+/// Returns whether the error means that the peer has dropped the link.
 pub(super) fn is_end(error: &io::Error) -> bool {
     match cause(error) {
         Some(ConnectionError::ApplicationClosed(_)) => true,
-        // The same in the middle of the handshake (RFC 9000, section 10.2.3).
+        // An application close during the handshake is sent in this form (RFC 9000, section
+        // 10.2.3).
         Some(ConnectionError::ConnectionClosed(close)) => {
             close.error_code == TransportErrorCode::APPLICATION_ERROR
         }
@@ -44,13 +47,14 @@ pub(super) fn is_end(error: &io::Error) -> bool {
     }
 }
 
-/// Returns why the connection was lost, if that is the error.
+/// Returns the `ConnectionError` in the error's source chain, if any.
 fn cause(error: &io::Error) -> Option<&ConnectionError> {
     let outer = error.get_ref().map(|inner| inner as &(dyn Error + 'static));
     std::iter::successors(outer, |&error| error.source()).find_map(<dyn Error>::downcast_ref)
 }
 
-/// Returns the error of the TLS handshake, which QUIC has made a number and a text of.
+/// Reconstructs a TLS handshake error, which QUIC reports only as an error code and a reason
+/// string.
 fn of_tls(error: &ConnectionError) -> Option<rustls::Error> {
     match error {
         ConnectionError::ConnectionClosed(close) => {
@@ -63,8 +67,8 @@ fn of_tls(error: &ConnectionError) -> Option<rustls::Error> {
     }
 }
 
-/// Returns the error that this side has ended the handshake with, of the alert and the text that
-/// are left of it.
+/// Reconstructs the error with which the local side aborted the handshake, from the alert and the
+/// reason string.
 fn fault_of_peer(alert: AlertDescription, text: &str) -> rustls::Error {
     match alert {
         AlertDescription::CertificateRequired => rustls::Error::NoCertificatesPresented,
@@ -81,7 +85,7 @@ fn fault_of_peer(alert: AlertDescription, text: &str) -> rustls::Error {
     }
 }
 
-/// What is left of a fault that has no alert of its own.
+/// The reason string of a certificate error that has no specific alert.
 #[derive(Debug)]
 struct Told(String);
 
@@ -93,7 +97,8 @@ impl fmt::Display for Told {
 
 impl Error for Told {}
 
-/// Finds the time of the check in a text, and after it the limit that the certificate has.
+/// Reconstructs a validity period error from its message, which contains the verification time
+/// followed by the violated bound.
 fn out_of_date(text: &str) -> CertificateError {
     let numbers = text.split(|char: char| !char.is_ascii_digit());
     let seconds = numbers.filter_map(|number| number.parse().ok()).map(Duration::from_secs);
@@ -109,7 +114,7 @@ fn out_of_date(text: &str) -> CertificateError {
     }
 }
 
-/// Returns the alert in an error code (RFC 9001, section 4.8).
+/// Extracts the TLS alert from a QUIC error code (RFC 9001, section 4.8).
 fn alert(code: TransportErrorCode) -> Option<AlertDescription> {
     let number = u64::from(code).checked_sub(FIRST_ALERT)?;
     u8::try_from(number).ok().map(AlertDescription::from)

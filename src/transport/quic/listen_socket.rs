@@ -1,5 +1,7 @@
-//! The sockets that are listened on. Accepted links share the socket of their listener, so it stays
-//! open for as long as the last of them.
+//! QUIC listening sockets.
+//!
+//! Accepted links share their listener's socket, so the socket stays open until the listener and
+//! all its links have closed.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,23 +15,23 @@ use super::config;
 use crate::transport::tcp::dialling::no_addresses;
 use crate::transport::tls::Identity;
 
-/// The sockets of a transport; clones share them.
+/// The listening sockets of a transport, shared by all clones.
 #[derive(Clone, Default)]
 pub(super) struct ListenSockets(Arc<Mutex<Vec<Weak<ListenSocket>>>>);
 
-/// A socket, and the queue of its listener.
+/// A listening socket and its listener's accept queue.
 struct ListenSocket {
     endpoint: quinn::Endpoint,
-    /// Closed when the listener is gone; none once the socket is shut for good.
+    /// The accept queue. The channel closes when the listener is dropped, and the value becomes
+    /// `None` when the socket is permanently closed.
     incoming: Mutex<Option<mpsc::Sender<Connecting>>>,
 }
 
 impl ListenSockets {
-    /// Listens on the first address that allows it, and returns its port with the queue of those
-    /// who dial it.
+    /// Listens on the first address that can be bound, and returns the port and the accept queue.
     ///
-    /// An address in use ends the search: going on to another address of the same name would give
-    /// two nodes one name.
+    /// An address that is already in use ends the search, because binding another address of the
+    /// same host name would give two nodes the same name.
     pub(super) fn open_first(
         &self,
         addresses: &[SocketAddr],
@@ -70,7 +72,8 @@ impl ListenSockets {
 }
 
 impl ListenSocket {
-    /// Takes up the socket that a former listener has left to its links.
+    /// Attaches a new listener to a socket that stayed open for a previous listener's links.
+    /// Returns `None` if the socket still has a listener or is closed.
     fn reopen(&self) -> Option<mpsc::Receiver<Connecting>> {
         let mut incoming = self.incoming.lock();
         let left = incoming.as_mut().filter(|queue| queue.is_closed())?;
@@ -79,10 +82,10 @@ impl ListenSocket {
         Some(waiting)
     }
 
-    /// Answers those who dial, until neither a listener nor a link is left.
+    /// Handles incoming connections until the listener and all its links are gone.
     async fn attend(self: Arc<Self>, identity: Identity) {
         loop {
-            // Biased: who has dialled is answered, if only with a refusal.
+            // Biased, so that every pending connection gets a response, even if only a refusal.
             let dialled = tokio::select! { biased;
                 dialled = self.endpoint.accept() => dialled,
                 () = self.deserted() => return,
@@ -97,7 +100,8 @@ impl ListenSocket {
         }
     }
 
-    /// Lets the handshake begin, if the listener has room for one more.
+    /// Starts the handshake of an incoming connection, or refuses the connection if the accept
+    /// queue is full or closed.
     fn admit(&self, dialled: Incoming, identity: &Identity) {
         let incoming = self.incoming.lock();
         let Some(place) = incoming.as_ref().and_then(|queue| queue.try_reserve().ok()) else {
@@ -117,7 +121,7 @@ impl ListenSocket {
         }
     }
 
-    /// Waits until the listener and all links are gone, and shuts the socket.
+    /// Waits until the listener and all links are gone, then marks the socket as closed.
     async fn deserted(&self) {
         loop {
             let Some(queue) = self.incoming.lock().clone() else { return };
@@ -132,5 +136,5 @@ impl ListenSocket {
     }
 }
 
-/// Links that may wait to be accepted.
+/// The capacity of the accept queue.
 const BACKLOG: usize = 1024;

@@ -1,9 +1,11 @@
-//! QUIC links between nodes: scheme `quic`, over UDP.
+//! QUIC transport (scheme `quic`), over UDP.
 //!
-//! Peers know each other as in [`tls`](super::tls), by the certificates of an [`Identity`], and the
-//! same certificates serve both. Each link is a connection of its own with two streams, so a lost
-//! packet holds up no other link, one of a bulk message no other frames, and the pace is found for
-//! each.
+//! Peers authenticate each other as in [`tls`](super::tls), with the certificates of an
+//! [`Identity`]. The same certificates work for both transports.
+//!
+//! Each link is a separate connection with its own congestion control and two streams. A lost
+//! packet therefore never delays another link, and a lost packet of a bulk message does not delay
+//! other frames.
 //!
 //! ```text
 //!   dialler                         acceptor
@@ -12,9 +14,9 @@
 //!      │ ◄────── bytes, both ways ──► │
 //! ```
 //!
-//! A link is there as soon as the other side answers; its first read or write ends the handshake.
-//! UDP does not tell whether anybody listens at an address, so dialling nobody fails only after
-//! 5 s.
+//! A dial completes as soon as the peer responds, and the link's first read or write completes the
+//! handshake. UDP does not report whether an address has a listener, so dialing an unused address
+//! fails only after 5 s.
 //!
 //! ```no_run
 //! # async fn start() -> Result<(), Box<dyn std::error::Error>> {
@@ -57,12 +59,12 @@ pub struct Quic {
     identity: Identity,
     dialler: Dialler,
     sockets: ListenSockets,
-    /// Looks names up, and opens no links.
+    /// Used only to resolve host names, never to open links.
     names: TcpTransport,
 }
 
 impl Quic {
-    /// Creates the transport of a node with this identity.
+    /// Creates a QUIC transport that authenticates with `identity`.
     pub fn new(identity: Identity) -> Self {
         let (dialler, sockets) = (Dialler::default(), ListenSockets::default());
         Self { identity, dialler, sockets, names: TcpTransport::new() }
@@ -115,7 +117,6 @@ impl Transport for Quic {
 
 debug_by!(Quic, |it| identity: it.identity);
 
-/// A QUIC listener.
 #[derive(Debug)]
 struct Acceptor {
     endpoint: Endpoint,

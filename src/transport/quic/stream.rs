@@ -1,4 +1,4 @@
-//! The streams of a link, the first of which ends the handshake at its first use.
+//! QUIC streams of a link. The main stream completes the handshake on first use.
 
 use std::future::Future;
 use std::io;
@@ -16,13 +16,13 @@ use super::error_text::{explain, is_end};
 use crate::transport::tls::Identity;
 use crate::transport::{Link, PeerNames};
 
-/// A connection that one side has begun and the other has answered.
+/// A connection whose handshake has started and received a response, but is not yet complete.
 pub(super) enum Handshake {
     Dialling(Connecting),
     Accepting(Connecting),
 }
 
-/// Returns the link over a connection.
+/// Wraps a connection in a `Link` with a main stream and a bulk stream.
 pub(super) fn link(handshake: Handshake, identity: &Identity) -> Link {
     let (Handshake::Dialling(connecting) | Handshake::Accepting(connecting)) = &handshake;
     let (own, mut remote) = (connecting.local_ip(), connecting.remote_address());
@@ -46,12 +46,14 @@ pub(super) fn link(handshake: Handshake, identity: &Identity) -> Link {
     link.with_bulk_stream(Half::Opening(bulk_reader.1), Half::Opening(bulk_writer.1))
 }
 
-/// The ways to who waits for the second stream.
+/// The channels that hand the halves of the bulk stream to the link once the stream is open.
 type BulkStream = (oneshot::Sender<RecvStream>, oneshot::Sender<Writer>);
 
 impl Handshake {
-    /// Ends the handshake and opens the streams. The acceptor learns of each by a first byte, so
-    /// that it may be the first to write.
+    /// Completes the handshake and opens both streams.
+    ///
+    /// The dialer sends a byte on each stream to announce the stream, so that the acceptor can be
+    /// the first to write data.
     async fn open(self, bulk: BulkStream) -> io::Result<Open> {
         let (connection, first, second) = match self {
             Self::Dialling(connecting) => {
@@ -73,7 +75,7 @@ impl Handshake {
                 (connection, first, second)
             }
         };
-        // Fails where nobody wants the second one.
+        // Sending fails if the link's bulk stream has been dropped unused.
         drop((bulk.0.send(second.1), bulk.1.send(Writer::new(second.0))));
         Ok(Open { connection, reader: first.1, writer: Writer::new(first.0) })
     }
@@ -83,9 +85,9 @@ struct Stream {
     state: State,
     identity: Identity,
     names: PeerNames,
-    /// Who waits for the handshake: the reader and the writer may be different tasks.
+    /// The tasks waiting for the handshake. The reader and the writer may be different tasks.
     waiting: Vec<Waker>,
-    /// Where the last bytes are seen to when the link is dropped.
+    /// The runtime that delivers the remaining bytes after the link is dropped.
     runtime: Handle,
 }
 
@@ -103,21 +105,21 @@ struct Open {
 
 struct Writer {
     stream: SendStream,
-    /// The wait for the peer to have everything, once this is shut down.
+    /// During shutdown, the future that waits for the peer to acknowledge all data.
     ending: Option<Arriving>,
 }
 
-/// A half of the second stream, which is there once the handshake has ended.
+/// The read or write half of the bulk stream, available once the handshake completes.
 enum Half<T> {
     Opening(oneshot::Receiver<T>),
     Open(T),
 }
 
-/// Ends when the peer has all bytes, or wants no more of them.
+/// A future that completes when the peer has acknowledged all data or has stopped the stream.
 type Arriving = Pin<Box<dyn Future<Output = Result<Option<VarInt>, StoppedError>> + Send>>;
 
 impl Stream {
-    /// Returns the open stream, once it is.
+    /// Drives the handshake, and returns the open stream on completion.
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<&mut Open>> {
         if let State::Opening(opening) = &mut self.state {
             let Poll::Ready(opened) = opening.as_mut().poll(cx) else {
@@ -140,14 +142,15 @@ impl Stream {
 }
 
 impl Open {
-    /// Returns the certificate that the peer has shown, and those above it.
+    /// Returns the peer's certificate chain, starting with the leaf certificate.
     fn shown(&self) -> Vec<CertificateDer<'static>> {
         let shown = self.connection.peer_identity();
         let shown = shown.and_then(|shown| shown.downcast().ok());
         shown.map(|shown| *shown).unwrap_or_default()
     }
 
-    /// Lets what was written arrive, and tells the peer at once that nothing more is read.
+    /// Tells the peer immediately that no more data will be read, then waits up to `LINGER` for the
+    /// delivery of written data.
     async fn linger(self) {
         let Self { connection, reader, writer } = self;
         drop(reader);
@@ -169,7 +172,7 @@ impl AsyncRead for Stream {
             Ok(open) => ready!(AsyncRead::poll_read(Pin::new(&mut open.reader), cx, buffer)),
             Err(error) => Err(error),
         };
-        // Whether a peer that has dropped the link had more to say is for the association to know.
+        // Treat a dropped link as an end of file. The association detects whether data is missing.
         Poll::Ready(read.or_else(|error| {
             if is_end(&error) { Ok(()) } else { Err(explain(error, &self.identity)) }
         }))
@@ -217,7 +220,8 @@ impl AsyncWrite for Writer {
         Poll::Ready(Ok(()))
     }
 
-    /// Waits until the peer has everything: a process may end after this, and QUIC with it.
+    /// Waits until the peer has acknowledged all data. QUIC runs in user space, so retransmission
+    /// stops if the process exits after the shutdown.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self { stream, ending } = &mut *self;
         let arriving = ending.get_or_insert_with(|| {
@@ -289,8 +293,8 @@ impl Drop for Stream {
     }
 }
 
-/// What the dialler opens each stream with.
+/// The byte with which the dialer announces each stream.
 const FIRST_BYTE: u8 = 1;
-/// The longest time for which a dropped link goes on with what was written: as long as a silent one
-/// would last.
+/// The maximum time for which a dropped link keeps delivering written data. Equal to the idle
+/// timeout.
 const LINGER: Duration = Duration::from_secs(30);

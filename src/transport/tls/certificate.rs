@@ -1,4 +1,4 @@
-//! What a certificate says: whom it names, and when it is valid.
+//! X.509 certificate parsing: names, validity periods and signatures.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, SystemTime};
@@ -12,22 +12,23 @@ use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage, Subject
 use x509_cert::name::Name;
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 
-/// The part of a certificate that nodes go by.
+/// The certificate fields that nodes use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Facts {
     pub(crate) names: Vec<String>,
     pub(super) from: DateTime,
     pub(super) until: DateTime,
-    /// The encoded name of the subject, and of who has signed.
+    /// The DER-encoded subject name. `issuer` uses the same encoding.
     pub(super) subject: Vec<u8>,
     pub(super) issuer: Vec<u8>,
-    /// Whether it is of an authority; nothing if it does not say what it is for, as old ones do.
+    /// Whether the certificate is a CA certificate. `None` if the certificate does not state its
+    /// purpose, as is the case for old certificates.
     pub(super) may_sign: Option<bool>,
-    /// The length of its key, if that is one of RSA.
+    /// The key length in bits, for RSA keys.
     rsa_bits: Option<usize>,
 }
 
-/// Reads a certificate; none if it is malformed.
+/// Parses a DER certificate. Returns `None` if the certificate is malformed.
 pub(crate) fn read(der: &[u8]) -> Option<Facts> {
     let certificate = Certificate::from_der(der).ok()?.tbs_certificate;
     let names: Vec<_> = match certificate.get::<SubjectAltName>() {
@@ -66,9 +67,13 @@ fn rsa_bits(key: &SubjectPublicKeyInfoOwned) -> Option<usize> {
     Some(modulus.ok()?.as_bytes().len() * 8)
 }
 
-/// Returns a name as text. One with white space or control characters is none, and could forge
-/// lines of a log. Nor is one that reads like a name of another kind: an authority may sign any URI
-/// for whom it would not sign that host, and the other way round.
+/// Converts a subject alternative name to a string, or returns `None` if the name is unsupported or
+/// unsafe.
+///
+/// Names with whitespace or control characters are rejected, because they could forge log lines. A
+/// DNS name that looks like a URI, or a URI that looks like a host name, is also rejected: a CA may
+/// sign a string as one type of name for an owner to whom the CA would deny the same string as the
+/// other type.
 fn name(name: &GeneralName) -> Option<String> {
     let printable =
         |name: &str| name.bytes().all(|byte| byte.is_ascii_graphic()).then(|| name.to_owned());
@@ -87,8 +92,8 @@ fn name(name: &GeneralName) -> Option<String> {
     }
 }
 
-/// Returns whether somebody else has signed a certificate for a node or a client. That one may have
-/// the same name.
+/// Returns whether a certificate is a node or client certificate that is not self-signed. The
+/// issuer may have the same name as the subject.
 pub(super) fn is_issued_leaf(der: &[u8], provider: &CryptoProvider) -> bool {
     read(der).is_some_and(|it| {
         let is_root = || is_signed_by(der, der, provider).unwrap_or(it.may_sign.is_none());
@@ -97,8 +102,10 @@ pub(super) fn is_issued_leaf(der: &[u8], provider: &CryptoProvider) -> bool {
     })
 }
 
-/// Returns whether a certificate is signed with the key of another; nothing if it is signed in a
-/// way that nodes do not check, as old authorities are.
+/// Returns whether the certificate `der` was signed with the key of the certificate `signer`.
+///
+/// Returns `None` if a certificate is malformed or the signature algorithm is unsupported, as with
+/// old CAs.
 pub(super) fn is_signed_by(der: &[u8], signer: &[u8], provider: &CryptoProvider) -> Option<bool> {
     let signer = Certificate::from_der(signer).ok()?.tbs_certificate;
     let Certificate { tbs_certificate: signed, signature_algorithm, signature } =
@@ -131,27 +138,29 @@ fn is_uri(name: &str) -> bool {
 }
 
 impl Facts {
-    /// Returns whether nobody takes what its key has signed.
+    /// Returns whether the key is an RSA key outside the accepted sizes, whose signatures are
+    /// always rejected.
     pub(super) fn has_weak_key(&self) -> bool {
         self.rsa_bits.is_some_and(|bits| !RSA_BITS.contains(&bits))
     }
 
-    /// Returns whose it is, as text.
+    /// Returns the subject name as a string.
     pub(super) fn title(&self) -> String {
         Name::from_der(&self.subject).map(|name| name.to_string()).unwrap_or_default()
     }
 
-    /// Says when the certificate is valid.
+    /// Formats the validity period.
     pub(super) fn dates(&self) -> String {
         format!("valid from {} until {}", self.from, self.until)
     }
 
-    /// Returns the time next to this one, both since 1970, at which the certificate is valid.
+    /// Clamps `time`, measured from the Unix epoch, to the certificate's validity period.
     pub(super) fn nearest_valid(&self, time: Duration) -> Duration {
         time.max(self.from.unix_duration()).min(self.until.unix_duration())
     }
 
-    /// Returns how little use it is: 0 if it is valid and does not end soon.
+    /// Ranks the certificate by validity, lower being better: 0 if valid, 1 if expiring soon, and
+    /// `INVALID` outside the validity period.
     pub(super) fn rank(&self, now: SystemTime) -> u8 {
         match self.age(now) {
             None => 0,
@@ -160,13 +169,13 @@ impl Facts {
         }
     }
 
-    /// Says why it is not valid now, or will soon not be.
+    /// Returns a description if the certificate is not yet valid, has expired or expires soon.
     pub(super) fn age(&self, now: SystemTime) -> Option<&'static str> {
         let (from, until) = (self.from.to_system_time(), self.until.to_system_time());
         let life = until.duration_since(from).unwrap_or_default();
         match now {
             _ if now < from => Some("is not valid yet"),
-            // Its last second counts whole, as for peers.
+            // The certificate is valid throughout its last second, as in the peers' verification.
             _ if now >= until + Duration::from_secs(1) => Some("has expired"),
             _ if now + SOON.min(life / LAST_PART) > until => Some(EXPIRES_SOON),
             _ => None,
@@ -174,7 +183,7 @@ impl Facts {
     }
 }
 
-/// The rank of a certificate that is not valid at the time.
+/// The rank of a certificate outside its validity period.
 pub(super) const INVALID: u8 = 2;
 pub(super) const EXPIRES_SOON: &str = "expires soon";
 const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
@@ -186,11 +195,13 @@ const WEAK_SIGNATURES: [ObjectIdentifier; 5] = [
     ObjectIdentifier::new_unwrap("1.2.840.10040.4.3"),
     ObjectIdentifier::new_unwrap("1.2.840.10045.4.1"),
 ];
-/// The lengths of keys whose signatures are taken.
+/// The accepted RSA key sizes, in bits.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
-/// The time before its end from which on a certificate is reported: enough to renew it by hand.
+/// How long before expiry a certificate is reported as expiring. Leaves enough time for a manual
+/// renewal.
 const SOON: Duration = Duration::from_secs(14 * 24 * 60 * 60);
-/// Of a short life it is the last quarter: programs renew certificates when a third is left.
+/// A short-lived certificate is reported only in the last quarter of its lifetime, because
+/// automatic renewal usually happens when a third remains.
 const LAST_PART: u32 = 4;
 
 #[cfg(test)]

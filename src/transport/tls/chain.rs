@@ -1,4 +1,5 @@
-//! Which of the certificates in its files a node shows, whatever their order: [`Stock`].
+//! Certificate chain building: selects the chain that a node presents from the certificates in its
+//! files, in any order. See [`Stock`].
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -11,7 +12,7 @@ use super::certificate::{Facts, INVALID, is_signed_by, read};
 
 type Der = CertificateDer<'static>;
 
-/// All certificates in the files of a node.
+/// The pool of all certificates in a node's files.
 #[derive(Debug)]
 pub(super) struct Stock {
     all: Vec<Stocked>,
@@ -19,27 +20,28 @@ pub(super) struct Stock {
     provider: Arc<CryptoProvider>,
 }
 
-/// One of them.
+/// A certificate in the pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Stocked {
     der: Der,
     pub(super) facts: Facts,
-    /// Whether signatures lead from it to an authority of this node, whatever their dates.
+    /// Whether a path of signatures leads from the certificate to a CA that this node trusts,
+    /// ignoring validity periods.
     pub(super) is_rooted: bool,
 }
 
-/// What a node shows for some time.
+/// The certificate chain that a node currently presents.
 #[derive(Debug)]
 pub(super) struct Chain {
     pub(super) key: Arc<CertifiedKey>,
-    /// The own certificate, and those above it.
+    /// The node's own certificate, followed by the intermediate certificates.
     pub(super) shown: Vec<Stocked>,
     stock: Arc<Stock>,
     chosen_at: SystemTime,
 }
 
 impl Stock {
-    /// Takes those that can be read.
+    /// Creates a pool from `known`, skipping certificates that cannot be parsed.
     pub(super) fn new(
         known: &[Der],
         authorities: &[Der],
@@ -64,7 +66,8 @@ impl Stock {
         Self { all, key, provider }
     }
 
-    /// Returns the chain for the key that is of most use now.
+    /// Returns the currently best-ranked chain for the private key, or `None` if no certificate
+    /// matches the key.
     pub(super) fn choose(self: Arc<Self>) -> Option<Chain> {
         let now = SystemTime::now();
         let fitting = self.all.iter().filter(|it| compare(&it.der, &self.key).is_ok());
@@ -75,9 +78,11 @@ impl Stock {
         Some(Chain { key, shown, stock: self, chosen_at: now })
     }
 
-    /// Returns a certificate, who has signed it, who has signed that, and so on, without the last
-    /// ones, which peers must know by themselves. Where there are several ways up, all are shown:
-    /// peers may know the end of any.
+    /// Returns `own` followed by its issuers, excluding root certificates, which peers must already
+    /// trust.
+    ///
+    /// If several paths to a root exist, all paths are included, because a peer may trust any of
+    /// the roots.
     fn above(&self, own: &Stocked, now: SystemTime) -> Vec<Stocked> {
         let mut shown = vec![own];
         for place in 0..MOST_SHOWN {
@@ -91,13 +96,15 @@ impl Stock {
         shown.into_iter().take(MOST_SHOWN).cloned().collect()
     }
 
-    /// Returns the certificates of who has signed one. Those that are of no use are among them only
-    /// if no other stands in for them, so that peers can say what is wrong.
+    /// Returns the issuer certificates of `signed`.
+    ///
+    /// An issuer outside its validity period is included only if no valid copy can replace the
+    /// issuer, so that peers can report the actual problem.
     fn signers(&self, signed: &Stocked, now: SystemTime) -> Vec<&Stocked> {
         let named = self.all.iter().filter(|it| it.facts.subject == signed.facts.issuer);
         let (right, wrong): (Vec<_>, _) = named.partition(|it| signed.is_of(it, &self.provider));
         let named = if right.is_empty() { wrong } else { right };
-        // The dates of a root do not count.
+        // The validity period of a root certificate is not checked.
         let is_of_use = |it: &&Stocked| it.is_valid(now) || it.is_root(&self.provider);
         let (of_use, mut others): (Vec<_>, Vec<_>) = named.into_iter().partition(is_of_use);
         others.retain(|other| !of_use.iter().any(|it| it.stands_in_for(other)));
@@ -106,7 +113,8 @@ impl Stock {
 }
 
 impl Stocked {
-    /// Returns whether it leads at least as far as another copy.
+    /// Returns whether this certificate can replace the copy `other`, which requires a path to a
+    /// trusted CA if `other` has such a path.
     fn stands_in_for(&self, other: &Self) -> bool {
         self.is_rooted || !other.is_rooted
     }
@@ -122,7 +130,8 @@ impl Stocked {
 
     fn is_root(&self, provider: &CryptoProvider) -> bool {
         let Self { der, facts, .. } = self;
-        // An authority may have signed its next key under the same name.
+        // A self-issued certificate is not a root if a CA has signed its successor key under the
+        // same name.
         let is_next_key =
             || facts.may_sign == Some(true) && is_signed_by(der, der, provider) == Some(false);
         facts.subject == facts.issuer && !is_next_key()
@@ -130,14 +139,16 @@ impl Stocked {
 }
 
 impl Chain {
-    /// Chooses again, if a date has passed since that may change the choice.
+    /// Selects a new chain if the validity rank of any certificate has changed since the last
+    /// selection. Otherwise returns `None`.
     pub(super) fn chosen_anew(&self) -> Option<Self> {
         let now = SystemTime::now();
         self.stock.all.iter().find(|it| it.facts.rank(now) != it.facts.rank(self.chosen_at))?;
         Arc::clone(&self.stock).choose()
     }
 
-    /// Returns what is left to show when one has ended, if a renewed one outlasts it.
+    /// Returns the chain that remains after the intermediate `old` expires, or `None` if no renewed
+    /// copy outlasts `old`.
     pub(super) fn after(&self, old: &Stocked) -> Option<Vec<Der>> {
         let is_copy = |it: &Stocked| {
             (&it.facts.subject, &it.facts.issuer) == (&old.facts.subject, &old.facts.issuer)
@@ -149,7 +160,7 @@ impl Chain {
     }
 }
 
-/// Returns how little use a chain is.
+/// Returns the sort key of a chain, lower being better.
 fn rank(chain: &[Stocked], now: SystemTime) -> (bool, bool, bool, usize) {
     let ranks = chain.iter().map(|it| it.facts.rank(now));
     let own = chain.first();
@@ -161,10 +172,11 @@ fn rank(chain: &[Stocked], now: SystemTime) -> (bool, bool, bool, usize) {
     )
 }
 
-/// Checks that a certificate is for a key.
+/// Checks that a certificate matches the private key.
 pub(super) fn compare(der: &Der, key: &Arc<dyn SigningKey>) -> Result<(), rustls::Error> {
     CertifiedKey::new(vec![der.clone()], Arc::clone(key)).keys_match()
 }
 
-/// The most certificates that a node shows: twice the longest chain that peers follow.
+/// The maximum number of certificates that a node presents: twice the longest chain that peers
+/// verify.
 pub(super) const MOST_SHOWN: usize = 14;

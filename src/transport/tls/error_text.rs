@@ -1,4 +1,4 @@
-//! What has failed, in words that say which side can mend it.
+//! TLS error messages that state the cause of a failure and the side that must fix the problem.
 
 use std::io;
 use std::time::Duration;
@@ -10,7 +10,8 @@ use super::identity::Identity;
 use crate::diagnostic::Code;
 use crate::transport::{LinkError, LinkErrorKind};
 
-/// Returns the error with the cause in words; those that are not about TLS stay as they are.
+/// Converts a TLS error into a descriptive `LinkError`, wrapped in an `io::Error`. Returns other
+/// errors unchanged.
 pub(crate) fn explain(error: io::Error, own: &Identity) -> io::Error {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     match tls {
@@ -64,20 +65,22 @@ fn kind_of(error: &Error) -> LinkErrorKind {
     }
 }
 
-/// Returns the error of a handshake that the node which was dialled has left after such a time.
+/// Returns the error for a handshake that the dialed peer closed `after` its start.
 pub(super) fn cut_short(after: Duration) -> io::Error {
-    // Whoever speaks plain text does not wait.
+    // A plaintext peer closes the connection immediately.
     if after < AT_ONCE {
         return handshake_error(LinkErrorKind::TlsInterrupted, INTERRUPTED);
     }
     handshake_error(LinkErrorKind::Timeout, LOST)
 }
 
-/// Returns the error of a handshake that the dialler has left after such a time. It has spoken TLS:
-/// anything else is no message to that.
+/// Returns the error for a handshake that the dialer closed `after` its start.
+///
+/// The dialer is known to speak TLS, because any other data would have failed as an invalid
+/// message.
 pub(super) fn left_by_dialler(after: Duration) -> io::Error {
     if after < AT_ONCE {
-        // It may have hung up long ago, while this process was paused.
+        // The dialer may have disconnected long ago, while this process was paused.
         return io::ErrorKind::ConnectionReset.into();
     }
     handshake_error(LinkErrorKind::Timeout, LOST)
@@ -91,7 +94,8 @@ fn in_words(error: &Error, own: &Identity) -> String {
         Error::InvalidMessage(_) => {
             "the peer does not speak TLS, but plain text perhaps".to_owned()
         }
-        // Without their kinds, which would make a new cause of all that a scanner tries.
+        // Omit the message types, or each variation that a port scanner tries would count as a new
+        // cause.
         Error::InappropriateMessage { .. } | Error::InappropriateHandshakeMessage { .. } => {
             "the peer sends messages of TLS out of turn".to_owned()
         }
@@ -102,7 +106,7 @@ fn in_words(error: &Error, own: &Identity) -> String {
     }
 }
 
-/// Says what is wrong with a certificate; nothing if the error is about something else.
+/// Describes a certificate error. Returns `None` for other errors.
 pub(super) fn of_certificate(error: &Error) -> Option<String> {
     match error {
         Error::InvalidCertificate(fault) => Some(of(fault)),
@@ -134,8 +138,8 @@ fn of(fault: &CertificateError) -> String {
     }
 }
 
-/// Finds the words for a fault that has no type here: it comes from `webpki`, or has been through
-/// QUIC, which makes a text of it.
+/// Describes a certificate error that is available only as text, either because the error comes
+/// from `webpki` or because QUIC has converted the error to a string.
 fn rare(fault: &str) -> String {
     let between = fault.split_once("Intermediate(").and_then(|(_, rest)| rest.split_once(')'));
     if let Some((why, _)) = between {
@@ -146,7 +150,8 @@ fn rare(fault: &str) -> String {
     words.map_or_else(|| format!("is of no use: {}", excerpt()), ToOwned::to_owned)
 }
 
-/// Returns whether a fault lies in how a certificate is written or signed.
+/// Returns whether the error concerns a certificate's version, critical extensions or signature
+/// algorithm.
 pub(super) fn is_of_form(error: &Error) -> bool {
     let fault = format!("{error:?}");
     ["UnsupportedCertVersion", "CriticalExtension", "UnsupportedSignatureAlgorithm"]
@@ -154,17 +159,17 @@ pub(super) fn is_of_form(error: &Error) -> bool {
         .any(|it| fault.contains(it))
 }
 
-/// What is wrong with an authority between a certificate and the one that nodes know.
+/// A problem with an intermediate CA certificate between the leaf and the trusted root.
 #[derive(Debug, thiserror::Error)]
 #[error("{self:?}")]
 pub(super) struct Intermediate(pub(super) String);
 
-/// What stands in front of that.
+/// The prefix of a message about an intermediate CA certificate.
 pub(super) const BY_INTERMEDIATE: &str = "is signed by an intermediate authority whose certificate";
-/// What is said of a certificate whose authority is not known.
+/// The message for a certificate with an unknown issuer.
 pub(super) const OF_STRANGERS: &str = "is signed by no authority that this node knows";
 
-/// Returns the known fault of this node's certificate that explains a peer's unspecific alert.
+/// Returns a known problem with this node's certificate that explains a peer's unspecific alert.
 fn own_fault(error: &Error, own: &Identity) -> Option<String> {
     let &Error::AlertReceived(alert) = error else { return None };
     let is_vague = matches!(
@@ -175,13 +180,14 @@ fn own_fault(error: &Error, own: &Identity) -> Option<String> {
             | AlertDescription::DecryptError
             | AlertDescription::UnsupportedCertificate
     );
-    // That of a client is rightly none of a server, and peers name that fault if they mean it.
+    // A client certificate legitimately lacks the server usage, so report a wrong usage only if the
+    // peer's alert indicates a wrong usage.
     let is_meant =
         |fault: &String| fault != OF_OTHER_USE || alert == AlertDescription::UnsupportedCertificate;
     own.fault().filter(|fault| is_vague && is_meant(fault))
 }
 
-/// Describes the alert with which the peer has ended the handshake.
+/// Describes the alert with which the peer aborted the handshake.
 fn refused(alert: AlertDescription, own: &Identity) -> String {
     match alert {
         AlertDescription::CertificateExpired => {
@@ -205,7 +211,8 @@ fn refused(alert: AlertDescription, own: &Identity) -> String {
         AlertDescription::ProtocolVersion => {
             "the peer speaks only other versions of TLS, or plain text".to_owned()
         }
-        // Without its number, which would make a new cause of all that a scanner tries.
+        // Omit the alert number, or each variation that a port scanner tries would count as a new
+        // cause.
         other if other.as_str().is_none() => {
             "the peer ends the handshake with an alert that TLS does not have".to_owned()
         }
@@ -215,7 +222,8 @@ fn refused(alert: AlertDescription, own: &Identity) -> String {
     }
 }
 
-/// Parts of the names of faults, and of the numbers of algorithms, with what they mean.
+/// Messages for rare errors, keyed by a substring of the error's name or of an algorithm's OID
+/// bytes.
 const RARE: &[(&str, &str)] = &[
     (
         "WeakKey",
@@ -263,19 +271,19 @@ const RARE: &[(&str, &str)] = &[
 ];
 const SHA1: &str =
     "is signed with SHA-1, which can be forged: it has to be signed anew, with SHA-256";
-/// 1.2.840.113549.1.1.5, as its last bytes are shown.
+/// The trailing bytes of OID 1.2.840.113549.1.1.5, as formatted by `Debug`.
 const SHA1_WITH_RSA: &str = "247, 13, 1, 1, 5,";
-/// 1.2.840.10045.4.1, in the same way.
+/// The trailing bytes of OID 1.2.840.10045.4.1, as formatted by `Debug`.
 const SHA1_WITH_ECDSA: &str = "206, 61, 4, 1]";
 const OF_OTHER_USE: &str = "is not for this use: it needs serverAuth and clientAuth as extended key \
      usage; that of a client, clientAuth alone (the limits of intermediate authorities count too)";
 const UNREADABLE: &str = "cannot be read";
-/// The most characters of a fault that has no words here.
+/// The maximum number of characters quoted from an unrecognized error.
 const LONGEST_EXCERPT: usize = 100;
 const INTERRUPTED: &str =
     "the peer ended the link in the middle of the TLS handshake; it may speak plain text";
 const LOST: &str = "the peer has waited for the TLS handshake in vain; one of the two has stood still, or large packets may be lost on the way (MTU)";
-/// The time within which a peer ends a handshake that it does not understand.
+/// The time within which a peer closes a connection whose handshake the peer does not understand.
 const AT_ONCE: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

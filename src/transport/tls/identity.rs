@@ -1,4 +1,4 @@
-//! Who a node is to its peers, from files that may change while it runs.
+//! TLS identity of a node, with automatic reloading of changed certificate files.
 
 use std::collections::hash_map::RandomState;
 use std::fmt;
@@ -19,51 +19,55 @@ use crate::diagnostic::{Code, Diagnostic};
 use crate::transport::peer_names::is_allowed;
 use crate::transport::{MayBe, PeerNames, Proven};
 
-/// The certificate of a node, its private key, and the authorities whose certificates it trusts.
+/// A node's certificate and private key, and the certificate authorities (CAs) that the node
+/// trusts.
 ///
-/// Give the cluster an authority of its own: whoever has a certificate of it may talk to the nodes.
-/// Clones are the same identity.
+/// Use a dedicated CA for the cluster, because any holder of a certificate from a trusted CA can
+/// connect to the nodes. All clones share the same identity.
 #[derive(Clone)]
 pub struct Identity(Arc<Shared>);
 
 struct Shared {
-    /// None for an identity that was made of bytes.
+    /// The file paths, or `None` for an identity created from bytes.
     files: Option<Sources<PathBuf>>,
     allowed: Vec<String>,
     state: Mutex<State>,
-    /// Locked only while `state` is.
+    /// Locked only while `state` is locked.
     reading: Mutex<Reading>,
-    /// The keys of the hashes of files.
+    /// The hasher for detecting changes in the files' contents.
     hasher: RandomState,
 }
 
 #[derive(Clone)]
 struct State {
     keys: Arc<Keys>,
-    /// The hash of the files that `keys` are from, or `later`.
+    /// The hash of the file contents from which `later`, if set, or else `keys` was loaded.
     seen: u64,
     looked_at: Instant,
-    /// What the files hold, if peers would refuse it now: it may only become valid later.
+    /// Loaded keys that peers would currently reject. The keys are retained because they may become
+    /// valid later.
     later: Option<Arc<Keys>>,
-    /// Says why what the files hold is not in use, if so.
+    /// The reason why the current file contents are not in use, if any.
     refused: Option<String>,
-    /// Says why a renewed certificate among `keys` is not shown although its time has come, if so.
+    /// The reason why a renewed certificate in `keys` is not presented although its validity period
+    /// has started, if any.
     passed_over: Option<String>,
-    /// The addresses of the nodes whose identity it is, one for each host.
+    /// The addresses of the nodes that use this identity, with an entry per host.
     nodes: Vec<Address>,
-    /// Whether a client has it.
+    /// Whether a client node uses this identity.
     has_client: bool,
 }
 
 impl Identity {
-    /// Reads certificate, private key and authorities from files.
+    /// Loads the certificate, private key and trusted CAs from files.
     ///
-    /// The certificate may be followed by those that lead to its authority. Keys may be PKCS#8,
-    /// SEC1 or PKCS#1. When the files change, new links use what they say, and those that are there
-    /// go on.
+    /// The certificate file may also contain intermediate certificates. The key may be in PKCS#8,
+    /// SEC1 or PKCS#1 format. When the files change, new links use the new contents, and existing
+    /// links stay open.
     ///
     /// # Errors
-    /// [`IdentityError`], which names the file and what is wrong with it.
+    /// Returns an [`IdentityError`] that names the file and the problem if a file is unreadable or
+    /// invalid.
     pub fn from_pem_files(
         certificate: impl Into<PathBuf>,
         key: impl Into<PathBuf>,
@@ -73,10 +77,10 @@ impl Identity {
         Self::from_files(Sources { own, authorities: authorities.into() })
     }
 
-    /// Takes the contents of such files.
+    /// Creates an identity from the PEM contents of the certificate, private key and trusted CAs.
     ///
     /// # Errors
-    /// [`IdentityError`].
+    /// Returns an [`IdentityError`] if any input is invalid.
     pub fn from_pem(
         certificate: impl AsRef<[u8]>,
         key: impl AsRef<[u8]>,
@@ -90,17 +94,21 @@ impl Identity {
         Ok(Self::new(None, Keys::new(&Sources { own, authorities })?, RandomState::new(), 0))
     }
 
-    /// Reads only authorities: for a node that never listens, and only dials those that allow
-    /// [anonymous clients](super::Tls::allow_anonymous_clients).
+    /// Loads only the trusted CAs, for a node without a certificate.
+    ///
+    /// Such a node cannot listen, and can dial only nodes that allow [anonymous
+    /// clients](super::Tls::allow_anonymous_clients).
     ///
     /// # Errors
-    /// [`IdentityError`].
+    /// Returns an [`IdentityError`] if the file is unreadable or invalid.
     pub fn anonymous(authorities: impl Into<PathBuf>) -> Result<Self, IdentityError> {
         Self::from_files(Sources { own: None, authorities: authorities.into() })
     }
 
-    /// Lets peers whose certificate has one of these names use any address, and not only those that
-    /// the certificate names: `spiffe://shop/web`, say. A `*` at the end stands for any rest.
+    /// Allows peers whose certificate contains any of `names` to claim any address, instead of only
+    /// the addresses in their certificate.
+    ///
+    /// An example name is `spiffe://shop/web`. A trailing `*` matches any suffix.
     #[must_use]
     pub fn allow<N: Into<String>>(self, names: impl IntoIterator<Item = N>) -> Self {
         let allowed = self.0.allowed.iter().cloned().chain(names.into_iter().map(Into::into));
@@ -113,15 +121,18 @@ impl Identity {
         }))
     }
 
-    /// Reads the files again at once. By themselves they are read when a link is made, once a
-    /// second at most.
+    /// Reloads the files immediately.
+    ///
+    /// The files are also reloaded automatically when a link is established, at most once per
+    /// second.
     ///
     /// # Errors
-    /// [`IdentityError`]; then the former certificate stays in use.
+    /// Returns an [`IdentityError`] if the files are unreadable or unusable. The previous
+    /// certificate then stays in use.
     pub fn reload(&self) -> Result<(), IdentityError> {
         let Some(contents) = self.0.files.as_ref().map(Sources::read) else { return Ok(()) };
         let mut state = self.0.state.lock();
-        // What that one brings is older.
+        // Discard any background read in progress, because its result would be older.
         *self.0.reading.lock() = Reading::default();
         self.0.follow_dates(&mut state);
         self.0.reload(&mut state, contents)
@@ -153,20 +164,20 @@ impl Identity {
         }))
     }
 
-    /// Returns what new links use, from the files as they are.
+    /// Returns the keys for new links. Checks the files for changes at most once per second.
     pub(crate) fn keys(&self) -> Arc<Keys> {
         let mut state = self.0.state.lock();
         if state.looked_at.elapsed() >= BETWEEN_LOOKS {
             self.0.follow_dates(&mut state);
             let contents = self.0.files.as_ref().and_then(|it| self.0.reading.lock().poll(it));
-            // What is wrong is among the concerns.
+            // A failure is reported through `diagnostics`.
             drop(contents.map(|contents| self.0.reload(&mut state, contents)));
         }
         Arc::clone(&state.keys)
     }
 
-    /// Takes note of whom a peer's certificate names, and what it is good for; those above it
-    /// follow it.
+    /// Records the names and permitted usage of a peer's certificate in `peer`. `shown` is the
+    /// peer's chain, starting with the leaf.
     pub(crate) fn introduce(&self, shown: &[CertificateDer<'_>], peer: &PeerNames) {
         let facts = shown.first().and_then(|certificate| certificate::read(certificate));
         let subject = facts.as_ref().map(Facts::title).unwrap_or_default();
@@ -176,7 +187,8 @@ impl Identity {
         let shown: Vec<_> = shown.iter().cloned().map(CertificateDer::into_owned).collect();
         let ends = shown.iter().filter_map(|der| certificate::read(der));
         let end = ends.map(|facts| facts.until.to_system_time()).min();
-        // Links may ask each second, so signatures are checked only when something has changed.
+        // Links may revalidate every second, so verify signatures only if the keys have changed or
+        // a certificate has expired.
         let (identity, taken_by) = (self.clone(), Mutex::new(Weak::new()));
         let fault = Box::new(move || {
             let (keys, mut taken_by) = (identity.keys(), taken_by.lock());
@@ -191,21 +203,22 @@ impl Identity {
         peer.note(Proven { names, may_be, is_of_client, subject, fault });
     }
 
-    /// Says why peers that know its authority would refuse the certificate, if so.
+    /// Returns the reason why peers that trust the issuer would reject this node's certificate, if
+    /// any.
     pub(super) fn fault(&self) -> Option<String> {
         let keys = Arc::clone(&self.0.state.lock().keys);
         let Faults { dialling, dialled } = keys.faults().whoever_has_signed();
         dialling.or(dialled)
     }
 
-    /// Says when the certificate is valid.
+    /// Formats the validity period of this node's certificate.
     pub(super) fn dates(&self) -> String {
         let keys = Arc::clone(&self.0.state.lock().keys);
         keys.facts().map_or_else(|| "none".to_owned(), Facts::dates)
     }
 
-    /// Says why peers take whoever shows the certificate for a client, which can be no member, if
-    /// they do.
+    /// Returns the reason why peers treat this identity as a client that cannot join a cluster, if
+    /// any.
     pub(crate) fn why_no_member(&self) -> Option<String> {
         let keys = self.keys();
         let fault = || keys.lasting_faults().dialled.unwrap_or_default();
@@ -217,8 +230,10 @@ impl Identity {
         self.diagnostics(own).into_iter().map(|problem| problem.message).collect()
     }
 
-    /// Returns the current and the imminent problems with the certificate. After this call, a
-    /// reloaded certificate must name the host of `own` if the previous certificate did.
+    /// Returns the current and imminent problems with the certificate.
+    ///
+    /// After this call, a reloaded certificate must name the host of `own` if the previous
+    /// certificate did.
     pub(crate) fn diagnostics(&self, own: &Address) -> Vec<Diagnostic> {
         let problem = |message: String| Diagnostic::new(Code::NodeCertificate, own, message);
         self.0.state.lock().note(own);
@@ -237,7 +252,7 @@ impl Identity {
             true => keys.faults().whoever_has_signed(),
             false => keys.faults(),
         };
-        // Nobody dials a client.
+        // A client is never dialed, so problems with the server usage matter only for other nodes.
         let of_client = dialled.as_ref().filter(|_| dialling.is_none() && keys.is_own_of_client());
         let of_client = of_client.map(|why| format!("{why}, so this node may not become a member"));
         let dialled = of_client.or(dialled).filter(|_| !own.is_nowhere());
@@ -247,7 +262,8 @@ impl Identity {
         // Validation reports wrong dates before any other fault.
         let age = facts.age(SystemTime::now()).filter(|_| !is_invalid || fault.is_none());
         let age = age.map(|age| format!("{age}: it is {}", facts.dates()));
-        // Whether an expired intermediate matters depends on the authorities, and is a fault if so.
+        // An expired intermediate matters only for some sets of trusted CAs, and then appears in
+        // `fault`.
         let all = [
             (fault, Some(cause)),
             (age, is_invalid.then_some(cause)),
@@ -262,7 +278,8 @@ impl Identity {
 }
 
 impl State {
-    /// Notes whose identity it is. Nobody dials a client, so its host is of no matter.
+    /// Records that `node` uses this identity. A client's host is irrelevant, because a client is
+    /// never dialed.
     fn note(&mut self, node: &Address) {
         self.has_client |= node.is_nowhere();
         if !node.is_nowhere() && self.nodes.iter().all(|it| it.host() != node.host()) {
@@ -272,7 +289,7 @@ impl State {
 }
 
 impl Shared {
-    /// Returns which addresses a node may have whose certificate has these names.
+    /// Returns the addresses that a peer with these certificate names is allowed to claim.
     fn may_be(&self, names: &[String]) -> MayBe {
         if names.iter().any(|name| is_allowed(name, &self.allowed)) {
             MayBe::Anybody
@@ -281,7 +298,8 @@ impl Shared {
         }
     }
 
-    /// Says whom a certificate names in place of a node, if so.
+    /// Returns a description of the mismatch if the certificate does not cover the address of
+    /// `node`.
     fn misnamed(&self, facts: &Facts, node: &Address) -> Option<String> {
         let names = PeerNames::default();
         names.prove(facts.names.clone(), self.may_be(&facts.names));
@@ -311,26 +329,29 @@ impl Shared {
         outcome
     }
 
-    /// Says which node a certificate does not name, although the present one does.
+    /// Returns a description of the mismatch if the `next` certificate no longer covers a node that
+    /// the current certificate covers.
     fn misnames(&self, next: &Keys, state: &State) -> Option<String> {
         let (next, present) = (next.facts()?, state.keys.facts()?);
         let mut named = state.nodes.iter().filter(|node| self.misnamed(present, node).is_none());
         named.find_map(|node| self.misnamed(next, node))
     }
 
-    /// Says in what a certificate is worse than the present one.
+    /// Returns a problem that the `next` certificate has and the current certificate does not, if
+    /// any.
     fn worse(&self, next: &Keys, state: &State) -> Option<String> {
         let is_of_client = state.has_client && state.nodes.is_empty();
         let faults = match is_of_client {
             true => Faults { dialled: None, ..next.faults().whoever_has_signed() },
             false => next.faults(),
         };
-        // That the former one has ended excuses nothing: the node goes on with the links that it
-        // has.
+        // Ignore the current certificate's expiry, which does not justify a faulty replacement: the
+        // node keeps its existing links.
         faults.beside(&state.keys.lasting_faults()).or_else(|| self.misnames(next, state))
     }
 
-    /// Takes the certificates whose time has come, among those that were read.
+    /// Reselects the chain among the loaded certificates when a validity period starts, nears its
+    /// end or ends.
     fn follow_dates(&self, state: &mut State) {
         state.looked_at = Instant::now();
         let next = state.keys.chosen_anew();
@@ -382,7 +403,8 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// The time for which files are taken to be as they were: a storm of links reads them once.
+/// The minimum interval between automatic reloads, so that a burst of new links reads the files
+/// only once.
 const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
@@ -426,7 +448,7 @@ mod tests {
         write(SystemTime::now() + day);
         identity.reload().unwrap();
         assert!(matches!(&of("client-7.invalid")[..], [it] if it.contains("expires soon")));
-        // Members have to know each other's authority.
+        // Cluster members must trust each other's CA.
         let is_both = |all: &[String]| matches!(all, [one, other] if one.contains("no authority") && other.contains("expires soon"));
         assert!(is_both(&of("127.0.0.1")), "{:?}", of("127.0.0.1"));
         write(SystemTime::now() - day);

@@ -1,4 +1,5 @@
-//! What a node shows and whom it trusts, and the configurations of links that follow from it.
+//! TLS key material: a node's certificate chain and trusted CAs, and the rustls configurations
+//! built from them.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -21,30 +22,30 @@ use super::error_text::{self, BY_INTERMEDIATE};
 use super::pem::{AUTHORITY, Blocks, Contents, IdentityError, PRIVATE_KEY, Sources};
 use super::verifier::Authorities;
 
-/// A certificate with its private key, and the authorities that sign those of the peers.
+/// A node's certificate and private key, and the CAs trusted to sign peer certificates.
 #[derive(Debug)]
 pub(crate) struct Keys {
-    /// None for a node without a certificate, which can only dial.
+    /// `None` for a node without a certificate, which can only dial.
     own: Option<Chain>,
     authorities: Authorities,
     provider: Arc<CryptoProvider>,
-    /// Whether the own certificate is for clients alone, once somebody has asked.
+    /// Whether the node's certificate is client-only. Computed on first use.
     is_of_client: OnceLock<bool>,
 }
 
-/// What does not belong among the authorities.
+/// The description of leaf certificates found in the CA file, where they do not belong.
 const LEAVES: &str = "certificates of nodes or clients";
 
-/// Why peers would refuse a certificate, if so.
+/// The reasons why peers would reject a certificate, by role.
 #[derive(Debug, Default)]
 pub(super) struct Faults {
-    /// Those that the node dials.
+    /// The reason for rejection as a client certificate, by peers that this node dials.
     pub(super) dialling: Option<String>,
-    /// Those that dial it.
+    /// The reason for rejection as a server certificate, by peers that dial this node.
     pub(super) dialled: Option<String>,
 }
 
-/// Whether those who dial must show a certificate.
+/// Whether dialing peers must present a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Clients {
     ShowCertificates,
@@ -52,13 +53,15 @@ pub(crate) enum Clients {
 }
 
 impl Keys {
-    /// Puts an identity together. Certificate and key may be in one file, or in each other's, and
-    /// the certificates between the own one and its authority may be in any of the files.
+    /// Builds the keys from file contents.
+    ///
+    /// The certificate and the private key may share a file, or their files may be swapped.
+    /// Intermediate certificates may be in any of the files.
     pub(super) fn new(sources: &Sources<Contents>) -> Result<Self, IdentityError> {
         let trusted = Blocks::read(&sources.authorities)?;
         let provider = Arc::new(aws_lc_rs::default_provider());
         let mut roots = RootCertStore::empty();
-        // Whoever has the key of one of these must not be able to sign others.
+        // Never trust a leaf as a CA, or the holder of its key could issue further certificates.
         let is_leaf = |der: &CertificateDer<'_>| certificates::is_issued_leaf(der, &provider);
         let (leaves, signers): (Vec<_>, Vec<_>) =
             trusted.certificates.iter().cloned().partition(is_leaf);
@@ -79,7 +82,7 @@ impl Keys {
             Some(own) => Some(read_own(own, (trusted.certificates, &signers), &provider)?),
             None => None,
         };
-        // One file may have all that a node needs.
+        // A single file may contain the CAs and the node's own certificate, which needs no warning.
         let is_own = |der: &CertificateDer<'_>| {
             own.as_ref().is_some_and(|own| own.key.cert.first() == Some(der))
         };
@@ -91,7 +94,8 @@ impl Keys {
         Ok(Self { own, authorities, provider, is_of_client: OnceLock::new() })
     }
 
-    /// Returns them with the certificates that are of most use now, if a date has passed.
+    /// Returns keys with a newly selected chain if any certificate's validity rank has changed.
+    /// Otherwise returns `None`.
     pub(super) fn chosen_anew(&self) -> Option<Self> {
         Some(Self {
             own: Some(self.own.as_ref()?.chosen_anew()?),
@@ -101,12 +105,13 @@ impl Keys {
         })
     }
 
-    /// Returns what the own certificate says.
+    /// Returns the parsed fields of the node's own certificate.
     pub(super) fn facts(&self) -> Option<&Facts> {
         Some(&self.own.as_ref()?.shown.first()?.facts)
     }
 
-    /// Says which intermediate authority ends soon, unless a renewed one does as well in its place.
+    /// Describes an intermediate certificate that expires soon, unless an equally usable renewed
+    /// copy is available.
     pub(super) fn ending_intermediate(&self) -> Option<String> {
         let (own, now) = (self.own.as_ref()?, SystemTime::now());
         let above = own.shown.iter().skip(1);
@@ -119,37 +124,41 @@ impl Keys {
         })
     }
 
-    /// Returns the authorities that are of no use, since their keys are too weak.
+    /// Returns the CAs that are unusable because of their RSA key size.
     pub(super) fn weak_authorities(&self) -> &[Facts] {
         self.authorities.weak()
     }
 
-    /// Says why peers with the same authorities would refuse the own certificate.
+    /// Returns the reasons why peers with the same CAs would currently reject the node's
+    /// certificate.
     pub(super) fn faults(&self) -> Faults {
         self.own_faults_at(UnixTime::now())
     }
 
-    /// Says why they would refuse it whatever its age.
+    /// Returns the reasons why peers with the same CAs would reject the node's certificate,
+    /// ignoring validity periods.
     pub(super) fn lasting_faults(&self) -> Faults {
         self.own_faults_at(self.valid_time())
     }
 
-    /// Returns whether the own certificate is for clients alone, whatever its age.
+    /// Returns whether the node's certificate is client-only, ignoring validity periods.
     pub(super) fn is_own_of_client(&self) -> bool {
         let is_of_client = |own: &Chain| self.is_for_other_use(&own.key.cert, self.valid_time());
         *self.is_of_client.get_or_init(|| self.own.as_ref().is_some_and(is_of_client))
     }
 
-    /// Returns whether one of these authorities has signed the certificate of an identity.
+    /// Returns whether the trusted CAs of `self` accept the certificate of `other`, ignoring
+    /// validity periods.
     pub(super) fn knows_signer_of(&self, other: &Self) -> bool {
         let faults = |own: &Chain| self.faults_of(&own.key.cert, other.valid_time());
         other.own.as_ref().map(faults).is_some_and(|faults| faults.dialling.is_none())
     }
 
-    /// Returns the time next to this one at which the own certificate is valid.
+    /// Returns the time closest to now at which the node's certificate chain is valid.
     fn valid_time(&self) -> UnixTime {
         let shown = self.own.iter().flat_map(|own| &own.shown);
-        // The way to an authority of this node has the last word.
+        // Certificates on a path to a trusted CA are applied last, so that their validity periods
+        // take precedence.
         let known = shown.clone().chain(shown.filter(|it| it.is_rooted)).map(|it| &it.facts);
         let now = Duration::from_secs(UnixTime::now().as_secs());
         let valid = known.fold(now, |time, facts| facts.nearest_valid(time));
@@ -161,15 +170,17 @@ impl Keys {
         own.map_or_else(Faults::default, |own| self.faults_of(&own.key.cert, time))
     }
 
-    /// Says why this node would let nobody in any more with a certificate that it has taken before,
-    /// if so. Those above it follow it.
+    /// Revalidates a previously accepted peer chain, which starts with the leaf. Returns the reason
+    /// if this node would now reject the chain.
     pub(super) fn fault_of_peer(&self, shown: &[CertificateDer<'_>]) -> Option<String> {
-        // It is good for one use at least, or it would not have been taken.
+        // The chain was accepted for at least one role, so report a problem only if both roles now
+        // fail.
         let Faults { dialling, dialled } = self.faults_of(shown, UnixTime::now());
         dialled.and(dialling)
     }
 
-    /// Says why peers with these authorities would refuse a certificate at a time.
+    /// Returns the reasons why peers with these CAs would reject the chain `shown` at the time
+    /// `at`.
     fn faults_of(&self, shown: &[CertificateDer<'_>], at: UnixTime) -> Faults {
         let Some((leaf, above)) = shown.split_first() else { return Faults::default() };
         let dialling = self.authorities.of_clients().ok().and_then(|check| {
@@ -180,9 +191,10 @@ impl Keys {
         Faults { dialling, dialled }
     }
 
-    /// Returns whether a certificate that was taken is for clients alone: so is any that does not
-    /// prove to be a node's, since its peer chooses what else is wrong with it. Those above it
-    /// follow it.
+    /// Returns whether an accepted peer chain, which starts with the leaf, is client-only.
+    ///
+    /// Any failure to verify as a server certificate counts, not only a wrong usage, because the
+    /// peer controls which other errors its chain has.
     pub(super) fn is_of_client(&self, shown: &[CertificateDer<'_>]) -> bool {
         let Some((leaf, above)) = shown.split_first() else { return false };
         self.fault_when_dialled(leaf, above, UnixTime::now()).is_some()
@@ -198,7 +210,7 @@ impl Keys {
         )
     }
 
-    /// Returns what is wrong with the certificate of a node that is dialled.
+    /// Verifies a chain as a server certificate, and returns the error, if any.
     fn fault_when_dialled(
         &self,
         leaf: &CertificateDer<'_>,
@@ -206,13 +218,15 @@ impl Keys {
         now: UnixTime,
     ) -> Option<Error> {
         let check = self.authorities.of_servers().ok()?;
-        // Any name will do: the node looks at those by itself.
+        // The name is arbitrary, because the node checks names separately.
         let name = ServerName::try_from("any.name").ok()?;
         check.verify_server_cert(leaf, above, &name, &[], now).err()
     }
 
-    /// Returns the configuration for dialling. No session is resumed, here and below: that would
-    /// spare the check of certificates that have expired or changed since.
+    /// Returns the configuration for outgoing links.
+    ///
+    /// Session resumption is disabled here and in `server_config`, because resumption would skip
+    /// the verification of certificates that have since expired or changed.
     pub(crate) fn client_config(
         &self,
         versions: &[&'static SupportedProtocolVersion],
@@ -231,7 +245,7 @@ impl Keys {
         Ok(Arc::new(config))
     }
 
-    /// Returns the configuration for links that peers dial.
+    /// Returns the configuration for incoming links.
     pub(crate) fn server_config(
         &self,
         versions: &[&'static SupportedProtocolVersion],
@@ -258,14 +272,14 @@ impl Keys {
 }
 
 impl Faults {
-    /// Returns a fault that a former certificate did not have.
+    /// Returns a problem that the `former` certificate did not have, if any.
     pub(super) fn beside(self, former: &Self) -> Option<String> {
         let dialling = self.dialling.filter(|why| former.dialling.as_ref() != Some(why));
         dialling.or(self.dialled.filter(|_| former.dialled.is_none()))
     }
 
-    /// Leaves out that this node does not know the authority. Its peers may: clients often have one
-    /// of their own.
+    /// Removes unknown-issuer errors. Peers may trust a CA that this node does not, because clients
+    /// often have their own CA.
     pub(super) fn whoever_has_signed(self) -> Self {
         let kept = |why: Option<String>| why.filter(|why| why != error_text::OF_STRANGERS);
         Self { dialling: kept(self.dialling), dialled: kept(self.dialled) }
@@ -302,7 +316,8 @@ fn warn_of_weak_authorities(file: &str, signers: &[CertificateDer<'_>], provider
     }
 }
 
-/// Reads what a node shows, from its own files and those in the file of its authorities.
+/// Loads the node's chain and private key from the certificate file, the key file and the
+/// certificates of the CA file.
 fn read_own(
     [certificate, key]: &[Contents; 2],
     (trusted, authorities): (Vec<CertificateDer<'static>>, &[CertificateDer<'static>]),

@@ -1,13 +1,12 @@
-//! TLS links between nodes: scheme `tls`, over [TCP](super::tcp).
+//! TLS transport (scheme `tls`) with mutual authentication, over [TCP](super::tcp).
 //!
-//! Both sides show a certificate, and each checks the other's: that one of the [`Identity`]'s
-//! authorities has signed it, and that it names the address which the peer claims. The node makes
-//! the second check when it learns that address, with
-//! [`Link::peer_names`](super::Link::peer_names); so a seed can be dialled by another name than its
-//! own, and says who it is.
+//! Each side presents a certificate, and verifies that the peer's certificate is signed by a CA of
+//! the [`Identity`] and names the address that the peer claims. The node performs the name check
+//! with [`Link::peer_names`](super::Link::peer_names) once the peer has announced its address. A
+//! seed can therefore be dialed by a name other than its own.
 //!
-//! A link is there as soon as the TCP connection is. Its first read or write makes the TLS
-//! handshake, so a slow peer takes no time but its own.
+//! A link is returned as soon as the TCP connection is established. The link's first read or write
+//! performs the TLS handshake, so a slow peer does not delay other peers.
 //!
 //! ```no_run
 //! # async fn start() -> Result<(), Box<dyn std::error::Error>> {
@@ -62,27 +61,29 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Creates the transport of a node with this identity.
+    /// Creates a TLS transport that authenticates with `identity`.
     pub fn new(identity: Identity) -> Self {
         let tcp = TcpTransport::new();
         Self { identity, tcp, versions: ONLY_1_3, clients: Clients::ShowCertificates }
     }
 
-    /// Sets the options of the sockets.
+    /// Sets the TCP socket options.
     #[must_use]
     pub fn tcp_settings(self, settings: TcpSettings) -> Self {
         Self { tcp: TcpTransport::with_settings(settings), ..self }
     }
 
-    /// Talks TLS 1.2 too, to proxies and machines that know nothing later.
+    /// Allows TLS 1.2 in addition to TLS 1.3, for proxies and machines without TLS 1.3 support.
     #[must_use]
     pub fn allow_tls_1_2(self) -> Self {
         Self { versions: FROM_1_2, ..self }
     }
 
-    /// Asks no certificate of those who dial this node. Then anybody who can reach it may send it
-    /// messages, and may call itself any address: a member's too. Nobody who dials it counts as
-    /// authenticated, or has a name, though they have a certificate.
+    /// Disables client certificate authentication for incoming links.
+    ///
+    /// Anyone who can reach this node can then send messages and claim any address, including a
+    /// member's address. No incoming peer counts as authenticated or has a name, even if the peer
+    /// has a certificate.
     #[must_use]
     pub fn allow_anonymous_clients(self) -> Self {
         Self { clients: Clients::MayBeAnonymous, ..self }
@@ -160,7 +161,6 @@ impl Tls {
     }
 }
 
-/// A TLS listener.
 #[derive(Debug)]
 struct Acceptor {
     tcp: TcpAcceptor,

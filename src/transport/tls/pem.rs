@@ -1,7 +1,7 @@
-//! Certificates and keys as people have them in files.
+//! Lenient PEM and DER parsing of certificate and key files.
 //!
-//! Text may have a byte order mark, any line ends or none, white space around lines, and words
-//! between the blocks; it may be UTF-16. Binary (DER) files are taken as well.
+//! PEM input may have a byte order mark, any line endings or none, whitespace around lines, and
+//! text between blocks. UTF-16 text and binary DER files are also accepted.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -12,26 +12,27 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use super::certificate;
 use crate::files::shown;
 
-/// Why there is no identity. The fault of whoever wrote the files; nothing was started.
+/// The error returned when an identity cannot be loaded from the given files or bytes. A failed
+/// load has no effect.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum IdentityError {
     /// A file cannot be read.
     #[error("cannot read {file}: {source}")]
     Unreadable {
-        /// The file.
+        /// The name of the file.
         file: String,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A file does not hold what is needed of it.
+    /// A file lacks a required item.
     #[error("{file} holds no {wanted}; it holds {found}")]
     Missing {
-        /// The file.
+        /// The name of the file.
         file: String,
-        /// What is needed.
+        /// A description of the required item.
         wanted: &'static str,
-        /// What is there instead.
+        /// A description of the file's actual contents.
         found: String,
     },
     /// The private key is protected by a passphrase.
@@ -39,56 +40,57 @@ pub enum IdentityError {
         "the key in {file} is encrypted; `openssl pkey -in KEY -out PLAIN` writes it without a passphrase"
     )]
     Encrypted {
-        /// The file.
+        /// The name of the key file.
         file: String,
     },
-    /// The private key is one that peers do not take.
+    /// The private key is damaged, or has a type or size that peers do not accept.
     #[error(
         "the key in {file} is damaged, or none that peers take: they take RSA with 2048 to 8192 bits, P-256, \
          P-384, P-521 and Ed25519"
     )]
     UselessKey {
-        /// The file.
+        /// The name of the key file.
         file: String,
     },
-    /// The certificate is one that nobody takes.
+    /// The certificate has a defect for which every peer would reject the certificate.
     #[error("the certificate in {file} {why}")]
     UselessCertificate {
-        /// The file.
+        /// The name of the certificate file.
         file: String,
-        /// What is wrong with it.
+        /// A description of the defect.
         why: String,
     },
-    /// A block cannot be read.
+    /// A PEM block or certificate cannot be parsed.
     #[error("{file} is damaged: {why}")]
     Damaged {
-        /// The file.
+        /// The name of the file.
         file: String,
-        /// What is wrong.
+        /// A description of the parse error.
         why: String,
     },
-    /// Peers would refuse the certificate that the files hold now, and not the former one.
+    /// A reload found a certificate that peers would reject for a reason that does not apply to the
+    /// previous certificate.
     #[error("the certificate in the changed files {why}")]
     Useless {
-        /// What is wrong with it.
+        /// The reason for the rejection.
         why: String,
     },
-    /// No certificate belongs to the private key.
+    /// No certificate matches the private key.
     #[error("the key in {key} belongs to no certificate in {certificate}")]
     Unfitting {
-        /// The file with the certificate.
+        /// The name of the certificate file.
         certificate: String,
-        /// The file with the key.
+        /// The name of the key file.
         key: String,
     },
 }
 
 debug_in_words!(IdentityError);
 
-/// What an identity is made of: files, or their contents.
+/// The inputs of an identity, as either file paths or file contents.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Sources<T> {
-    /// The certificate and its private key.
+    /// The certificate and its private key, or `None` for an anonymous identity.
     pub(super) own: Option<[T; 2]>,
     pub(super) authorities: T,
 }
@@ -96,14 +98,14 @@ pub(super) struct Sources<T> {
 /// The contents of a file.
 #[derive(Hash)]
 pub(super) struct Contents {
-    /// What errors call it.
+    /// The name used in error messages.
     pub(super) name: String,
     pub(super) bytes: Vec<u8>,
 }
 
 impl IdentityError {
-    /// Returns which of the files is at fault, the certificate, its key and the authorities; they
-    /// may be one.
+    /// Returns the index of the file that caused the error. `files` lists the certificate, key and
+    /// CA files in this order, and may contain the same path more than once.
     pub(crate) fn place(&self, files: [&str; 3]) -> usize {
         let (file, is_of_key) = match self {
             Self::Missing { wanted: AUTHORITY, .. } => return 2,
@@ -121,9 +123,9 @@ impl IdentityError {
     }
 }
 
-/// What is missing where a node can trust nobody.
+/// The `wanted` description when no CA certificate is found.
 pub(super) const AUTHORITY: &str = "certificate of an authority";
-/// What is missing where a node has no key.
+/// The `wanted` description when no private key is found.
 pub(super) const PRIVATE_KEY: &str = "private key";
 
 impl Sources<PathBuf> {
@@ -149,12 +151,12 @@ impl Contents {
     }
 }
 
-/// What is in a file.
+/// The certificates and keys parsed from a file.
 #[derive(Debug, Default)]
 pub(super) struct Blocks {
     pub(super) certificates: Vec<CertificateDer<'static>>,
     pub(super) keys: Vec<PrivateKeyDer<'static>>,
-    /// All of it in words.
+    /// Descriptions of all items in the file, for error messages.
     found: Vec<String>,
 }
 
@@ -203,7 +205,7 @@ impl Blocks {
         blocks
     }
 
-    /// Says that something is missing.
+    /// Returns the error for a file that lacks the item `wanted`.
     pub(super) fn missing(&self, contents: &Contents, wanted: &'static str) -> IdentityError {
         let found = match self.found.as_slice() {
             [] => "nothing of the kind".to_owned(),
@@ -213,12 +215,14 @@ impl Blocks {
     }
 }
 
-/// Returns whether these are the first bytes of a certificate in binary: two long sequences.
+/// Returns whether `bytes` look like the start of a DER certificate: two nested sequences with
+/// long-form lengths.
 fn begins_certificate(bytes: &[u8]) -> bool {
     matches!(bytes, [DER_SEQUENCE, 0x82, _, _, DER_SEQUENCE, 0x81 | 0x82])
 }
 
-/// Says what is wrong with a block, whose lines the error has as numbers.
+/// Describes a PEM error. The error's own message would print the offending line as a list of byte
+/// values.
 fn in_words(error: &pem::Error) -> String {
     match error {
         pem::Error::MissingSectionEnd { end_marker } => {
@@ -237,7 +241,8 @@ fn in_words(error: &pem::Error) -> String {
     }
 }
 
-/// Returns the label that a text begins with, and nothing of a key that follows on its line.
+/// Returns the PEM label at the start of `text`, excluding any key material that follows on the
+/// same line.
 fn label(text: &str) -> String {
     let is_of_label = |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit();
     let words = text.split('-').next().unwrap_or_default().split(' ');
@@ -246,8 +251,8 @@ fn label(text: &str) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// Returns the lines of blocks that stand on one, as after `echo $KEY`, or `cat` of a file without
-/// a last line end; any other line as it is.
+/// Restores the line breaks of PEM blocks that were joined on a single line, as by `echo $KEY` or
+/// by concatenating files without a final newline. Returns other lines unchanged.
 fn lines_of(line: &str) -> String {
     if !line.starts_with(BEGIN) && !line.starts_with(END) || line.matches(DASHES).count() % 2 == 1 {
         return format!("{line}\n");
@@ -259,15 +264,15 @@ fn lines_of(line: &str) -> String {
     line.split(DASHES).enumerate().map(as_line).collect()
 }
 
-/// Returns the text with lines as they ought to be.
+/// Decodes a file as text, and normalizes its lines for the PEM parser.
 fn text(bytes: &[u8]) -> String {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),
         _ => String::from_utf8_lossy(bytes).into_owned(),
     };
-    // Each of several files that were put together may have begun with a BOM. Variables of the
-    // environment often hold line ends as two letters.
+    // Each of several concatenated files may start with a BOM. Environment variables often contain
+    // newlines as the literal characters `\n`.
     let text = text.replace('\u{feff}', "").replace("\\n", "\n");
     text.lines().map(|line| lines_of(line.trim())).collect()
 }
@@ -282,11 +287,12 @@ fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
-/// Letters of a word in a label, as in `CERTIFICATE`.
+/// The maximum length of a word in a PEM label, which is the length of `CERTIFICATE`.
 const LONGEST_WORD: usize = 11;
-/// How certificates and keys begin in binary.
+/// The ASN.1 `SEQUENCE` tag, which is the first byte of DER certificates and keys.
 const DER_SEQUENCE: u8 = 0x30;
-/// The version of the archives that Windows and Java make (`.p12`, `.pfx`); keys have lower ones.
+/// The encoded version field (3) of PKCS#12 archives (`.p12`, `.pfx`), as created by Windows and
+/// Java. Private keys have lower version numbers.
 const PKCS_12: &[u8] = &[2, 1, 3];
 
 #[cfg(test)]

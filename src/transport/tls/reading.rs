@@ -1,4 +1,4 @@
-//! Files that are read again while a node runs, on a thread of their own: [`Reading`].
+//! Background reloading of certificate files on a dedicated thread: [`Reading`].
 
 use std::io;
 use std::path::PathBuf;
@@ -10,12 +10,17 @@ use crate::files::shown;
 
 type Outcome = Result<Sources<Contents>, IdentityError>;
 
-/// The one reading that may be under way. A disk that hangs must not hold up the node.
+/// The background read in progress, if any. Reading on a separate thread prevents a hung disk from
+/// blocking the node.
 #[derive(Default)]
 pub(super) struct Reading(Option<(Receiver<Outcome>, Instant)>);
 
 impl Reading {
-    /// Returns what the files hold; nothing if that takes a moment longer.
+    /// Starts a read if none is in progress, and returns the files' contents when the read has
+    /// finished.
+    ///
+    /// Returns `None` while the read is pending, or an error once the read has been pending for
+    /// `HANGS`.
     pub(super) fn poll(&mut self, files: &Sources<PathBuf>) -> Option<Outcome> {
         let wait = if self.0.is_some() { Duration::ZERO } else { AWAITED };
         if self.0.is_none() {
@@ -41,7 +46,8 @@ fn unreadable(files: &Sources<PathBuf>, source: io::Error) -> IdentityError {
     IdentityError::Unreadable { file: Vec::from_iter(all.map(|it| shown(it))).join(", "), source }
 }
 
-/// The time for which who begins a reading waits for it, so that its link has the new files.
+/// How long the caller that starts a read waits for the result, so that its link can use the new
+/// files.
 const AWAITED: Duration = Duration::from_millis(250);
-/// The time after which a reading is reported.
+/// The time after which a pending read is reported as an error.
 const HANGS: Duration = Duration::from_secs(3);

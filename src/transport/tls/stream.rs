@@ -1,4 +1,4 @@
-//! A stream that makes its TLS handshake at its first use.
+//! TLS stream with a lazy handshake, performed on first use.
 
 use std::io;
 use std::pin::Pin;
@@ -13,23 +13,23 @@ use super::error_text::{cut_short, explain, left_by_dialler};
 use super::identity::Identity;
 use crate::transport::PeerNames;
 
-/// A TLS connection that opens when it is read or written.
+/// A TLS connection that performs its handshake on the first read or write.
 pub(super) struct Stream {
     state: State,
     identity: Identity,
     names: PeerNames,
-    /// Who waits for the handshake: the reader and the writer may be different tasks.
+    /// The tasks waiting for the handshake. The reader and the writer may be different tasks.
     waiting: Vec<Waker>,
-    /// When the handshake began.
+    /// The start time of the handshake.
     since: Instant,
 }
 
-/// A handshake that goes on when it is polled.
+/// A handshake in progress, driven by polling.
 pub(super) enum Handshake {
     Dialling(Connect<TcpStream>),
     Accepting {
         accept: Accept<TcpStream>,
-        /// Whether the first byte has come.
+        /// Whether the first byte has arrived.
         has_begun: bool,
     },
 }
@@ -46,7 +46,7 @@ impl Stream {
         Self { state, identity, names, waiting: Vec::new(), since: Instant::now() }
     }
 
-    /// Returns the open stream, once it is.
+    /// Drives the handshake, and returns the open stream on completion.
     fn poll_open(
         &mut self,
         cx: &mut Context<'_>,
@@ -75,7 +75,7 @@ impl Stream {
         })
     }
 
-    /// Takes note of whom the peer's certificate names.
+    /// Records the names in the peer's certificate.
     fn introduce(&self, stream: &TlsStream<TcpStream>) {
         let (_, session) = stream.get_ref();
         self.identity.introduce(session.peer_certificates().unwrap_or_default(), &self.names);
@@ -88,7 +88,8 @@ impl Handshake {
             Self::Dialling(connect) => Pin::new(connect).poll(cx).map_ok(TlsStream::Client),
             Self::Accepting { accept, has_begun } => {
                 if let Some(stream) = accept.get_ref().filter(|_| !*has_begun) {
-                    // A link that ends before its first byte has no handshake that could fail.
+                    // A link that closes before its first byte is reported as a reset, not as a
+                    // failed handshake.
                     if ready!(stream.poll_peek(cx, &mut ReadBuf::new(&mut [0])))? == 0 {
                         return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
                     }
@@ -107,8 +108,8 @@ impl AsyncRead for Stream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match ready!(ready!(self.poll_open(cx))?.poll_read(cx, buffer)) {
-            // The peer has gone without a word of TLS. Whether it had more to say is for the
-            // association to know: it counts what arrives, and ends with a goodbye.
+            // The peer closed the connection without a TLS `close_notify`. The association detects
+            // truncation by counting messages and by using its own goodbye message.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
             Err(error) => Poll::Ready(Err(explain(error, &self.identity))),
             Ok(()) => Poll::Ready(Ok(())),

@@ -1,4 +1,4 @@
-//! The checks of the certificates that peers show.
+//! Verification of peer certificates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,22 +18,24 @@ use super::certificate::{self, Facts};
 use super::chain::MOST_SHOWN;
 use super::error_text::{self, Intermediate};
 
-/// The authorities whose certificates a node takes.
+/// The certificate authorities (CAs) that a node trusts.
 #[derive(Debug, Clone)]
 pub(super) struct Authorities {
     roots: Arc<RootCertStore>,
-    /// Those among them with keys whose signatures nobody takes.
+    /// The trusted CAs whose signatures are always rejected because of their RSA key size.
     weak: Arc<[Facts]>,
     provider: Arc<CryptoProvider>,
 }
 
-/// The check of a dialler. An authority has to have signed the certificate, which has to be valid
-/// at the time, but the name is left to the node: it closes a link to whoever accepts it under a
-/// name of somebody else.
+/// The verifier that a dialer applies to server certificates.
+///
+/// The certificate must be signed by a trusted CA and be currently valid. The name check is left to
+/// the node, which closes the link if the peer claims an address that the certificate does not
+/// cover.
 #[derive(Debug)]
 pub(super) struct OfServers(Arc<WebPkiServerVerifier>, Authorities);
 
-/// The check of who is dialled.
+/// The verifier that a listener applies to client certificates.
 #[derive(Debug)]
 pub(super) struct OfClients(Arc<dyn ClientCertVerifier>, Authorities);
 
@@ -48,14 +50,14 @@ impl Authorities {
         Self { roots: Arc::new(roots), weak, provider }
     }
 
-    /// Returns the check of the certificates of nodes that are dialled.
+    /// Returns the verifier for the certificates of dialed peers.
     pub(super) fn of_servers(&self) -> Result<OfServers, VerifierBuilderError> {
         let (roots, provider) = (Arc::clone(&self.roots), Arc::clone(&self.provider));
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
         Ok(OfServers(verifier, self.clone()))
     }
 
-    /// Returns the check of the certificates of nodes that dial.
+    /// Returns the verifier for the certificates of dialing peers.
     pub(super) fn of_clients(&self) -> Result<OfClients, VerifierBuilderError> {
         let (roots, provider) = (Arc::clone(&self.roots), Arc::clone(&self.provider));
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider).build()?;
@@ -71,14 +73,16 @@ impl Authorities {
         self.of_clients().is_ok_and(|check| check.verify_client_cert(leaf, above, now).is_ok())
     }
 
-    /// Returns those that are of no use, since their keys are too weak.
+    /// Returns the CAs that are unusable because of their RSA key size.
     pub(super) fn weak(&self) -> &[Facts] {
         &self.weak
     }
 
-    /// Tells a signature by a weak key, which is not even looked at, from one by another key than
-    /// that of the authority; and the faults of an intermediate authority from those of the
-    /// certificate itself.
+    /// Refines a verification error.
+    ///
+    /// Distinguishes a signature by a weak key, which is rejected without verification, from a
+    /// signature by the wrong key. Also distinguishes a problem with an intermediate certificate
+    /// from a problem with the leaf.
     fn judge(
         &self,
         error: Error,
@@ -104,8 +108,8 @@ impl Authorities {
         }
     }
 
-    /// Returns whether a fault is one that any certificate of a chain can have, and the first one
-    /// has not.
+    /// Returns whether the error is caused by an intermediate certificate: the error can apply to
+    /// any certificate in a chain, but does not apply to the leaf.
     fn lies_above(
         &self,
         error: &Error,
@@ -129,17 +133,18 @@ impl Authorities {
     }
 }
 
-/// Says that an authority has signed with a key that is too short, or too long.
+/// The error for a certificate whose issuer's RSA key is too short or too long.
 #[derive(Debug, thiserror::Error)]
 #[error("{self:?}")]
 struct WeakKey;
 
-/// Says that a peer has not proved to have the key of its certificate.
+/// The error for a peer that failed to prove possession of its certificate's private key.
 #[derive(Debug, thiserror::Error)]
 #[error("{self:?}")]
 struct UnprovenKey;
 
-/// Tells a bad signature of the peer itself from one of its authority.
+/// Maps a bad handshake signature to `UnprovenKey`, to distinguish the error from a bad CA
+/// signature.
 fn of_own_key(error: Error) -> Error {
     match error == CertificateError::BadSignature.into() {
         true => CertificateError::Other(OtherError(Arc::new(UnprovenKey))).into(),
@@ -156,13 +161,14 @@ impl ServerCertVerifier for OfServers {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // The name is checked last, so all else is right if that alone is wrong.
+        // The name is checked last, so a name error implies that all other checks passed.
         match self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
         {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => Ok(ServerCertVerified::assertion()),
-            // Of several ways to an authority, the error may be that of one which leads nowhere.
+            // With several paths to a CA, the error may come from a dead-end path. A chain that is
+            // valid for a client can only have the wrong usage.
             Err(_) if self.1.take_as_client(end_entity, intermediates, now) => {
                 Err(CertificateError::InvalidPurpose.into())
             }
