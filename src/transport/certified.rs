@@ -1,4 +1,5 @@
-//! A network in memory whose nodes see certificates, as a test makes them up.
+//! Mock certificates for tests: an in-process transport whose peers present test-defined
+//! certificates.
 
 use std::io;
 use std::sync::Arc;
@@ -10,18 +11,18 @@ use super::{
 };
 use crate::address::{Address, Endpoint};
 
-/// What a node sees of an in-process network: who dials it shows a certificate, if the test says
-/// so.
+/// A node's view of an in-process network, in which incoming peers present the certificate supplied
+/// by the test, if any.
 #[derive(Clone)]
 pub(crate) struct Certified {
     net: InProcessNetwork,
     shown: Shown,
 }
 
-/// Returns what the next peer shows, if anything.
+/// A callback that returns the certificate of the next peer, if any.
 type Shown = Arc<dyn Fn() -> Option<Proven> + Send + Sync>;
 
-/// Returns the certificate of a client, which is good for as long as the test runs.
+/// Returns a client-only certificate that never expires.
 pub(crate) fn of_client() -> Proven {
     let (names, may_be, subject) = (Vec::new(), MayBe::Anybody, String::new());
     Proven { names, may_be, is_of_client: true, subject, fault: Box::new(|| None) }

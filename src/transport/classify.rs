@@ -10,7 +10,7 @@ impl From<TransportError> for LinkError {
         let message = with_causes(&error);
         let classified = match &error {
             TransportError::Unresolvable { .. } => Self::new(LinkErrorKind::Dns, &message),
-            // The summary leaves out the endpoint.
+            // The summary omits the endpoint.
             TransportError::Unreachable { source, .. } => classify_dial(source),
             _ => or_kind(&error, LinkErrorKind::Other),
         };
@@ -18,7 +18,7 @@ impl From<TransportError> for LinkError {
     }
 }
 
-/// Classifies the error of an attempt to connect.
+/// Classifies the error of a connection attempt.
 pub(super) fn classify_dial(error: &io::Error) -> LinkError {
     or_kind(error, LinkErrorKind::Connect)
 }
@@ -33,8 +33,9 @@ pub(crate) fn classify(error: &io::Error) -> LinkError {
     or_kind(error, kind).with_message(error.to_string())
 }
 
-/// Returns the [`LinkError`] that the transport has put into `error` or one of its sources, or else
-/// a new error of the given kind.
+/// Returns the [`LinkError`] that the transport embedded in `error` or its source chain. Otherwise
+/// creates an error of the given kind, or an authentication error if the message mentions
+/// credentials.
 fn or_kind(error: &(dyn Error + 'static), kind: LinkErrorKind) -> LinkError {
     // The source of an `io::Error` is the source of its payload, not the payload itself.
     let mut chain = std::iter::successors(Some(error), |&error| match error.downcast_ref() {

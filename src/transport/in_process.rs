@@ -1,9 +1,9 @@
-//! Links between nodes of one process, through memory: scheme `mem`.
+//! In-process transport (scheme `mem`): in-memory links between nodes of the same process.
 //!
-//! For tests, for examples, and for several nodes in one program. It is the smallest complete
-//! [`Transport`], so it also shows what a new one needs. Nodes that hold clones of one
-//! [`InProcessNetwork`] see each other. Two networks share nothing, so tests can run in parallel
-//! with the same addresses.
+//! Intended for tests, examples and programs that run several nodes. As the smallest complete
+//! [`Transport`], this module is also a template for new transports. Nodes that hold clones of the
+//! same [`InProcessNetwork`] can reach each other. Separate networks share no state, so tests can
+//! run in parallel with the same addresses.
 //!
 //! ```text
 //!   dial ──► listeners: endpoint → bounded queue ──► accept
@@ -11,7 +11,7 @@
 //!              pipe ←  [ at most pipe_capacity bytes ]  ←
 //! ```
 //!
-//! Nothing is delayed, lost or reordered here; faults are for the testkit to add.
+//! This transport never delays, loses or reorders data. Use the test kit to inject faults.
 
 use std::{collections::HashMap, io, net::Ipv4Addr, num::NonZeroUsize, sync::Arc};
 
@@ -22,26 +22,26 @@ use tokio::sync::mpsc;
 use super::{Link, Listener, Privacy, Transport, TransportError};
 use crate::address::{Address, Endpoint};
 
-/// A network within one process; clones are the same network.
+/// An in-memory network within a process. All clones refer to the same network.
 #[derive(Clone, Default)]
 pub struct InProcessNetwork {
     settings: InProcessSettings,
     listeners: Arc<Mutex<Listeners>>,
 }
 
-/// The bounds of an [`InProcessNetwork`].
+/// The limits of an [`InProcessNetwork`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct InProcessSettings {
-    /// Bytes that may be under way in one direction of a link before its writer waits.
+    /// The number of bytes that one direction of a link buffers before the writer has to wait.
     ///
-    /// Default 256 KiB, about what TCP keeps in flight on a loopback. Memory is taken as bytes
-    /// arrive: at most twice this per link.
+    /// The default is 256 KiB, about the amount that TCP keeps in flight on loopback. Memory is
+    /// allocated as bytes arrive, up to twice this value per link.
     pub pipe_capacity: NonZeroUsize,
 
-    /// Number of links that may wait to be accepted at one listener; more are refused.
+    /// The maximum number of links waiting to be accepted by a listener. Further links are refused.
     ///
-    /// Default 128.
+    /// The default is 128.
     pub accept_backlog: NonZeroUsize,
 }
 
@@ -66,11 +66,11 @@ impl InProcessNetwork {
         self.listeners.lock()
     }
 
-    /// Opens two pipes and gives each side the ends it needs.
+    /// Creates a link from two pipes, and returns the dialer's end and the acceptor's end.
     ///
-    /// A pipe is a duplex stream used one way, because its ends close on their own: dropping
-    /// the writing end ends the reading one after the last byte, and the other way round writes
-    /// fail.
+    /// Each pipe is a duplex stream used in one direction only, so that the directions close
+    /// independently. Dropping the writer ends the reader's stream after the last byte, and
+    /// dropping the reader makes writes fail.
     fn connect(&self, dialled: &Endpoint, number: u64) -> (Link, Link) {
         let capacity = self.settings.pipe_capacity.get();
         let (to_acceptor, from_dialler) = tokio::io::duplex(capacity);
@@ -122,10 +122,10 @@ impl Transport for InProcessNetwork {
 
 debug_by!(InProcessNetwork, |it| settings: it.settings, listeners: it.listeners().slots.len());
 
-/// The listener of one endpoint.
 struct InProcessListener {
     endpoint: Endpoint,
-    /// The number of this listener, so that dropping it does not remove a later one.
+    /// The listener's unique ID, which ensures that dropping this listener does not unregister a
+    /// later listener on the same endpoint.
     generation: u64,
     incoming: mpsc::Receiver<Link>,
     listeners: Arc<Mutex<Listeners>>,
@@ -156,12 +156,13 @@ struct Listeners {
     slots: HashMap<Endpoint, Slot>,
     generations: u64,
     dials: u64,
-    /// The port handed out last. The search goes on behind it, so that a port just freed is not
-    /// given away at once and a late dialler does not reach another node there.
+    /// The most recently assigned port. The search for a free port continues after this port, so
+    /// that a freed port is not reused immediately and a late dialer does not reach a different
+    /// node.
     last_port: u16,
 }
 
-/// One listener.
+/// The registration of a listener.
 struct Slot {
     generation: u64,
     queue: mpsc::Sender<Link>,
@@ -217,7 +218,7 @@ fn refused(endpoint: Endpoint, reason: &'static str) -> TransportError {
 }
 
 const SCHEME: &str = "mem";
-/// Start of the dynamic ports (RFC 6335, section 6); they go up to 65535.
+/// The start of the dynamic port range, which extends to 65535 (RFC 6335, section 6).
 const FIRST_PORT: u16 = 49152;
 const PIPE_CAPACITY: NonZeroUsize = NonZeroUsize::new(256 * 1024).unwrap();
 const ACCEPT_BACKLOG: NonZeroUsize = NonZeroUsize::new(128).unwrap();

@@ -1,8 +1,8 @@
-//! Asks the system for the addresses of a host.
+//! Host name resolution through the system resolver.
 //!
-//! Each question has a thread of its own. tokio would ask on one of those that its runtime waits
-//! for when it ends, and a name server that does not answer would keep the program from ending for
-//! half a minute.
+//! Each lookup runs on a dedicated thread. tokio would use its blocking pool, which the runtime
+//! waits for at shutdown, so an unresponsive DNS server could delay the program's exit by half a
+//! minute.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -10,7 +10,7 @@ use std::thread;
 
 use tokio::sync::{Semaphore, oneshot};
 
-/// Returns the addresses of a host, with this port.
+/// Resolves `host` to socket addresses with the given port.
 pub(crate) async fn lookup_host(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(address, port)]);
@@ -19,7 +19,7 @@ pub(crate) async fn lookup_host(host: &str, port: u16) -> io::Result<Vec<SocketA
     on_a_thread(move || Ok((host.as_str(), port).to_socket_addrs()?.collect())).await
 }
 
-/// Runs what may block on a thread that nobody waits for but the caller.
+/// Runs a blocking function on a detached thread, which does not delay runtime shutdown.
 async fn on_a_thread<T: Send + 'static>(
     ask: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -27,14 +27,14 @@ async fn on_a_thread<T: Send + 'static>(
     let place = FREE.acquire().await.map_err(io::Error::other)?;
     let (answer, answered) = oneshot::channel();
     thread::Builder::new().name("tellwire-names".to_owned()).spawn(move || {
-        // Nobody waits any more if it fails.
+        // Sending fails only if the caller is no longer waiting.
         drop(answer.send(ask()));
         drop(place);
     })?;
     answered.await.map_err(io::Error::other)?
 }
 
-/// Questions that the system answers at the same time; others wait.
+/// The maximum number of concurrent lookups. Further lookups wait.
 const MOST_AT_ONCE: usize = 64;
 
 #[cfg(test)]
@@ -54,7 +54,7 @@ mod tests {
         }));
         is_asked.recv().unwrap();
         drop(runtime);
-        // It goes on waiting.
+        // The lookup thread is still waiting after the runtime has shut down.
         server.send(()).unwrap();
     }
 

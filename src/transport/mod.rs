@@ -1,9 +1,10 @@
-//! Networks as nodes see them: ordered bytes between two nodes, and the traits for new kinds.
+//! Transports: ordered byte streams between nodes, and the traits for implementing custom
+//! transports.
 //!
-//! A [`Transport`] gives [`Link`]s, ordered byte streams in both directions, and nothing else.
-//! It sits on floor 3 and imports only addresses: it never sees a frame, spawns no task, keeps no
-//! list of peers, and does not redial. Handshakes, liveness, backoff and deadlines belong to the
-//! association above, so that every network gets the same ones.
+//! A [`Transport`] only creates [`Link`]s, which are ordered, bidirectional byte streams. A
+//! transport works with addresses and bytes: it does not parse frames, spawn tasks, track peers or
+//! reconnect. Handshakes, liveness checks, backoff and timeouts belong to the association layer
+//! above, and are therefore the same for every transport.
 //!
 //! ```text
 //!   listen(endpoint) ──► Listener ──accept()──► Link ╮
@@ -11,18 +12,18 @@
 //!   dial(address) ─────────────────────────────► Link ╯
 //! ```
 //!
-//! What every transport promises, and `testkit::transport` checks:
-//! * bytes arrive once, in order, unchanged, and a slow reader holds its writer back;
-//! * shutting a writer down, or dropping the link, gives the peer an end of file after the last
-//!   byte; writing to a peer that dropped its link fails sooner or later, never silently for ever;
-//! * port 0 is replaced by a real port, a taken address is an [`TransportError::AddressInUse`],
-//!   and a dropped listener gives its address back.
+//! Every transport provides the following guarantees, which `testkit::transport` checks:
 //!
-//! A link may also be lost without any error: whether the peer is still there is for the
-//! association's pings to find out.
+//! * Bytes arrive once, in order and unchanged. A slow reader applies backpressure to the writer.
+//! * After a writer is shut down or a link is dropped, the peer reads an end of file after the last
+//!   byte. Writing to a peer that has dropped its link eventually fails.
+//! * Port 0 is replaced by a real port, binding a taken address returns
+//!   [`TransportError::AddressInUse`], and dropping a listener releases its address.
+//!
+//! A link may also be lost without any error. The association detects such a loss with pings.
 //!
 //! A transport that authenticates peers should report a rejection as a [`LinkError`], so that the
-//! node can tell a peer that rejects it from a peer that is down.
+//! node can distinguish a rejecting peer from a peer that is down.
 
 #[cfg(test)]
 pub(crate) mod certified;
@@ -64,52 +65,56 @@ pub use tls::{Identity, IdentityError, Tls};
 #[cfg(all(unix, feature = "unix"))]
 pub use unix::UnixSockets;
 
-/// A kind of network, which makes links.
+/// A network protocol over which nodes establish links.
 #[async_trait]
 pub trait Transport: fmt::Debug + Send + Sync + 'static {
     /// Returns the address scheme that this transport serves, such as `tcp`.
     fn scheme(&self) -> &'static str;
 
-    /// Tells who can read what travels, so that a node can refuse to expose itself by accident.
+    /// Returns the transport's level of confidentiality, so that a node can refuse to expose
+    /// plaintext traffic by accident.
     fn privacy(&self) -> Privacy;
 
-    /// Binds `at` and starts to queue incoming links; port 0 asks for any free port.
+    /// Binds the endpoint `at` and starts queueing incoming links. Port 0 requests any free port.
     ///
-    /// Cancel safe: nothing stays bound when the future is dropped.
+    /// This method is cancel safe: dropping the future leaves no endpoint bound.
     ///
     /// # Errors
-    /// [`AddressInUse`](TransportError::AddressInUse), [`Bind`](TransportError::Bind),
-    /// [`Unresolvable`](TransportError::Unresolvable) or
-    /// [`WrongScheme`](TransportError::WrongScheme).
+    /// Returns [`AddressInUse`](TransportError::AddressInUse) if the endpoint is taken,
+    /// [`Bind`](TransportError::Bind) if binding fails for another reason,
+    /// [`Unresolvable`](TransportError::Unresolvable) if the host name cannot be resolved, or
+    /// [`WrongScheme`](TransportError::WrongScheme) if the scheme belongs to another transport.
     async fn listen(&self, at: &Endpoint) -> Result<Box<dyn Listener>, TransportError>;
 
-    /// Opens one link to the node at `to`, resolving its host name anew.
+    /// Opens a link to the node at `to`. The host name is resolved on every call.
     ///
-    /// There is no deadline for the whole: callers bring their own. Cancel safe: an unfinished
-    /// link is closed when the future is dropped.
+    /// There is no overall timeout, so callers must apply their own. This method is cancel safe:
+    /// dropping the future closes an unfinished link.
     ///
     /// # Errors
-    /// [`Unreachable`](TransportError::Unreachable),
-    /// [`Unresolvable`](TransportError::Unresolvable) or
-    /// [`WrongScheme`](TransportError::WrongScheme).
+    /// Returns [`Unreachable`](TransportError::Unreachable) if no link can be established,
+    /// [`Unresolvable`](TransportError::Unresolvable) if the host name cannot be resolved, or
+    /// [`WrongScheme`](TransportError::WrongScheme) if the scheme belongs to another transport.
     async fn dial(&self, to: &Address) -> Result<Link, TransportError>;
 
-    /// Returns an address for each place that a name stands for at the moment, none if that cannot
-    /// be told; nothing is dialled.
+    /// Resolves the host name in `of` to its current addresses, without dialing. Returns an empty
+    /// list if resolution fails.
     ///
-    /// A node that looks for its cluster asks each place of a seed, since a name can stand for many
-    /// nodes. By default an address is its own only place, which is right for networks without
-    /// names. There is no deadline: callers bring their own. Cancel safe.
+    /// During cluster discovery, a node contacts every address of a seed, because a name can refer
+    /// to many nodes. The default implementation returns the address unchanged, which is correct
+    /// for transports without host names.
+    ///
+    /// There is no timeout, so callers must apply their own. This method is cancel safe.
     async fn places(&self, of: &Address) -> Vec<Address> {
         vec![of.clone()]
     }
 
-    /// Returns what the operator has to see to before links at `own`, the node's address, fail: a
-    /// certificate that ends soon, say, in words.
+    /// Returns warnings about problems that will break links unless an operator acts, such as a
+    /// certificate that expires soon. `own` is the node's address.
     ///
-    /// A node calls this method every few seconds. It logs each text when the text first appears,
-    /// and then at growing intervals, so a text should not contain the current time. By default
-    /// there is nothing to report.
+    /// A node calls this method every few seconds. The node logs each warning on first appearance
+    /// and then at growing intervals, so a warning should not contain the current time. The default
+    /// implementation returns no warnings.
     fn concerns(&self, own: &Address) -> Vec<String> {
         let _ = own;
         Vec::new()
@@ -122,36 +127,36 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         self.concerns(own).iter().map(diagnostic).collect()
     }
 
-    /// Returns why those that this node dials take it for a client, which can be no member of a
-    /// cluster, if they do: its certificate may be good for nothing else, say.
+    /// Returns the reason why dialed peers treat this node as a client that cannot join a cluster,
+    /// such as a client-only certificate.
     ///
-    /// By default they do not.
+    /// Returns `None` if the node can be a member, as the default implementation does.
     fn why_no_member(&self) -> Option<String> {
         None
     }
 }
 
-/// An address that is listened on; dropping it frees the address.
+/// A bound endpoint that accepts incoming links. Dropping the listener releases the address.
 #[async_trait]
 pub trait Listener: fmt::Debug + Send {
-    /// Returns what was bound, with the real port where port 0 was asked for.
+    /// Returns the bound endpoint, with the actual port if port 0 was requested.
     fn endpoint(&self) -> &Endpoint;
 
     /// Waits for the next incoming link.
     ///
-    /// Cancel safe: no link is lost when the future is dropped.
+    /// This method is cancel safe: dropping the future loses no link.
     ///
     /// # Errors
-    /// [`Accept`](TransportError::Accept), after which the listener still works, or
-    /// [`Closed`](TransportError::Closed), after which it never will again.
+    /// Returns [`Accept`](TransportError::Accept) on a transient failure, after which the listener
+    /// still works, or [`Closed`](TransportError::Closed) if the listener has closed permanently.
     async fn accept(&mut self) -> Result<Link, TransportError>;
 }
 
-/// One transport connection: ordered bytes in both directions.
+/// A transport connection: an ordered byte stream in each direction.
 ///
-/// Dropping a link closes both directions. A transport may discard bytes on their way to a side
-/// that drops its link without having read everything, so a graceful end shuts the writer down
-/// first and reads until the end of file.
+/// Dropping a link closes both directions. If a side drops its link without reading all data, the
+/// transport may discard in-flight bytes. To close a link gracefully, shut down the writer first
+/// and then read until the end of file.
 pub struct Link {
     reader: Box<dyn AsyncRead + Send + Unpin>,
     writer: Box<dyn AsyncWrite + Send + Unpin>,
@@ -161,11 +166,11 @@ pub struct Link {
     is_local: bool,
 }
 
-/// Ordered bytes in both directions, for a reader and a writer that live in different tasks.
+/// The read and write halves of a bidirectional byte stream, usable from different tasks.
 type Stream = (Box<dyn AsyncRead + Send + Unpin>, Box<dyn AsyncWrite + Send + Unpin>);
 
 impl Link {
-    /// Joins two directions into a link; `remote` names the other side in logs only.
+    /// Creates a link from a reader and a writer. `remote` identifies the other side in logs only.
     pub fn new(
         reader: impl AsyncRead + Send + Unpin + 'static,
         writer: impl AsyncWrite + Send + Unpin + 'static,
@@ -175,9 +180,10 @@ impl Link {
         Self { reader, writer, bulk: None, remote, peer_names: None, is_local: false }
     }
 
-    /// Adds a second stream, on which a node then sends its bulk messages: for networks where the
-    /// loss of a packet holds up one stream alone. Both sides of the link need one, or neither uses
-    /// it.
+    /// Adds a second stream, which the node uses for bulk messages.
+    ///
+    /// A second stream is useful on transports where a lost packet delays only its own stream. The
+    /// stream is used only if both ends of the link have a bulk stream.
     #[must_use]
     pub fn with_bulk_stream(
         self,
@@ -187,21 +193,25 @@ impl Link {
         Self { bulk: Some((Box::new(reader), Box::new(writer))), ..self }
     }
 
-    /// Takes the second stream off the link, if it has one.
+    /// Removes and returns the bulk stream, if any.
     pub fn take_bulk_stream(&mut self) -> Option<Stream> {
         self.bulk.take()
     }
 
-    /// Says at which host the other side is. One at a loopback address is on this machine, and may
-    /// talk to actors that take messages of [such](crate::node::Peers::Local) only.
+    /// Records the IP address of the remote side.
+    ///
+    /// A peer at a loopback address counts as local, and may send to actors that accept only [local
+    /// peers](crate::node::Peers::Local).
     #[must_use]
     pub fn at_host(self, host: IpAddr) -> Self {
         Self { is_local: host.to_canonical().is_loopback(), ..self }
     }
 
-    /// Says at which host the other side is, and to which address of this machine it talks, if that
-    /// is known. What is sent to an address of this machine stays on it, so who answers there is
-    /// [here](Self::at_host).
+    /// Records the remote IP address `host` and, if known, the local IP address `own` of the
+    /// connection.
+    ///
+    /// Traffic to a machine's own address never leaves the machine, so the peer also counts as
+    /// [local](Self::at_host) if both addresses are equal.
     #[cfg(feature = "tcp")]
     #[must_use]
     pub(crate) fn between(self, own: Option<IpAddr>, host: IpAddr) -> Self {
@@ -215,27 +225,31 @@ impl Link {
         self.is_local
     }
 
-    /// Has a node refuse the peer unless it proves that it is who it says, before anything but the
-    /// first frame of the handshake has passed. The transport fills `names` in.
+    /// Requires the peer to prove its claimed identity. The transport fills in `names`.
+    ///
+    /// The node refuses a peer without a matching proof before exchanging anything beyond the first
+    /// handshake frame.
     #[must_use]
     pub fn with_peer_names(self, names: PeerNames) -> Self {
         Self { peer_names: Some(names), ..self }
     }
 
-    /// Returns who the peer has proved to be; none if the network cannot tell.
+    /// Returns the peer's authenticated identity, or `None` if the transport does not authenticate
+    /// peers.
     pub fn peer_names(&self) -> Option<&PeerNames> {
         self.peer_names.as_ref()
     }
 
-    /// Names the other side for logs.
+    /// Returns a description of the remote side, for logs.
     ///
-    /// This is what the network reports, not who the peer is: the handshake finds that out.
+    /// The description comes from the network and does not identify the peer. The handshake
+    /// establishes the peer's identity.
     pub fn remote(&self) -> &str {
         &self.remote
     }
 
-    /// Takes the link apart, for a reader and a writer that live in different tasks; a second
-    /// stream ends.
+    /// Splits the link into a reader and a writer, which can be used from different tasks. Any bulk
+    /// stream is closed.
     pub fn split(self) -> Stream {
         (self.reader, self.writer)
     }
@@ -243,30 +257,31 @@ impl Link {
 
 debug_by!(Link, |it| remote: it.remote);
 
-/// Who can read the bytes of a link.
+/// The confidentiality of a transport's links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Privacy {
-    /// Bytes never leave this machine, where the system keeps others out.
+    /// Data never leaves this machine, and the operating system controls access.
     Local,
-    /// Bytes cross a network encrypted, and the transport authenticates the other side.
+    /// Data crosses the network encrypted, and the transport authenticates the peer.
     Encrypted,
-    /// Bytes cross a network readable and forgeable by whoever sits on it.
+    /// Data crosses the network unencrypted. Anyone with access to the network can read or forge
+    /// the data.
     Plaintext,
 }
 
-/// How far what a node says may go where others could read and forge it.
+/// The policy for where a node may use unencrypted transports.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Plaintext {
-    /// Not even to other processes of this machine.
+    /// Plaintext is forbidden, even between processes on this machine.
     Nowhere,
-    /// To this machine only.
+    /// Plaintext is allowed on loopback only.
     #[default]
     Loopback,
     Anywhere,
 }
 
 impl Plaintext {
-    /// Returns whether a transport may carry something to a host, or from it.
+    /// Returns whether the policy allows `transport` to carry traffic to or from `host`.
     pub(crate) fn allows(self, transport: &dyn Transport, host: &str) -> bool {
         let is_allowed = match self {
             Self::Nowhere => false,
@@ -276,7 +291,7 @@ impl Plaintext {
         is_allowed || transport.privacy() != Privacy::Plaintext
     }
 
-    /// Says why an endpoint is not dialled.
+    /// Returns the error message for an endpoint that the policy forbids dialing.
     pub(crate) fn refusal(self, endpoint: &Endpoint) -> String {
         let scheme = endpoint.scheme();
         match self {
@@ -291,7 +306,7 @@ impl Plaintext {
     }
 }
 
-/// Says how a node gets the transport that it lacks for a scheme.
+/// Returns a hint on how to enable the missing transport for `scheme`.
 pub(crate) fn how_to_add(scheme: &str) -> &'static str {
     match scheme {
         "tcp" => "turn on the feature `tcp`",
@@ -308,77 +323,80 @@ fn is_loopback(host: &str) -> bool {
     host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Why there is no listener or no link; nothing was sent in any of these cases.
+/// The error returned when listening, dialing or accepting fails. No data was sent in any of these
+/// cases.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum TransportError {
-    /// Somebody listens there already.
+    /// Another listener is already bound to the endpoint.
     ///
-    /// The operator's fault, or a predecessor that is still shutting down: retrying helps only
-    /// once the other listener is gone.
+    /// The cause is a configuration error or a previous process that is still shutting down.
+    /// Retrying helps only after the other listener has closed.
     #[error("{endpoint} is in use")]
     AddressInUse {
-        /// The endpoint that was asked for.
+        /// The requested endpoint.
         endpoint: Endpoint,
     },
 
-    /// The network refused to listen there, for instance for want of rights or of such an
+    /// Binding the endpoint failed, for example because of missing permissions or a nonexistent
     /// interface.
     ///
-    /// The operator's fault: retrying does not help.
+    /// The cause is a configuration error, so retrying does not help.
     #[error("cannot listen on {endpoint}")]
     Bind {
-        /// The endpoint that was asked for.
+        /// The requested endpoint.
         endpoint: Endpoint,
-        /// What the network said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 
-    /// The host name has no address.
+    /// The host name did not resolve to any address.
     ///
-    /// The fault of the address or of the name service: retry with backoff, names may appear.
+    /// The cause is a wrong address or a DNS failure. Retry with backoff, because the name may
+    /// appear later.
     #[error("cannot resolve host `{host}`")]
     Unresolvable {
-        /// The name that was looked up.
+        /// The host name.
         host: String,
-        /// What the resolver said.
+        /// The resolver's error.
         source: io::Error,
     },
 
-    /// No link came about: nobody listens there, its queue is full, or the network is down.
+    /// No link could be established: the endpoint has no listener, its accept queue is full, or the
+    /// network is down.
     ///
-    /// The peer's or the network's fault: retry with backoff.
+    /// The cause lies with the peer or the network. Retry with backoff.
     #[error("cannot reach {endpoint}")]
     Unreachable {
-        /// The endpoint that was dialled.
+        /// The dialed endpoint.
         endpoint: Endpoint,
-        /// What the last attempt said.
+        /// The error of the last connection attempt.
         source: io::Error,
     },
 
-    /// An incoming link could not be taken, typically for want of file descriptors.
+    /// Accepting an incoming link failed, typically because file descriptors are exhausted.
     ///
-    /// This machine's fault: accept again after a short backoff, the listener still works.
+    /// The cause is local, and the listener still works. Accept again after a short backoff.
     #[error("cannot accept a link")]
     Accept {
-        /// What the network said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 
-    /// The listener will give no more links.
+    /// The listener is closed and accepts no more links.
     ///
-    /// Nobody's fault: do not retry; listen anew.
+    /// Do not retry; create a new listener instead.
     #[error("the listener is closed")]
     Closed,
 
-    /// The address belongs to another transport.
+    /// The address's scheme belongs to another transport.
     ///
-    /// The caller's fault: retrying does not help.
+    /// The cause is an error in the caller, so retrying does not help.
     #[error("scheme `{found}` is not served by the `{expected}` transport")]
     WrongScheme {
         /// The scheme that the transport serves.
         expected: &'static str,
-        /// The scheme that the address asked for.
+        /// The scheme of the address.
         found: String,
     },
 }
@@ -386,10 +404,11 @@ pub enum TransportError {
 debug_in_words!(TransportError);
 
 impl TransportError {
-    /// Refuses an address of another scheme: the first line of every `listen` and `dial`.
+    /// Checks that an address has the transport's scheme. Call this function at the start of every
+    /// `listen` and `dial`.
     ///
     /// # Errors
-    /// [`WrongScheme`](Self::WrongScheme) unless `found` equals `expected`.
+    /// Returns [`WrongScheme`](Self::WrongScheme) if `found` differs from `expected`.
     pub fn check_scheme(expected: &'static str, found: &str) -> Result<(), Self> {
         if found == expected {
             return Ok(());
@@ -398,7 +417,7 @@ impl TransportError {
     }
 }
 
-/// Returns what an error says, and what has led to it.
+/// Formats an error and its source chain, separated by colons.
 pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))

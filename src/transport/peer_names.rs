@@ -1,4 +1,4 @@
-//! Who is at the other end of a link, where the network can prove that.
+//! Peer authentication: the identity that a transport has verified for the other end of a link.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -8,48 +8,50 @@ use crate::address::Address;
 
 /// The names in the certificate of a link's peer.
 ///
-/// A name is a host (`web-1.shop`, or `*.shop` for all hosts below `shop`), an IP address, or a URI
-/// such as `spiffe://shop/web`. They are known once the first byte of the link was read. Clones
-/// share what they know.
+/// A name is a host name such as `web-1.shop`, a wildcard such as `*.shop` for all hosts directly
+/// below `shop`, an IP address, or a URI such as `spiffe://shop/web`. The names are available once
+/// the first byte has been read from the link. All clones share the same state.
 #[derive(Clone, Default)]
 pub struct PeerNames(Arc<OnceLock<Proven>>);
 
-/// What a certificate says of its owner.
+/// The verified contents of a peer's certificate.
 pub(crate) struct Proven {
     pub(crate) names: Vec<String>,
     pub(crate) may_be: MayBe,
-    /// Whether the certificate is good for a client, and not for a node that is dialled.
+    /// Whether the certificate is valid only for a client, and not for a node that accepts links.
     pub(crate) is_of_client: bool,
-    /// Its subject, by which nobody gets access.
+    /// The certificate's subject. The subject never grants access.
     pub(crate) subject: String,
     pub(crate) fault: FindFault,
 }
 
-/// Says why the certificate would not be taken any more, if so: it ends, and its authority may go.
+/// A callback that revalidates the certificate and returns the reason for a rejection, if any. A
+/// certificate can expire, and its CA can be removed from the trusted set.
 pub(crate) type FindFault = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
-/// Which addresses a peer may call its own.
+/// The addresses that a peer is allowed to claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MayBe {
-    /// Those that its certificate names.
+    /// Only the addresses named in the peer's certificate.
     Named,
-    /// Any: the operator has listed it as trusted.
+    /// Any address, because the operator has listed the peer as trusted.
     Anybody,
 }
 
 impl PeerNames {
-    /// Takes note of what the peer has proved. The first call counts.
+    /// Records the peer's authenticated names. Only the first call has an effect.
     pub fn prove(&self, names: Vec<String>, may_be: MayBe) {
         let (is_of_client, subject) = (false, String::new());
         self.note(Proven { names, may_be, is_of_client, subject, fault: Box::new(|| None) });
     }
 
-    /// The same, with all that the certificate says.
+    /// Records all verified details of the peer's certificate. Only the first call has an effect.
     pub(crate) fn note(&self, proven: Proven) {
         self.0.get_or_init(|| proven);
     }
 
-    /// Says whose certificate it is, for the log: by its names, or else by its subject.
+    /// Describes the certificate's owner for logs, by its names or, if there are no names, by its
+    /// subject.
     pub(crate) fn owner(&self) -> String {
         match self.0.get() {
             Some(Proven { names, subject, .. }) if names.is_empty() && !subject.is_empty() => {
@@ -59,36 +61,36 @@ impl PeerNames {
         }
     }
 
-    /// Returns whether the peer has shown a certificate that is good for a client alone.
+    /// Returns whether the peer has presented a client-only certificate.
     pub(crate) fn are_of_client(&self) -> bool {
         self.0.get().is_some_and(|proven| proven.is_of_client)
     }
 
-    /// Says why the peer would not be let in any more with the certificate that it has shown, if
-    /// so.
+    /// Returns the reason why the peer's certificate would now be rejected, or `None` if the
+    /// certificate is still acceptable.
     pub(crate) fn fault(&self) -> Option<String> {
         (self.0.get()?.fault)()
     }
 
-    /// Returns whether the peer has shown a certificate, which may name nobody.
+    /// Returns whether the peer has presented a certificate, with or without names.
     pub(crate) fn are_proved(&self) -> bool {
         self.0.get().is_some()
     }
 
-    /// Returns the names, none while they are unknown.
+    /// Returns the names, or an empty slice if the peer has not been authenticated yet.
     #[must_use]
     pub fn list(&self) -> &[String] {
         self.0.get().map_or(&[], |proven| &proven.names)
     }
 
-    /// Returns whether one of the names is among the allowed ones, each a name or the begin of one
-    /// up to a `*`.
+    /// Returns whether any name matches an entry of `allowed`. An entry is either an exact name or
+    /// a prefix followed by `*`.
     pub(crate) fn has(&self, allowed: &[String]) -> bool {
         self.list().iter().any(|name| is_allowed(name, allowed))
     }
 
-    /// Returns whether the certificate has all names of an earlier one, or its subject if that had
-    /// none.
+    /// Returns whether this certificate contains all names of the `earlier` certificate. If the
+    /// earlier certificate has no names, compares the subjects instead.
     pub(crate) fn succeed(&self, earlier: &Self) -> bool {
         match earlier.list() {
             [] => self.0.get().map(|it| &it.subject) == earlier.0.get().map(|it| &it.subject),
@@ -96,8 +98,10 @@ impl PeerNames {
         }
     }
 
-    /// Returns whether the peer may call itself so. Whoever is let in at all may be a
-    /// [client](crate::node::NodeBuilder::client), whose address nobody dials.
+    /// Returns whether the peer is allowed to claim `address`.
+    ///
+    /// Any authenticated peer may claim the address of a
+    /// [client](crate::node::NodeBuilder::client), because such an address is never dialed.
     #[must_use]
     pub fn cover(&self, address: &Address) -> bool {
         let Some(proven) = self.0.get() else { return false };
@@ -118,14 +122,16 @@ impl fmt::Display for PeerNames {
     }
 }
 
-/// Returns whether a name is one of the allowed ones, or begins like one up to its `*`.
+/// Returns whether `name` equals an entry of `allowed`, or starts with the prefix of an entry that
+/// ends in `*`.
 pub(crate) fn is_allowed(name: &str, allowed: &[String]) -> bool {
     allowed.iter().any(|allowed| {
         allowed == name || allowed.strip_suffix('*').is_some_and(|begin| name.starts_with(begin))
     })
 }
 
-/// Returns whether a name of a certificate stands for a host. A `*` is one whole label, the first.
+/// Returns whether a certificate name matches `host`. A wildcard must be the entire first label,
+/// and matches exactly one label.
 fn names_host(name: &str, host: &str) -> bool {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return name.parse() == Ok(ip);

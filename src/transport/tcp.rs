@@ -1,11 +1,12 @@
-//! TCP links between nodes: scheme `tcp`.
+//! TCP transport (scheme `tcp`).
 //!
-//! Plaintext: whoever sits on the network can read and forge what travels. A node binds it to
-//! loopback unless told otherwise; between machines use it inside a trusted or encrypted network.
+//! Traffic is not encrypted, so anyone with access to the network can read and forge messages. By
+//! default, a node uses TCP only on loopback. Between machines, use this transport only within a
+//! trusted or encrypted network.
 //!
-//! Nagle's algorithm is off on both sides, because nodes write in batches already. Host names are
-//! looked up at every dial, so a peer that moved is found at its new place. The addresses of a name
-//! are tried in turn, 250 ms apart, until one of them answers.
+//! Nagle's algorithm is disabled on both sides, because nodes already write in batches. Host names
+//! are resolved on every dial, so a peer that has moved is found at its new address. The addresses
+//! of a name are tried in order, 250 ms apart, until a connection succeeds.
 
 pub(super) mod dialling;
 mod names;
@@ -40,52 +41,56 @@ pub struct TcpTransport {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct TcpSettings {
-    /// Size of the kernel's send buffer per link, in bytes.
+    /// The size of the kernel's send buffer per link, in bytes.
     ///
-    /// Default `None`: the kernel sizes it as the link needs, up to what the peer's receive buffer
-    /// and [`unsent`](Self::unsent) allow. A fixed size caps throughput at size / round trip.
+    /// The default is `None`, which lets the kernel size the buffer as needed, within the limits
+    /// set by the peer's receive buffer and [`unsent`](Self::unsent). A fixed size caps throughput
+    /// at the size divided by the round-trip time.
     pub send_buffer: Option<NonZeroU32>,
 
-    /// Bytes that may wait in the kernel unsent before the writer has to wait.
+    /// The number of unsent bytes that the kernel may queue before the writer has to wait
+    /// (`TCP_NOTSENT_LOWAT`). Ignored on systems other than Linux.
     ///
-    /// Linux only, ignored elsewhere. Default 128 KiB, twice what an association writes between two
-    /// looks at its control frames. Control frames cannot overtake what the kernel has, so this is
-    /// what they may have to wait for on this side. It does not cap throughput, since bytes that
-    /// were sent do not count.
+    /// The default is 128 KiB, twice the amount that an association writes between checks for
+    /// control frames. Control frames cannot overtake data in the kernel, so this setting bounds
+    /// their delay on the sending side. The setting does not cap throughput, because bytes already
+    /// sent do not count.
     pub unsent: Option<NonZeroU32>,
 
-    /// Size of the kernel's receive buffer per link, in bytes.
+    /// The size of the kernel's receive buffer per link, in bytes.
     ///
-    /// Default 512 KiB; the kernel may cap it lower (Linux: `net.core.rmem_max`). With `None` the
-    /// kernel sizes it, up to some tens of MiB when the peer sends faster than this node reads, and
-    /// a control frame waits behind all of them. Throughput is capped at size / round trip: 5
-    /// Gbit/s over 0.8 ms, and 10 MiB are needed for 1 Gbit/s over 80 ms.
+    /// The default is 512 KiB, and the kernel may impose a lower cap (Linux: `net.core.rmem_max`).
+    /// With `None`, the kernel sizes the buffer, which can grow to tens of MiB when the peer sends
+    /// faster than this node reads. A control frame then waits behind all buffered data.
+    ///
+    /// Throughput is capped at the size divided by the round-trip time. The default allows 5 Gbit/s
+    /// at 0.8 ms, whereas 1 Gbit/s at 80 ms needs 10 MiB.
     pub receive_buffer: Option<NonZeroU32>,
 
-    /// Silence on a link after which the kernel probes it, and the interval of further probes.
+    /// The idle time before the first TCP keepalive probe, and the interval between further probes.
     ///
-    /// Default 30 s, at least 1 s and at most 9 hours, rounded down to seconds; `None` sends no
-    /// probes. Costs one empty segment per interval, and keeps NAT entries alive. Dead peers are
-    /// found sooner by the association's pings.
+    /// The default is 30 s, and `None` disables probes. The value is clamped to between 1 s and 9
+    /// hours, and rounded down to whole seconds. Probes cost an empty segment per interval and keep
+    /// NAT entries alive. The association's pings detect dead peers sooner.
     pub keepalive: Option<Duration>,
 
-    /// Time after which the kernel drops a link whose sent bytes are not acknowledged, or held back
-    /// by a full peer.
+    /// The time after which the kernel drops a link whose data is unacknowledged or blocked by the
+    /// peer's full receive buffer (`TCP_USER_TIMEOUT`, RFC 5482). Ignored on systems other than
+    /// Linux.
     ///
-    /// Linux only, ignored elsewhere. Default 30 s; with `None` the kernel decides, about 15
-    /// minutes (RFC 5482 says what the option means). Danger: a peer that pauses for longer loses
-    /// its links.
+    /// The default is 30 s. With `None`, the kernel's default of about 15 minutes applies. Note
+    /// that a peer that pauses for longer than this timeout loses its links.
     pub user_timeout: Option<Duration>,
 
-    /// Number of links that may wait to be accepted.
+    /// The maximum number of links waiting to be accepted.
     ///
-    /// Default 1024; the kernel may cap it lower (Linux: `net.core.somaxconn`).
+    /// The default is 1024, and the kernel may impose a lower cap (Linux: `net.core.somaxconn`).
     pub accept_backlog: NonZeroU32,
 
-    /// Time after which connecting to one of a host's addresses is given up.
+    /// The timeout for connecting to a single address of a host.
     ///
-    /// Default 3 s. The next address does not wait for that: it is tried as soon as the one before
-    /// it fails, or after 250 ms.
+    /// The default is 3 s. The next address does not wait for this timeout, but is tried as soon as
+    /// the previous attempt fails, or after 250 ms.
     pub connect_timeout: Duration,
 }
 
@@ -114,10 +119,10 @@ impl TcpTransport {
         Self { settings, ..Self::default() }
     }
 
-    /// Listens on the first address that allows it.
+    /// Listens on the first address that can be bound.
     ///
-    /// An address in use ends the search: going on to another address of the same name would
-    /// give two nodes one name.
+    /// An address that is already in use ends the search, because binding another address of the
+    /// same host name would give two nodes the same name.
     fn bind_first(&self, addresses: &[SocketAddr]) -> io::Result<TcpListener> {
         let mut last = no_addresses();
         for address in addresses {
@@ -132,8 +137,8 @@ impl TcpTransport {
 
     fn bind(&self, address: SocketAddr) -> io::Result<TcpListener> {
         let socket = self.settings.socket(address)?;
-        // On Unix this lets a restarted node have its port back while old links linger in
-        // TIME_WAIT; elsewhere it would let two live listeners share a port.
+        // On Unix, `SO_REUSEADDR` lets a restarted node rebind its port while old links are in
+        // `TIME_WAIT`. On other systems, the option would let two live listeners share a port.
         #[cfg(unix)]
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
@@ -150,7 +155,7 @@ impl TcpTransport {
         race(self.unanswered.order(addresses), connect).await
     }
 
-    /// Listens, whatever the scheme.
+    /// Listens on `at` without checking the scheme.
     pub(super) async fn bind_to(&self, at: &Endpoint) -> Result<TcpAcceptor, TransportError> {
         let addresses = self.look_up(at.host(), at.port()).await?;
         let listener = self.bind_first(&addresses).map_err(|source| bind_error(at, source))?;
@@ -159,7 +164,7 @@ impl TcpTransport {
             && at.host() != "localhost"
             && at.host().parse::<IpAddr>().is_err()
         {
-            // Debian gives a machine's own name this address in /etc/hosts.
+            // Debian maps a machine's own host name to a loopback address in `/etc/hosts`.
             let (host, ip) = (at.host(), bound.ip());
             tracing::warn!(host, %ip, "this name leads to this machine itself here, so no other can dial it");
         }
@@ -167,7 +172,7 @@ impl TcpTransport {
         Ok(TcpAcceptor { endpoint: at.with_port(bound.port()), listener, settings })
     }
 
-    /// Connects, whatever the scheme.
+    /// Connects to `to` without checking the scheme.
     pub(super) async fn connect_to(
         &self,
         to: &Address,
@@ -180,7 +185,7 @@ impl TcpTransport {
         Ok((stream, remote))
     }
 
-    /// Returns every address of a host, at least one.
+    /// Resolves a host name. A successful result contains at least one address.
     pub(super) async fn look_up(
         &self,
         host: &str,
@@ -235,7 +240,7 @@ impl Transport for TcpTransport {
             }
         };
         let place = |at: SocketAddr| match at {
-            // An address has no room for the zone, without which nobody finds the way.
+            // An `Address` cannot hold the IPv6 zone that routing requires, so keep the host name.
             SocketAddr::V6(at) if at.scope_id() != 0 => Some(of.clone()),
             at => Address::new(of.scheme(), of.system(), &at.ip().to_string(), at.port()).ok(),
         };
@@ -243,7 +248,6 @@ impl Transport for TcpTransport {
     }
 }
 
-/// A TCP listener.
 #[derive(Debug)]
 pub(super) struct TcpAcceptor {
     pub(super) endpoint: Endpoint,
@@ -258,13 +262,14 @@ impl TcpAcceptor {
         loop {
             match self.listener.accept().await {
                 Ok((stream, mut remote)) => {
-                    // A socket for both kinds shows IPv4 in IPv6, which no address of a node has.
+                    // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses, which
+                    // node addresses never use.
                     remote.set_ip(remote.ip().to_canonical());
                     self.settings.tune(&stream);
                     return Ok((stream, remote));
                 }
-                // A dialler that gave up has left the queue as well, so this loop cannot spin, and
-                // the listener is fine.
+                // The listener still works. The aborted connection has left the accept queue, so
+                // this loop cannot spin.
                 Err(error) if is_lost_dialler(&error) => {}
                 Err(source) => return Err(TransportError::Accept { source }),
             }
@@ -285,8 +290,8 @@ impl Listener for TcpAcceptor {
 }
 
 impl TcpSettings {
-    /// Opens a socket with its buffers sized, which must happen before it connects or listens
-    /// for the window scale to be negotiated accordingly.
+    /// Creates a socket with the configured buffer sizes. The sizes must be set before connecting
+    /// or listening, so that the TCP window scale is negotiated accordingly.
     fn socket(&self, address: SocketAddr) -> io::Result<TcpSocket> {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         if let Some(size) = self.send_buffer {
@@ -298,10 +303,10 @@ impl TcpSettings {
         Ok(socket)
     }
 
-    /// Sets what a connected socket needs.
+    /// Sets the options of a connected socket.
     ///
-    /// A failure costs speed, not correctness, and some systems report one for a peer that has
-    /// just gone, which the first read will tell anyway: so the link is used as it is.
+    /// Failures are only logged, because they affect performance but not correctness. Some systems
+    /// also report an error if the peer has just disconnected, which the first read detects anyway.
     fn tune(&self, stream: &TcpStream) {
         let socket = SockRef::from(stream);
         note("nodelay", stream.set_nodelay(true));
@@ -322,15 +327,15 @@ impl TcpSettings {
     }
 }
 
-/// Logs that an option is not set; the others are, whatever becomes of it.
+/// Logs a failure to set a socket option. A failure does not prevent setting the other options.
 fn note(option: &str, set: io::Result<()>) {
     if let Err(error) = set {
         tracing::debug!(option, %error, "a socket option is not set");
     }
 }
 
-/// Leaves out what `localhost` may not stand for, whatever a name server says (RFC 6761,
-/// section 6.3): nodes talk in the clear there.
+/// Removes non-loopback addresses from the results for `localhost`, regardless of the DNS response
+/// (RFC 6761, section 6.3), because nodes allow plaintext traffic to `localhost`.
 fn only_here(host: &str, mut found: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
     if host == "localhost" {
         found.retain(|address| address.ip().to_canonical().is_loopback());
@@ -344,7 +349,7 @@ fn link(stream: TcpStream, remote: SocketAddr) -> Link {
     Link::new(reader, writer, remote.to_string()).between(own, remote.ip())
 }
 
-/// Returns the address of this side.
+/// Returns the local IP address of the connection.
 pub(super) fn own_ip(stream: &TcpStream) -> Option<IpAddr> {
     stream.local_addr().ok().map(|own| own.ip())
 }
@@ -357,9 +362,11 @@ fn bind_error(at: &Endpoint, source: io::Error) -> TransportError {
     }
 }
 
-/// Tells whether a socket is connected to itself: dialling a free local port can draw that very
-/// port as its own (TCP's simultaneous open), which would then keep the rightful owner from binding
-/// it.
+/// Returns whether a socket is connected to itself.
+///
+/// When dialing a free local port, the kernel can choose the same port as the source port (TCP
+/// simultaneous open). The connection would then prevent the intended listener from binding the
+/// port.
 fn is_self_connected(stream: &TcpStream) -> io::Result<bool> {
     Ok(stream.local_addr()? == stream.peer_addr()?)
 }
@@ -373,9 +380,9 @@ const UNSENT: NonZeroU32 = NonZeroU32::new(128 * 1024).unwrap();
 const RECEIVE_BUFFER: NonZeroU32 = NonZeroU32::new(512 * 1024).unwrap();
 const USER_TIMEOUT: Duration = Duration::from_secs(30);
 const KEEPALIVE: Duration = Duration::from_secs(30);
-/// The longest that Linux takes.
+/// The maximum keepalive time that Linux accepts.
 const LONGEST_KEEPALIVE: Duration = Duration::from_secs(32_767);
-/// The same, as it counts milliseconds in 31 bits.
+/// The maximum user timeout that Linux accepts: a 31-bit number of milliseconds.
 #[cfg(target_os = "linux")]
 const LONGEST_USER_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
 const ACCEPT_BACKLOG: NonZeroU32 = NonZeroU32::new(1024).unwrap();
@@ -408,7 +415,7 @@ mod tests {
         (TcpAcceptor { endpoint, listener, settings: transport.settings.clone() }, address)
     }
 
-    /// Holds a port that nobody listens on, for as long as the socket lives.
+    /// Reserves a port without listening on the port, for as long as the returned socket lives.
     fn deaf_port() -> (TcpSocket, SocketAddr) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(LOOPBACK).unwrap();
@@ -438,7 +445,7 @@ mod tests {
             assert_eq!(socket.tcp_user_timeout().unwrap(), Some(Duration::from_secs(20)));
             #[cfg(target_os = "linux")]
             assert_eq!(socket.tcp_notsent_lowat().unwrap(), 128 * 1024);
-            // The kernel doubles what it is asked for, and does not go beyond that by itself.
+            // The kernel doubles the requested size, and does not grow the buffer further.
             assert!(socket.recv_buffer_size().unwrap() <= 2 * 512 * 1024);
         }
     }
@@ -487,7 +494,7 @@ mod tests {
     async fn localhost_never_leads_to_another_machine() {
         let to: crate::Address = "tcp://Shop@localhost:2551".parse().unwrap();
         let lying = with_hosts(&[[203, 0, 113, 1]], Duration::ZERO);
-        // Each dial begins so.
+        // Every dial starts with this lookup.
         let refused = lying.look_up(to.host(), to.port()).await.unwrap_err();
         assert!(matches!(refused, TransportError::Unresolvable { .. }), "{refused}");
         assert!(matches!(
@@ -506,12 +513,12 @@ mod tests {
         let transport = TcpTransport { names, ..TcpTransport::new() };
         let found = transport.look_up("printer", 2551).await.unwrap();
         assert_eq!(found[0].to_string(), "[fe80::1%7]:2551");
-        // There is no other way to say it.
+        // An `Address` cannot express the zone, so the host name is returned unchanged.
         let to = "tcp://Shop@printer:2551".parse().unwrap();
         assert_eq!(transport.places(&to).await, [to]);
     }
 
-    /// Returns a transport whose name server knows these hosts under any name.
+    /// Returns a transport whose resolver returns `hosts` for every name, after `delay`.
     fn with_hosts(hosts: &[[u8; 4]], delay: Duration) -> TcpTransport {
         let addresses = hosts.iter().map(|host| (*host, 0).into()).collect();
         let names = Names::new(Scripted { addresses, delay, ..Scripted::default() });
@@ -539,7 +546,7 @@ mod tests {
         let to = format!("tcp://Shop@web:{}", live.port()).parse().unwrap();
         assert!(tokio::time::timeout(delay / 3, transport.dial(&to)).await.is_err());
         tokio::time::sleep(delay).await;
-        // Sockets take real time.
+        // Socket operations need real time.
         tokio::time::resume();
         let redial = tokio::time::timeout(delay * 2 / 3, transport.dial(&to)).await;
         assert_eq!(redial.unwrap().unwrap().remote(), live.to_string());
@@ -566,7 +573,7 @@ mod tests {
     #[tokio::test]
     async fn who_calls_over_ipv4_has_such_an_address_whatever_the_node_listens_on() {
         let both = TcpTransport::default().listen(&"tcp://[::]:0".parse().unwrap()).await;
-        // Some machines have no IPv6.
+        // Some machines do not support IPv6.
         let Ok(mut listener) = both else { return };
         let caller =
             super::TcpStream::connect(("127.0.0.1", listener.endpoint().port())).await.unwrap();

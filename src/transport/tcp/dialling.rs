@@ -1,7 +1,8 @@
-//! Dials the addresses of one name: [`race`], [`Failures`] and [`Unanswered`].
+//! Happy Eyeballs (RFC 8305): staggered connection attempts to the addresses of a host name. See
+//! [`race`], [`Failures`] and [`Unanswered`].
 //!
-//! As RFC 8305 ("happy eyeballs") says: the families take turns, and an attempt that is silent for
-//! 250 ms, or has failed, is followed by the next one while it goes on. The first link wins.
+//! IPv4 and IPv6 addresses alternate. The next attempt starts when an attempt fails or has been
+//! pending for 250 ms, and pending attempts continue. The first established connection wins.
 
 use std::collections::HashMap;
 use std::future::{Future, poll_fn};
@@ -17,9 +18,9 @@ use tokio::time::Instant;
 
 use crate::transport::classify::classify_dial;
 
-/// Connects to the first address that answers; gives all failures if none does.
+/// Returns a connection to the first address that responds, or all failures if every attempt fails.
 ///
-/// Cancel safe: what is under way ends when the future is dropped.
+/// Cancel safe: dropping the future aborts all pending attempts.
 pub(crate) async fn race<T, F>(
     addresses: Vec<SocketAddr>,
     connect: impl Fn(SocketAddr) -> F,
@@ -41,7 +42,7 @@ where
             None => {}
         }
         let has_next = waiting.len() > 0;
-        // Biased: who has answered wins over who would come next.
+        // Biased, so that a completed attempt takes priority over starting the next attempt.
         tokio::select! { biased;
             outcome = first_ended(&mut attempts) => match outcome {
                 Ok(connected) => return Ok(connected),
@@ -52,7 +53,7 @@ where
     }
 }
 
-/// Waits for one of the attempts to end, and takes it out.
+/// Waits for any attempt to finish, removes the attempt and returns its result.
 async fn first_ended<F: Future>(attempts: &mut Vec<Pin<Box<F>>>) -> F::Output {
     poll_fn(|cx| {
         for at in 0..attempts.len() {
@@ -67,13 +68,13 @@ async fn first_ended<F: Future>(attempts: &mut Vec<Pin<Box<F>>>) -> F::Output {
     .await
 }
 
-/// Why none of the addresses of a name has answered, in the order in which they failed.
+/// The errors of all failed connection attempts, in order of failure.
 #[derive(Debug)]
 pub(crate) struct Failures(Vec<(SocketAddr, io::Error)>);
 
 impl Failures {
-    /// Returns the failure of the whole dial: that of the address if `host` is one, or else each
-    /// with the address that the name has led to.
+    /// Combines the failures into a single error. If `host` is an IP address, returns the last
+    /// error unchanged. Otherwise, the message lists each resolved address with its error.
     pub(crate) fn of(mut self, host: &str) -> io::Error {
         let Some((address, last)) = self.0.pop() else { return no_addresses() };
         if host.parse::<IpAddr>().is_ok() {
@@ -98,15 +99,15 @@ async fn head_start() {
     tokio::time::sleep(HEAD_START).await;
 }
 
-/// The addresses that were dialled last without an answer; clones share them.
+/// The addresses whose latest dial got no response, shared by all clones.
 ///
-/// A redial begins with the others, so that a dead address does not cost its time again.
+/// A redial tries the other addresses first, so that a dead address does not cause another delay.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Unanswered(Arc<Mutex<HashMap<SocketAddr, Instant>>>);
 
 impl Unanswered {
-    /// Returns the addresses in the order to dial them: the families in turns, then those that did
-    /// not answer, the one last tried at the end.
+    /// Returns the addresses in dialing order. Address families alternate, and unresponsive
+    /// addresses come last, with the most recently tried address at the end.
     pub(super) fn order(&self, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
         let unanswered = self.0.lock();
         let mut ordered = in_turns(addresses);
@@ -114,8 +115,8 @@ impl Unanswered {
         ordered
     }
 
-    /// Notes that an address is being dialled. It counts as silent until it answers, also when the
-    /// dialler gives up meanwhile.
+    /// Records the start of a dial. The address counts as unresponsive until the dial succeeds,
+    /// even if the dial is cancelled.
     pub(super) fn dialled(&self, address: SocketAddr) {
         let mut unanswered = self.0.lock();
         if unanswered.len() >= MOST_UNANSWERED {
@@ -125,13 +126,14 @@ impl Unanswered {
         unanswered.insert(address, Instant::now());
     }
 
-    /// Notes that an address has answered.
+    /// Records a successful dial.
     pub(super) fn answered(&self, address: SocketAddr) {
         self.0.lock().remove(&address);
     }
 }
 
-/// Lets the two families take turns, beginning with that of the first address; each address once.
+/// Interleaves IPv4 and IPv6 addresses, starting with the family of the first address, and removes
+/// duplicates.
 fn in_turns(addresses: &[SocketAddr]) -> Vec<SocketAddr> {
     let is_first_kind = |address: &&SocketAddr| {
         addresses.first().map(SocketAddr::is_ipv4) == Some(address.is_ipv4())
@@ -151,12 +153,12 @@ pub(crate) fn no_addresses() -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, "the name has no addresses")
 }
 
-/// Silence after which the next address is dialled too ("Connection Attempt Delay", RFC 8305,
+/// The delay before the next address is dialed in parallel ("Connection Attempt Delay", RFC 8305,
 /// section 5).
 const HEAD_START: Duration = Duration::from_millis(250);
-/// The most addresses of a name whose failures are told.
+/// The maximum number of addresses listed in an error message.
 const MOST_NAMED: usize = 4;
-/// Addresses that are remembered as silent; about 40 KiB.
+/// The maximum number of unresponsive addresses to remember, which take about 40 KiB.
 const MOST_UNANSWERED: usize = 1024;
 
 #[cfg(test)]

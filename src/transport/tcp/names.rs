@@ -1,4 +1,5 @@
-//! Looks host names up: [`Names`], over the system's resolver or a test's own.
+//! DNS resolution with resumable lookups: [`Names`], backed by the system resolver or a test
+//! double.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -15,13 +16,13 @@ use tokio::time::Instant;
 use super::dialling::no_addresses;
 use crate::transport::lookup::lookup_host;
 
-/// What knows the addresses of host names.
+/// A host name resolver.
 pub(super) trait Lookup: fmt::Debug + Send + Sync + 'static {
-    /// Asks for the addresses of a host; their port is 0.
+    /// Starts resolving `host`. The resulting addresses have port 0.
     fn ask(&self, host: &str) -> Answer;
 }
 
-/// The answer of a name server, once it comes.
+/// The future result of a lookup.
 pub(super) type Answer = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 
 /// The resolver of the operating system.
@@ -35,10 +36,11 @@ impl Lookup for System {
     }
 }
 
-/// Looks names up anew each time; clones share their open questions.
+/// A resolver without a cache. Pending lookups are shared by all clones.
 ///
-/// Whoever dials may give up before a slow name server has answered. The question then stays open,
-/// and the next dial goes on with it: otherwise each would spend all of its time on the name.
+/// A dial may time out before a slow DNS server responds. The lookup then stays pending, and the
+/// next dial resumes the lookup. Otherwise, every dial would spend its entire timeout on name
+/// resolution.
 #[derive(Clone)]
 pub(super) struct Names {
     lookup: Arc<dyn Lookup>,
@@ -56,7 +58,7 @@ impl Names {
         Self { lookup: Arc::new(lookup), open: Arc::default() }
     }
 
-    /// Returns every address of a host, at least one. Cancel safe.
+    /// Resolves a host name. A successful result contains at least one address. Cancel safe.
     pub(super) async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let mut asking = Asking { names: self, question: Some(self.question(host)) };
         let mut addresses = poll_fn(|cx| asking.poll(cx)).await?;
@@ -67,10 +69,10 @@ impl Names {
         Ok(addresses)
     }
 
-    /// Takes up an open question, or asks a new one.
+    /// Resumes a pending lookup for `host`, or starts a new lookup.
     fn question(&self, host: &str) -> Question {
         let mut open = self.open.lock();
-        // An old answer could name a place that the host has left since.
+        // The result of an old lookup may contain an address that the host no longer has.
         open.retain(|question| question.since.elapsed() < LONGEST_OPEN);
         let at = open.iter().position(|question| question.host == host);
         let begin = || Question {
@@ -97,7 +99,7 @@ impl Default for Names {
 
 debug_by!(Names, |it| lookup: it.lookup);
 
-/// One wait for an answer, which leaves the question open if it is dropped before.
+/// A wait for a lookup's result. If dropped early, saves the lookup for the next caller.
 struct Asking<'names> {
     names: &'names Names,
     question: Option<Question>,
@@ -120,9 +122,9 @@ impl Drop for Asking<'_> {
     }
 }
 
-/// Age from which on an open question is asked anew.
+/// The age at which a pending lookup is discarded.
 const LONGEST_OPEN: Duration = Duration::from_secs(30);
-/// Questions that are kept open; for further ones each dial asks anew.
+/// The maximum number of saved pending lookups. Further abandoned lookups are discarded.
 const MOST_OPEN: usize = 256;
 
 #[cfg(test)]
@@ -131,7 +133,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// A name server that answers after a while, always the same, and counts the questions.
+    /// A mock resolver that returns fixed addresses after a delay, and counts the lookups.
     #[derive(Debug, Clone, Default)]
     pub(crate) struct Scripted {
         pub(crate) addresses: Vec<SocketAddr>,
@@ -143,7 +145,8 @@ pub(super) mod tests {
         fn ask(&self, _: &str) -> Answer {
             self.asked.fetch_add(1, Ordering::Relaxed);
             let Self { addresses, delay, .. } = self.clone();
-            // The operating system goes on with a question that nobody waits for.
+            // Fix the completion time now, because a system lookup continues even without a waiting
+            // caller.
             let answered = Instant::now() + delay;
             Box::pin(async move {
                 tokio::time::sleep_until(answered).await;
