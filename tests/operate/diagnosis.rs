@@ -1,5 +1,5 @@
-//! A person who knows nothing of the project finds out why a cluster of five does not become whole:
-//! by the command line, and by the page.
+//! Troubleshooting scenarios: the command line and the dashboard must tell an operator who does not
+//! know tellwire why a cluster is unhealthy.
 
 use tellwire::diagnostic::Code;
 use tellwire::node::{Context, NodeBuilder};
@@ -28,7 +28,8 @@ async fn wrong_seed_is_reported_by_the_joining_node() {
     let wrong = format!("127.0.0.1:{}", nobody.address.port());
     let shop = Shop::start(5, last(|builder| builder.seeds([&wrong]))).await;
     shop.when_up(4).await;
-    // The four know nothing of the fifth, unless somebody tells them that there is one.
+    // The four members are unaware of the fifth node, unless the operator names the node or gives
+    // the expected cluster size.
     let first = shop.address(0);
     let hint = "on that machine: tellwire --node HOST:PORT explain";
     let output = text(&tellwire(&["-n", &first, "explain"]).await.stdout);
@@ -64,7 +65,7 @@ async fn differing_setting_is_reported_with_both_values() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_way_partition_names_both_members() {
     let shop = Shop::start(5, |_, builder| {
-        // So that nothing is decided while somebody looks.
+        // Delay downing, so that no member is downed while the test inspects the cluster.
         let mut settings = tellwire::membership::ClusterSettings::local();
         let long = std::time::Duration::from_secs(600);
         settings.downing.stable_after = tellwire::membership::downing::StableAfter::Fixed(long);
@@ -124,7 +125,7 @@ async fn panic_is_resolved_after_replacement_stops_normally() {
 async fn stalled_journal_consumers_are_reported_with_their_backlog() {
     let shop = Shop::start(1, |_, builder| builder).await;
     let (node, at) = (&shop.nodes[0], shop.address(0));
-    // It takes other messages than the journal has.
+    // The actor accepts `u32`, but the records of the journal are strings.
     node.spawn("/user/till", async |_: u32, _: &mut Context| {}).unwrap();
     node.group("tills").join("/user/till").unwrap();
     let orders = node.journal::<String>("orders", &Store::in_memory()).unwrap();

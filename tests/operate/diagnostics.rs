@@ -18,7 +18,7 @@ use crate::common::{LONG, until, within};
 use crate::page::get;
 use crate::{Shop, tellwire, text};
 
-/// A pattern for one group of diagnostics, which is displayed as one line.
+/// A pattern for a group of diagnostics. Each group is displayed as a single line.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Expected {
     code: Code,
@@ -58,7 +58,7 @@ impl Expected {
         !subjects.is_empty() && (self.subjects.is_empty() || subjects == self.subjects)
     }
 
-    /// Returns whether the diagnostics form one line, which reports this problem.
+    /// Returns whether the diagnostics form a single line, and the line reports this problem.
     pub(crate) fn is_only(&self, all: &[Diagnostic]) -> bool {
         group(all).len() == 1 && all.iter().all(|next| self.matches(next)) && self.is_among(all)
     }
@@ -224,7 +224,7 @@ async fn lasting_problem_logs_start_and_resolution_with_its_code() {
     assert!(end.contains(" duration="), "{end}");
 }
 
-/// The snapshot of the wording. Other tests assert on codes.
+/// Pins the wording of typical diagnostics. Other tests assert on codes.
 #[tokio::test(flavor = "multi_thread")]
 async fn typical_problems_match_wording_snapshot() {
     let shop = Shop::start(2, |_, builder| builder.cluster_settings(undecided())).await;

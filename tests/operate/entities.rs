@@ -1,4 +1,4 @@
-//! Entities: what a node has of each kind, where one of them is, and what is wrong with them.
+//! Tests of entity administration: per-kind statistics, entity location and entity diagnostics.
 
 use serde_json::{Value, json};
 use tellwire::Node;
@@ -15,7 +15,7 @@ use crate::page::get;
 use crate::{AddItem, Added, Shop};
 
 const TEA: &str = r#"{"sku":"tea","count":3}"#;
-/// What is slow waits for it.
+/// Blocks the handler of each `slow` item until the test adds a permit.
 static GATE: Semaphore = Semaphore::const_new(0);
 
 fn host(node: &Node, shards: u16) -> Entities {
@@ -38,7 +38,7 @@ async fn start() -> (Shop, Vec<Entities>) {
     (shop, hosts)
 }
 
-/// Returns what a node says of the kind.
+/// Returns a node's report on the entity kind `cart`.
 async fn carts(node: &Node) -> EntitiesReport {
     let all = Admin::new(node, &node.address()).unwrap().entities().await.unwrap();
     all.into_iter().find(|it| it.kind == "cart").unwrap()
@@ -50,7 +50,8 @@ async fn an_entity_is_found_and_asked_through_any_host_and_counted_at_its_home()
     let at = [shop.address(0), shop.address(1)];
     let mut counts = [0, 0];
     for key in ["ada", "bob", "-x", "/a \"b\"\n", "ключ", "5", "6", "7"] {
-        // The first host may not have heard yet that the other one has opened what it gave.
+        // The first host may not know yet that the second host has opened the shards that were
+        // handed off.
         let admin = Admin::new(&shop.nodes[0], &shop.nodes[0].address()).unwrap();
         let known = async { while admin.home("cart", key).await.unwrap().is_none() {} };
         crate::common::within("a home", known).await;
@@ -81,14 +82,14 @@ async fn who_asks_for_an_entity_at_a_wrong_place_is_told_where_to() {
     let first = host(&shop.nodes[0], 16);
     until("all shards", || first.shards().len() == 16).await;
     let [at, other] = [shop.address(0), shop.address(1)];
-    // Soon it knows what the others run, though its program has nothing to do with it.
+    // The second node soon learns the entity's location, although its program never uses the kind.
     let me = Admin::new(&shop.nodes[1], &shop.nodes[1].address()).unwrap();
     let knows = async { while me.home("cart", "ada").await != Ok(Some(at.clone())) {} };
     within("the home", knows).await;
     assert_eq!(prints(&["-n", &other, "entities"]).await.lines().count(), 2);
 
     let ask = ["ask", "/entity/cart", "operate.v1.AddItem", TEA];
-    // It says where the entity is, and the command asks there.
+    // The second node returns the entity's location, and the command sends the ask to the owner.
     let through_other = [&["-n", &*other], &ask[..], &["--entity=ada"]].concat();
     assert!(prints(&through_other).await.contains("\"lines\": 3"));
     for (node, asked, code, why) in [

@@ -1,4 +1,4 @@
-//! The figures of a node, for Prometheus and for the recorder of the program.
+//! Tests of node metrics, through the Prometheus endpoint and the application's `metrics` recorder.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::until;
 
-/// Keeps counters and gauges by their names and labels.
+/// A recorder that stores counters and gauges in `VALUES`, keyed by name and label values.
 struct Kept;
 
 static VALUES: LazyLock<Mutex<HashMap<String, Arc<AtomicU64>>>> = LazyLock::new(Mutex::default);
@@ -100,7 +100,7 @@ async fn the_same_figures_for_prometheus_and_for_the_recorder_which_has_the_sums
     until("it to be left out", || ready() == 1.0).await;
     assert_eq!(recorded("tellwire_tells_sent_total"), 4);
 
-    // Each name has its row in the manual.
+    // Every metric must be documented in the monitoring guide.
     let manual = include_str!("../../docs/operations/monitoring.md");
     for line in body.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let name = line.split(' ').next().unwrap();

@@ -1,4 +1,4 @@
-//! The log says why, and says it once.
+//! Tests of log output: each event is logged once, with its cause.
 
 use std::time::Duration;
 
@@ -106,7 +106,8 @@ async fn equal_dead_letters_are_logged_once_and_counted_by_their_next_line() {
     let lines = ["/user/till", "/user/post", "held_back=9"].map(|words| count(&log, words));
     assert_eq!(lines, [2, 2, 2], "{:#?}", log.lines());
 
-    // The end of a burst has no next one, nor has the end of the node.
+    // No later line carries the count of suppressed dead letters at the end of a burst or at
+    // shutdown, so the count gets a separate line.
     tokio::time::sleep(Duration::from_secs(25)).await;
     (0..6).for_each(|_| node.resolve("/user/till").unwrap().tell(&1_u32).unwrap());
     node.shutdown(Duration::from_secs(5)).await;
@@ -372,7 +373,7 @@ async fn a_node_that_never_got_in_does_not_say_that_it_has_left() {
     assert_eq!(["has left", "looks for no cluster"].map(|it| count(&log, it)), [0, 1]);
 }
 
-/// In a process of its own, whose variables no other test shares.
+/// Runs in child processes, so that the environment variables do not affect other tests.
 #[test]
 fn a_secret_that_protects_nothing_is_a_warning_that_does_not_show_it() {
     const NAME: &str = "THE_SECRET_OF_THE_WHOLE_CLUSTER_OF_THE_SHOP";

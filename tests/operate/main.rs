@@ -1,4 +1,5 @@
-//! A running cluster as its operator sees it: by the command line, by the page, by its figures.
+//! Tests of the operator interfaces of a running cluster: the command line, the dashboard and the
+//! metrics.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 #[path = "../common/mod.rs"]
@@ -45,7 +46,7 @@ struct Added {
     lines: usize,
 }
 
-/// A message that nobody has opened to JSON.
+/// A message that has no JSON codec.
 #[derive(Debug, Serialize, Deserialize)]
 struct Secret(String);
 
@@ -56,22 +57,23 @@ tellwire::remote_messages! {
     "operate.v1.Secret" => Secret { codec = Bincode },
 }
 
-/// A cluster whose nodes can be cut apart one by one.
+/// A test cluster behind a mesh of fault proxies, so that each pair of nodes can be partitioned.
 struct Shop {
     mesh: Mesh,
     seeds: Vec<String>,
     nodes: Vec<Node>,
-    /// Whose questions each node takes.
+    /// Maps a node number to the peers that may send admin queries to the node.
     asked_by: fn(usize) -> Peers,
 }
 
 impl Shop {
-    /// Starts a cluster; `change` makes one of its nodes another one.
+    /// Starts a cluster of `size` nodes. `change` customizes the builder of each node, given the
+    /// node number.
     async fn start(size: usize, change: impl Fn(usize, NodeBuilder) -> NodeBuilder) -> Self {
         Self::start_asked_by(|_| Peers::Trusted, size, change).await
     }
 
-    /// The same for nodes that take questions of others.
+    /// Starts a cluster like `start`, but `asked_by` selects the peers that may query each node.
     async fn start_asked_by(
         asked_by: fn(usize) -> Peers,
         size: usize,
@@ -103,8 +105,8 @@ impl Shop {
         self.nodes.push(node);
     }
 
-    /// Waits until the first node sees so many members that are up and reached, and each of them
-    /// sees the same.
+    /// Waits until the first node sees `count` members that are `Up` and no unreachable member, and
+    /// every member sees the same.
     async fn when_up(&self, count: usize) {
         let sees_all = |node: &Node| {
             let state = node.cluster().state();
@@ -126,7 +128,7 @@ impl Shop {
     }
 }
 
-/// Runs the command line to its end.
+/// Runs the `tellwire` command to completion.
 async fn tellwire(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_tellwire")).args(arguments).output().await.unwrap()
 }

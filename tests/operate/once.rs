@@ -1,4 +1,5 @@
-//! One cause is one line, however many nodes it is about, and whoever else says something of it.
+//! Tests of diagnostic deduplication: each cause produces a single line, regardless of how many
+//! nodes are affected or report the cause.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use crate::common::{until, within};
 use crate::diagnostics::{Expected, Source, problem};
 use crate::{Shop, tellwire};
 
-/// Ends a node as a crash does: its links break, and nobody hears a word of it.
+/// Simulates a crash: resets the node's links first, so that no peer is notified of the shutdown.
 async fn kill(shop: &Shop, number: usize) {
     shop.mesh.split(&[number], Cut::Reset);
     shop.nodes[number].clone().shutdown(Duration::ZERO).await;

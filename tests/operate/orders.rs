@@ -1,4 +1,5 @@
-//! The log says who has told a node to do something, whatever else happens.
+//! Tests of operator commands and their audit log, which names the issuer of each command
+//! regardless of other log traffic.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::common::{LONG, Net, until, within};
 use crate::diagnostics::{Source, problem, warnings};
 use crate::{Shop, tellwire, text};
 
-/// Starts a node that has no line left for what its peers cause.
+/// Starts a node whose rate limit allows no log lines for events that peers cause.
 async fn node() -> Node {
     let mut settings = Settings::default();
     settings.observe.log_lines_per_second = 0;
@@ -36,12 +37,12 @@ async fn client() -> Node {
     Node::builder("Shop").client().start().await.unwrap()
 }
 
-/// The command line asks the first node, and that one the others.
+/// Lets the command line query only the first node, which forwards queries to the other members.
 fn by_members_but_the_first(number: usize) -> Peers {
     if number == 0 { Peers::Trusted } else { Peers::Members }
 }
 
-/// Returns who has given orders that contain such words.
+/// Returns the log lines about operator commands that contain `words`.
 fn orders(log: &Log, words: &str) -> Vec<String> {
     let lines = log.lines();
     let orders = lines.iter().filter(|it| it.contains("an operator's order") && it.contains(words));
@@ -123,7 +124,7 @@ async fn each_who_records_a_link_is_logged_once_for_messages_and_once_for_what_t
 async fn an_order_whose_outcome_is_not_known_says_so() {
     let shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;
     shop.when_up(3).await;
-    // Nobody is let go while one of them is silent.
+    // No member can finish leaving while another member is unreachable.
     shop.mesh.split(&[2], Cut::Silent);
     let cluster = shop.nodes[0].cluster();
     until("the silence to be noticed", || !cluster.state().unreachable().is_empty()).await;
@@ -160,7 +161,8 @@ async fn who_waits_for_a_member_to_leave_hears_what_holds_it_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_waits_for_a_member_that_was_let_go_hears_what_that_still_does() {
     let patient = |_, it: NodeBuilder| it.setting("cluster.leave_timeout", "600s").unwrap();
-    // The command notices a silence long before the cluster does, and the link never.
+    // With these timeouts, the command notices a silent node long before the failure detector does,
+    // and the link never times out.
     let mut settings = ClusterSettings::local();
     settings.detector = DetectorSettings::Deadline { acceptable_pause: Duration::from_secs(15) };
     let shop = Shop::start(2, |number, builder| {
@@ -194,7 +196,8 @@ async fn hear(said: &mut Lines<BufReader<ChildStderr>>, words: &str) {
     panic!("no `{words}` in {heard:#?}");
 }
 
-/// Has the first node tell one to leave; returns the command, and what it says while it waits.
+/// Runs `tellwire leave` for `node` through the first node. Returns the process and its standard
+/// error, which shows the progress.
 fn order_to_leave(shop: &Shop, node: usize) -> (Child, Lines<BufReader<ChildStderr>>) {
     let mut order = Command::new(env!("CARGO_BIN_EXE_tellwire"));
     order.args(["-n", &shop.address(0), "leave", &shop.address(node)]).kill_on_drop(true);
@@ -261,7 +264,7 @@ async fn so_is_the_order_to_a_member_that_leaves_before_two_clusters_are_one() {
     let order = ["-n", &node.address().to_string(), "join", &other.address().to_string()];
     let (output, ()) = tokio::join!(tellwire(&order), leave);
     let said = text(&output.stdout) + &text(&output.stderr);
-    // It may have been quick enough to get in.
+    // The node may have joined before the leave took effect.
     assert!(said.contains("it stays out") || said.starts_with("it joins"), "{said}");
 }
 
@@ -278,7 +281,7 @@ async fn nobody_is_said_to_join_who_has_ended_since_the_order() {
     };
     let order = ["-n", &node.address().to_string(), "join", &gone.address.endpoint().to_string()];
     let ((code, why), ()) = tokio::join!(fails(&order), end);
-    // It may be seen to give up before it ends.
+    // The command may see the node abandon the join before the node stops.
     let is_unseen = code == 5 && why.contains("the order");
     assert!(is_unseen || code == 4 && why.contains("stays out"), "{code}: {why}");
 }
@@ -327,7 +330,7 @@ async fn client_certificate_prevents_joining_and_is_reported() {
         let (code, why) = fails(&["-n", &at, "join", &seed]).await;
         assert!(code == 4 && is_said(&why), "{code}: {why}");
         assert_eq!(till.cluster().phase(), Phase::Idle);
-        // The same from its program, which goes on asking.
+        // A join through the API is refused for the same reason, but the node keeps retrying.
         till.cluster().join([&seed]).await.unwrap();
         let all = ["-n", &at, "explain"].current().await;
         let outside = problem(Code::NodeNotJoined).mentioning("serverAuth and clientAuth");
@@ -361,13 +364,13 @@ async fn downed_member_is_one_line_and_is_not_queried() {
     let builder = |_, builder: NodeBuilder| builder.cluster_settings(undecided());
     let shop = Shop::start_asked_by(by_members_but_the_first, 4, builder).await;
     shop.when_up(4).await;
-    // Nobody is removed while one of them is silent.
+    // No member is removed while another member is unreachable.
     shop.mesh.split(&[3], Cut::Silent);
     let cluster = shop.nodes[0].cluster();
     until("the silence to be noticed", || !cluster.state().unreachable().is_empty()).await;
     let (first, dead) = (shop.address(0), shop.address(2));
     let (order, ending) = (["-n", &first, "down", &dead], shop.nodes[2].cluster());
-    // Waited for from before the order on, since it begins anew soon after its end.
+    // Start waiting before the command runs, because the node rejoins soon after being downed.
     let ended = async { tokio::join!(biased; ending.when_stopped(), tellwire(&order)) };
     let (ended, ordered) = within("its end", ended).await;
     assert!(ended.is_ok() && ordered.status.success());
@@ -414,7 +417,7 @@ async fn a_member_that_was_told_to_end_is_no_warning() {
     let (log, _guard) = Log::start();
     let mut shop = Shop::start(3, |_, builder| builder.cluster_settings(undecided())).await;
     shop.when_up(3).await;
-    // Nobody is let go while one of them is silent.
+    // No member can finish leaving while another member is unreachable.
     shop.mesh.split(&[2], Cut::Silent);
     let cluster = shop.nodes[0].cluster();
     let silent = shop.nodes[2].cluster();

@@ -1,4 +1,4 @@
-//! The page in a real browser, and what an orchestrator asks.
+//! Tests of the dashboard in a real browser, and of the liveness and readiness endpoints.
 
 use std::net::SocketAddr;
 
@@ -13,7 +13,7 @@ use crate::browser::{self, Browser};
 use crate::causes::{Log, undecided};
 use crate::common::{LONG, within};
 
-/// Asks as a program does, and returns the whole answer.
+/// Sends a plain HTTP `GET` request, and returns the whole response, including the headers.
 pub(crate) async fn get(page: SocketAddr, path: &str, host: &str) -> String {
     let mut stream = TcpStream::connect(page).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
@@ -34,7 +34,7 @@ async fn dashboard_follows_membership_changes() {
     let drawn = browser.evaluate("document.querySelectorAll('#map g.on').length").await;
     assert_eq!(drawn, 3);
 
-    // A crash: it is missed, and then gone.
+    // Simulate a crash: the member becomes unreachable, and is then removed.
     let crashed = shop.address(2);
     shop.mesh.split(&[2], tellwire::testkit::proxy::Cut::Silent);
     browser.sees(&["Degraded", "member.unreachable", &crashed]).await;
@@ -110,7 +110,7 @@ async fn dashboard_shows_journal_lag_and_store_status() {
     }
     let shop = Shop::start(2, |_, builder| builder.cluster_settings(undecided())).await;
     shop.when_up(2).await;
-    // The store is on another member than the dashboard.
+    // The store and the dashboard are on different members.
     let node = &shop.nodes[1];
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("store");
@@ -155,7 +155,7 @@ fn place(node: &Node) -> String {
     format!("{}:{}", node.address().host(), node.address().port())
 }
 
-/// The expression for the state that colours the headline.
+/// The JavaScript expression for the health class, which determines the colour of the headline.
 const HEALTH: &str = "document.getElementById('health').className";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -178,7 +178,7 @@ async fn what_users_write_stays_text() {
     browser.sees(&[name, &kind]).await;
     assert_eq!(browser.evaluate("document.querySelectorAll('img').length").await, 0);
     assert_ne!(browser.evaluate("document.title").await, "owned");
-    // On a phone, nothing but tables is wider than the screen.
+    // On a phone-sized screen, only tables may be wider than the viewport.
     let fits = "document.documentElement.scrollWidth <= window.innerWidth";
     assert_eq!(browser.evaluate(fits).await, true);
 }
@@ -201,7 +201,7 @@ async fn an_orchestrator_learns_when_a_node_takes_part() {
     let answer = get(seeking.page_address().unwrap(), "/readyz", "x").await;
     assert!(answer.contains("503") && answer.contains("joining"), "{answer}");
 
-    // No from the first moment of the end, while an actor still works.
+    // The node is not ready from the start of the shutdown, while an actor is still working.
     let actor = async |_: u32, _: &mut Context| std::future::pending::<()>().await;
     alone.spawn("/user/slow", actor).unwrap();
     alone.resolve("/user/slow").unwrap().tell(&1_u32).unwrap();
@@ -247,7 +247,7 @@ async fn silent_connections_keep_neither_an_orchestrator_nor_an_open_page_out() 
     for number in 0..600 {
         let mut stream = TcpStream::connect(page).await.unwrap();
         if number % 2 == 0 {
-            // One that has asked something may be silent later.
+            // A connection can also go idle after a first request.
             stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
         }
         silent.push(stream);
@@ -255,7 +255,7 @@ async fn silent_connections_keep_neither_an_orchestrator_nor_an_open_page_out() 
     assert!(get(page, "/healthz", "x").await.contains("200 OK"));
     let goes_on = async {
         let mut bytes = vec![0; 1 << 16];
-        // What was sent before may still come.
+        // Read several times, because data sent before a close could still be buffered.
         for _ in 0..3 {
             assert_ne!(open.read(&mut bytes).await.unwrap(), 0, "the page was closed");
         }
@@ -273,7 +273,7 @@ async fn open_pages_keep_no_orchestrator_out_since_the_oldest_gives_way() {
     for _ in 0..300 {
         let mut stream = TcpStream::connect(page).await.unwrap();
         stream.write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
-        // Whoever is refused hears nothing.
+        // A refused connection receives no data, so ignore the result.
         drop(stream.read(&mut [0; 1]).await);
         open.push(stream);
     }

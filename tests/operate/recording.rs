@@ -1,4 +1,5 @@
-//! What one association carried, from a file to a node under test.
+//! Tests of record and replay: the traffic of an association is saved to a file and sent to another
+//! node.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ async fn node(bonus: usize) -> Node {
     node
 }
 
-/// Returns a node, its peer, and the way from there to its cart, which has had one ask.
+/// Returns a node, its peer, and the peer's reference to the node's cart actor. The actor has
+/// already handled one ask.
 async fn linked() -> (Node, Node, RemoteRef) {
     let (recorded, peer) = (node(0).await, node(0).await);
     let cart = peer.resolve(recorded.path("/user/cart")).unwrap();
@@ -41,7 +43,7 @@ async fn linked() -> (Node, Node, RemoteRef) {
     (recorded, peer, cart)
 }
 
-/// Begins to record, and returns once that is so.
+/// Starts `tellwire record`, and returns once the recording has begun.
 async fn record(node: &Node, peer: &Node, more: &[&str]) -> (Child, Lines<BufReader<ChildStdout>>) {
     let (node, peer) = (node.address().to_string(), peer.address().to_string());
     let mut recording = Command::new(env!("CARGO_BIN_EXE_tellwire"))
@@ -65,7 +67,7 @@ async fn what_was_recorded_is_sent_again_and_the_replies_compared() {
     let file = file.to_str().unwrap();
 
     let (mut recording, mut lines) = record(&recorded, &peer, &["--payloads", "--to", file]).await;
-    // One ask has come before the recording.
+    // The actor handled one ask before the recording began.
     let item = AddItem { sku: "tea".to_owned(), count: 1 };
     cart.tell(&item).unwrap();
     let added: Added =
@@ -91,7 +93,7 @@ async fn what_was_recorded_is_sent_again_and_the_replies_compared() {
     let at = recorded.address().to_string();
     let (code, why) = fails(&["--node", &at, "replay", file]).await;
     assert_eq!((code, why.contains("is the node that was recorded")), (4, true), "{why}");
-    // As the recorded one was, after its first ask.
+    // This node has the state that the recorded node had after its first ask.
     let like_it = node(1).await;
     let at = like_it.address().to_string();
     let said = prints(&["--node", &at, "replay", file]).await;
@@ -99,13 +101,13 @@ async fn what_was_recorded_is_sent_again_and_the_replies_compared() {
         said.contains("tells: 1, 0 of them refused") && said.contains("asks:  2, 2 as before"),
         "{said}"
     );
-    // One that has heard nothing yet replies something else.
+    // A node that has handled no message yet gives different replies.
     let new = node(0).await;
     let at = new.address().to_string();
     let output = tellwire(&["--node", &at, "replay", file, "--fast", "--json"]).await;
     let outcome: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!([&outcome["changed"], &outcome["missing"]], [2, 0], "{outcome}");
-    // In the order of the replies, which `--fast` leaves open.
+    // The differences are listed in the order of the replies, which is unspecified with `--fast`.
     let differences = outcome["differences"].as_array().unwrap();
     let before = "09 (1 bytes of bincode:operate.v1.Added)";
     assert!(differences.iter().any(|it| it["before"] == before), "{outcome}");
@@ -124,7 +126,7 @@ async fn nothing_is_told_of_what_messages_say_unless_that_is_asked_for() {
     let file = file.to_str().unwrap();
 
     let (mut recording, mut lines) = record(&recorded, &peer, &["--to", file]).await;
-    // Another one does ask for it.
+    // A second, concurrent recording does request the payloads.
     let (_other, mut all) = record(&recorded, &peer, &["--payloads", "--json"]).await;
     for _ in 0..3 {
         cart.tell(&AddItem { sku: "a gift for you".to_owned(), count: 1 }).unwrap();

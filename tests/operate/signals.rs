@@ -1,4 +1,5 @@
-//! A program that takes its place from variables, and ends when it is told to.
+//! Tests of graceful shutdown on signals, using child processes that are configured through
+//! environment variables.
 
 use std::net::TcpListener;
 use std::process::Stdio;
@@ -15,7 +16,8 @@ use tokio::time::timeout;
 
 use crate::common::{Net, until, within};
 
-/// The program: this test itself, when the others start it in a process of its own.
+/// A child program that joins a cluster and runs until a signal arrives. Does nothing unless
+/// another test starts the program in a separate process.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_program() {
     if std::env::var_os("SHOP_LISTEN").is_none() {
@@ -23,7 +25,8 @@ async fn the_program() {
     }
     let node = Node::builder("Shop").from_env("SHOP").unwrap().start().await.unwrap();
     node.cluster().when_up().await.unwrap();
-    // Polled first, so whoever sees the actor may send the signal.
+    // `run_until_signal` is polled first, so the parent may send the signal as soon as the actor is
+    // visible.
     let (report, _) = tokio::join!(biased; node.run_until_signal(Duration::from_secs(10)), async {
         let actor = node.spawn("/user/ready", async |_: u32, _: &mut Context| {}).unwrap();
         node.group("ready").join(actor.path()).unwrap()
@@ -31,14 +34,14 @@ async fn the_program() {
     assert!(report.is_whole(), "{report}");
 }
 
-/// A program that looks for its cluster in vain, if it looks for one.
+/// A child program that has either no seeds or only unreachable seeds.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_program_that_is_in_no_cluster() {
     let Ok(seeds) = std::env::var("SHOP_IN_VAIN") else { return };
     let is_asking = !seeds.is_empty();
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").seeds([seeds]);
     let node = builder.start().await.unwrap();
-    // Polled first, so whoever reads the line may send the signal.
+    // `run_until_signal` is polled first, so the parent may send the signal after reading the line.
     let (report, ()) = tokio::join!(biased; node.run_until_signal(Duration::from_secs(20)), async {
         until("its questions", || !is_asking || !node.associations().is_empty()).await;
         eprintln!("{READY}");
@@ -46,8 +49,8 @@ async fn the_program_that_is_in_no_cluster() {
     assert!(report.is_whole(), "{report}");
 }
 
-/// A program with work that blocks a thread for longer than any test lasts: one of those that tokio
-/// has for it, or its only other one.
+/// A child program with work that outlasts any test. The work blocks a thread of tokio's blocking
+/// pool, the runtime's only worker thread, or an actor.
 #[test]
 fn the_program_that_blocks() {
     let Ok(where_it_blocks) = std::env::var("SHOP_BLOCKS") else { return };
@@ -56,7 +59,8 @@ fn the_program_that_blocks() {
     runtime.block_on(async {
         let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await.unwrap();
         let block = || std::thread::sleep(Duration::from_secs(3_600));
-        // Polled first, so whoever reads the line may send the signal.
+        // `run_until_signal` is polled first, so the parent may send the signal after reading the
+        // line.
         tokio::join!(biased; node.run_until_signal(Duration::from_secs(deadline)), async {
             match where_it_blocks.as_str() {
                 "worker" => drop(tokio::spawn(async move { block() })),
@@ -84,7 +88,7 @@ async fn a_program_ends_by_its_deadline_whatever_blocks_its_threads() {
         assert_eq!(said.contains("nothing was left undone"), is_whole, "{said}");
         assert!(said.contains("threads"), "{said}");
     };
-    // At the same time, as each of them takes until its deadline.
+    // Run both cases concurrently, because each program runs until its deadline.
     tokio::join!(ends("pool", true), ends("worker", false));
 }
 
@@ -95,7 +99,7 @@ async fn a_second_signal_ends_a_program_at_once() {
         let (mut program, mut said) = blocked(where_it_blocks, 3_000).await;
         let ending = async {
             loop {
-                // Two that come at the same time are one.
+                // Repeat the signal, because two simultaneous signals are coalesced.
                 tell_to_end(&program).await;
                 let ended = timeout(Duration::from_millis(50), program.wait()).await;
                 if let Ok(ended) = ended {
@@ -105,7 +109,8 @@ async fn a_second_signal_ends_a_program_at_once() {
         };
         let ended = within("the program to end", ending).await;
         let said = rest(&mut said).await;
-        // The program of a test does not return the report, so its code may be that of the test.
+        // The child program does not return the shutdown report, so the exit code may come from the
+        // test harness.
         let is_stuck = where_it_blocks == "actor";
         assert!(is_stuck || ended.code() == Some(1), "{said}");
         assert!(!is_stuck || said.contains("a second signal"), "{said}");
@@ -145,7 +150,7 @@ async fn a_program_that_is_in_no_cluster_leaves_nothing_undone() {
 #[cfg(unix)]
 type Said = BufReader<ChildStderr>;
 
-/// Starts the program that blocks, and waits until it does.
+/// Starts `the_program_that_blocks`, and waits until the program has started its blocking work.
 #[cfg(unix)]
 async fn blocked(where_it_blocks: &str, deadline: u64) -> (Child, Said) {
     let variables =
@@ -153,7 +158,7 @@ async fn blocked(where_it_blocks: &str, deadline: u64) -> (Child, Said) {
     started("the_program_that_blocks", variables).await
 }
 
-/// Starts a program of this file, and waits until it is ready.
+/// Starts a child program from this file, and waits until the program is ready.
 #[cfg(unix)]
 async fn started<const N: usize>(program: &str, variables: [(&str, String); N]) -> (Child, Said) {
     let mut program = Command::new(std::env::current_exe().unwrap())
@@ -226,7 +231,7 @@ async fn a_program_leaves_its_cluster_when_it_is_told_to_end() {
     program.stderr.take().unwrap().read_to_string(&mut said).await.unwrap();
     assert!(ended.success(), "{said}");
     assert!(said.contains("nothing was left undone"), "{said}");
-    // It has left: nobody had to find out that it is gone.
+    // The node left gracefully, so the member is removed without ever being unreachable.
     loop {
         match within("its removal", updates.next()).await.unwrap() {
             ClusterUpdate::Event(ClusterEvent::Removed { previous, .. }) => {

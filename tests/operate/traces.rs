@@ -1,4 +1,5 @@
-//! What a message does on three nodes is one trace, for a collector that knows nothing of nodes.
+//! Tests of distributed tracing: a message that crosses three nodes forms a single trace in an
+//! ordinary OpenTelemetry collector.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use super::{AddItem, Added};
 use crate::common::log::hear;
 use crate::common::until;
 
-/// The spans that have ended, and the layer that this thread's spans go to.
+/// An in-memory collector of finished spans, with the guard of the current thread's tracing layer.
 struct Collector {
     spans: InMemorySpanExporter,
     provider: SdkTracerProvider,
@@ -35,7 +36,8 @@ impl Collector {
         Self { spans, provider, _layer: hear(layers) }
     }
 
-    /// Returns the names of the spans from the first to `last`, each the parent of the next.
+    /// Returns the span names from the root of the trace to `last`. Each span is the parent of the
+    /// next.
     fn way_to(&self, last: &str) -> Vec<String> {
         self.provider.force_flush().unwrap();
         let spans = self.spans.get_finished_spans().unwrap();
@@ -93,7 +95,7 @@ async fn an_ask_through_three_nodes_is_one_trace() {
     let way =
         ["sale", "receive mem://Shop@shop:1/user/cart", "receive mem://Shop@stock:1/user/stock"];
     until("the trace to end", || collector.way_to("/user/stock") == way).await;
-    // An ask outside of any span began no trace.
+    // The ask outside of any span did not start a trace.
     assert_eq!(collector.spans.get_finished_spans().unwrap().len(), way.len());
 }
 
