@@ -1,4 +1,4 @@
-//! Entities of members that are apart for long, or fear to be declared dead and are not.
+//! Tests of entities during long partitions, and on members that expect to be downed but survive.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use tokio::time::sleep;
 use super::{WAIT, add, add_to, counts, host, settle, start};
 use crate::diagnostics::explained;
 
-/// Starts three nodes in the north, and two in the south, of which 3 is the older one.
+/// Starts three nodes in the data centre `north` and two in `south`, where node 3 is the older
+/// member.
 async fn north_and_south() -> Network {
     let place = |number, node: NodeBuilder| {
         node.preset(Preset::Lan).data_centre(if number < 3 { "north" } else { "south" })
@@ -58,7 +59,7 @@ async fn what_a_member_has_ended_for_fear_runs_again_if_it_stays_after_all() {
     settle(&hosts, &[9, 9, 9, 9, 9, 9, 10]).await;
     let before = Vec::from_iter(network.nodes().iter().map(tellwire::Node::unique_address));
     network.split(&[&[0, 1, 2, 3, 4], &[5, 6]]).unwrap();
-    // That puts the decision off on both sides.
+    // The additional failures postpone the downing decision on both sides.
     sleep(Duration::from_secs(7)).await;
     network.isolate(4).unwrap();
     network.isolate(5).unwrap();
@@ -73,7 +74,7 @@ async fn what_a_member_has_ended_for_fear_runs_again_if_it_stays_after_all() {
     assert_eq!(add_to(&network.node(6).unwrap(), 50, 1).await, [1; 50]);
 }
 
-/// Returns the diagnostics of all nodes about entities.
+/// Returns the entity diagnostics of all nodes.
 async fn entity_problems(network: &Network) -> Vec<Diagnostic> {
     let mut all = Vec::new();
     for node in network.nodes() {

@@ -1,4 +1,5 @@
-//! Handoffs of shards whose entities are busy: queues move, and bystanders are not affected.
+//! Tests of shard handoff with busy entities: queued messages move, and other entities are not
+//! affected.
 
 use std::time::Duration;
 
@@ -166,7 +167,7 @@ async fn tells_in_an_unconfirmed_transfer_are_reported_and_not_repeated() {
     for number in 1..=BACKLOG {
         hot.send(&number).await.unwrap();
     }
-    // The confirmation is still on its way when the new owner crashes.
+    // The confirmation is still in flight when the new owner crashes.
     let mut slow = Conditions::default();
     slow.latency = Duration::from_millis(300);
     (0..2).for_each(|other| network.set_conditions(2, other, slow.clone()).unwrap());
@@ -208,7 +209,7 @@ async fn slowest_reply(entities: &[EntityRef], duration: Duration) -> Duration {
     slowest
 }
 
-/// Starts two hosts with a sum of 1 for 640 keys, about ten in each shard.
+/// Starts two hosts, and sets the sum of 640 keys to 1. Each shard has about ten keys.
 async fn start_filled() -> (Network, Vec<Entities>, Vec<EntityRef>) {
     let (network, hosts) = start(2).await;
     settle(&hosts, &[32, 32]).await;
@@ -227,7 +228,7 @@ async fn idle_entities_keep_their_state_and_answer_beside_a_long_turn_at_shutdow
     busy.tell(&(60_000 * SLOW)).unwrap();
     busy.tell(&7_u64).unwrap();
     sleep(Duration::from_millis(300)).await;
-    // The cancelled turn never records its end.
+    // The cancelled turn never records its end in `Books`.
     forget_all();
     let (slowest, report) =
         tokio::join!(slowest_reply(&entities, 4 * WAIT), nodes[1].shutdown(6 * WAIT));
@@ -240,7 +241,7 @@ async fn idle_entities_keep_their_state_and_answer_beside_a_long_turn_at_shutdow
 async fn idle_entities_answer_beside_long_turns_at_a_join() {
     let (network, mut hosts, mut entities) = start_filled().await;
     hosts.pop().unwrap().stop(WAIT).await;
-    // Enough long turns that some of their shards have to move.
+    // Start enough long turns that some of their shards have to move.
     for busy in entities.split_off(500) {
         busy.tell(&(9_000 * SLOW)).unwrap();
     }
@@ -269,7 +270,7 @@ async fn rebalancing_prefers_shards_without_a_long_turn() {
 async fn shard_with_overlapping_slow_turns_still_moves() {
     let (network, mut hosts, mut entities) = start_filled().await;
     entities.truncate(200);
-    // The turns of a shard overlap, so that there is no moment without one.
+    // The turns within a shard overlap, so the shard is never idle.
     for (offset, entity) in (0..).zip(&entities) {
         for _ in 0..20 {
             entity.tell(&((1_500 + 3 * offset) * SLOW + 1)).unwrap();

@@ -1,4 +1,5 @@
-//! Every form of reply of a persistent entity waits for the commit of its turn.
+//! Tests of commit ordering: every form of reply from a persistent entity waits for the commit of
+//! the turn.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{WAIT, start};
 
-/// The balance that cannot be encoded, so that its commit fails.
+/// The balance that cannot be encoded, which makes the commit fail.
 const UNLUCKY: u64 = 13;
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -38,7 +39,8 @@ tellwire::remote_messages! {
     "commits.v1.Account" => Account,
 }
 
-/// Adds to the balance, and reports it in the way that the key names.
+/// Adds `cents` to the balance, and reports the result. The entity's key selects the form of the
+/// reply.
 async fn deposit(account: &mut Account, cents: u64, cx: &mut Context) {
     account.balance += cents;
     let balance = account.balance;
@@ -71,11 +73,11 @@ async fn deposit(account: &mut Account, cents: u64, cx: &mut Context) {
         }
         _ => {}
     }
-    // Whatever does not wait for the commit has time to leave.
+    // Give any message that does not wait for the commit time to be sent.
     sleep(Duration::from_millis(100)).await;
 }
 
-/// Starts a node that hosts the accounts, and another one to call them from.
+/// Starts two nodes: the host of the accounts, and a caller.
 async fn start_bank() -> (Network, Entities, [Node; 2]) {
     let (network, _hosts) = start(2).await;
     let nodes = [0, 1].map(|node| network.node(node).unwrap());

@@ -1,4 +1,5 @@
-//! Crashes and partitions: what was lost begins anew, once, and all else goes on.
+//! Tests of entity failover after crashes and partitions: each lost entity restarts once, and the
+//! other entities keep running.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ async fn what_a_crashed_node_had_begins_anew_and_all_else_goes_on() {
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     let nodes = network.nodes();
     assert!(add_to(&nodes[0], 1_000, 1).await.iter().all(|sum| *sum == 1));
-    // The coordinator runs on the oldest.
+    // The coordinator runs on node 0, the oldest member.
     for crashed in [4, 0] {
         let home = |key: &usize| nodes[1].entity("k", &key.to_string()).home();
         let lost = (0..).find(|key| home(key) == Some(nodes[crashed].address())).unwrap();
@@ -48,7 +49,7 @@ async fn an_ask_under_way_ends_as_soon_as_its_entity_has_another_home() {
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
     let home = |key: &usize| nodes[1].entity("k", &key.to_string()).home();
-    // The coordinator runs there, too.
+    // The coordinator also runs on node 0.
     let key = (0..).find(|key| home(key) == Some(nodes[0].address())).unwrap();
     let entity = nodes[1].entity("k", &key.to_string());
     let ask = |entity: EntityRef| {
@@ -63,7 +64,7 @@ async fn an_ask_under_way_ends_as_soon_as_its_entity_has_another_home() {
     let crashed = Instant::now();
     let (asked, at) = asking.await.unwrap();
     assert!(asked.unwrap_err().may_have_run());
-    // What has crashed has not said that it has ended.
+    // The crashed turn never recorded its end in `Books`.
     forget_all();
     let again = entity.ask::<u64, u64>(&1, 20 * WAIT).await;
     assert_eq!(again, Ok(1));
@@ -107,7 +108,7 @@ async fn of_two_sides_one_ends_its_entities_before_they_run_on_the_other() {
         sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(counts(&hosts[..2]), [0, 0]);
-    // The books fail the test if a key runs on both sides.
+    // `Books` fails the test if a key runs on both sides.
     add_to(&nodes[2], 300, 1).await;
     network.recover();
     network.members().all_up(5).await;
@@ -127,7 +128,7 @@ async fn two_clusters_that_become_one_run_each_entity_once() {
     let hosts: Vec<_> = nodes.iter().map(host).collect();
     settle(&hosts[..3], &[21, 21, 22]).await;
     settle(&hosts[3..], &[32, 32]).await;
-    // Two clusters run each key twice, and have books of their own.
+    // Each cluster runs its own instance of every key, so clear `Books` between the clusters.
     assert!(add_to(&nodes[3], 300, 5).await.iter().all(|sum| *sum == 5));
     forget_all();
     assert!(add_to(&nodes[0], 300, 1).await.iter().all(|sum| *sum == 1));
@@ -137,7 +138,7 @@ async fn two_clusters_that_become_one_run_each_entity_once() {
     }
     network.members().all_up(5).await;
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
-    // One of the two goes on, whichever that is.
+    // The states of either cluster may survive the merge.
     forget_all();
     let sum = add_to(&nodes[0], 1, 0).await[0];
     assert!([1, 5].contains(&sum), "{sum}");
@@ -152,7 +153,7 @@ async fn after_two_clusters_have_become_one_all_numbers_are_higher_than_those_of
     let network = Network::builder(5).latency(Duration::from_millis(1));
     let network = network.each(lan).start().await.unwrap();
     let (nodes, mut hosts) = (network.nodes(), Vec::new());
-    // The one that gives itself up is the younger one, and so has the higher numbers.
+    // The younger cluster dissolves in the merge, and has the higher epochs.
     for (node, first) in [0, 0, 0, 3, 3].into_iter().enumerate() {
         nodes[node].cluster().join([nodes[first].address()]).await.unwrap();
         hosts.push(host(&nodes[node]));
@@ -165,7 +166,8 @@ async fn after_two_clusters_have_become_one_all_numbers_are_higher_than_those_of
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     assert_eq!(add_to(&nodes[3], 300, 0).await, [1; 300], "the books refuse lower numbers");
 
-    // Who was merely cut off for a while makes nothing move but its share.
+    // A node that returns from a temporary partition receives its share of shards, and no other
+    // shards move.
     network.isolate(4).unwrap();
     settle(&hosts[..4], &[16; 4]).await;
     let before = hosts[0].shards();

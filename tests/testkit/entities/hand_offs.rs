@@ -1,4 +1,4 @@
-//! Hand-offs that something comes between.
+//! Tests of shard handoffs that are interrupted by crashes, partitions and broken links.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,11 +13,14 @@ use tokio::time::{Instant, sleep};
 use super::{WAIT, add_to, host, settle, start};
 
 const KEYS: usize = 1_000;
-/// Bytes of a state that fills a part of a shipment.
+/// The size in bytes of a state that fills one part of a shard transfer.
 const LARGE: u64 = 1_100_000;
 
-/// Lets a third host come to two others, and returns as soon as it has its first shards. It has not
-/// confirmed them, as what it says to the others takes long. Also returns where the shards were.
+/// Adds a third host to two existing hosts, and returns as soon as the new host has its first
+/// shards.
+///
+/// The transfer is still unconfirmed, because the new host's outgoing links are slow. Also returns
+/// the previous epoch of each shard.
 async fn arriving() -> (Network, Vec<Entities>, BTreeMap<u16, u64>) {
     let (network, mut hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
@@ -42,7 +45,8 @@ async fn what_a_new_home_has_not_confirmed_before_it_crashes_is_there_again() {
     let (arrived, crashed) = (hosts.pop().unwrap().shards(), Instant::now());
     network.crash(2).await.unwrap();
     assert!(arrived.iter().all(|(shard, number)| before[shard] < *number));
-    // Until then the old homes keep them for the new one.
+    // The old owners keep the states for the new owner until the shards are reopened with a higher
+    // epoch.
     let is_back = |(shard, number): &(u16, u64)| {
         hosts.iter().flat_map(Entities::shards).any(|it| it.0 == *shard && it.1 > *number)
     };
@@ -67,7 +71,7 @@ async fn a_link_that_breaks_before_a_cargo_is_confirmed_changes_nothing() {
     assert!(sums.iter().all(|sum| *sum == 1), "{sums:?}");
 }
 
-/// Counts the messages that it gets, and those among them that name their sender.
+/// Counts all tells, and the tells that have a sender. An ask returns both counts.
 async fn count(counts: &mut Vec<u64>, _: u64, cx: &mut Context) {
     if cx.is_ask() {
         cx.reply(counts).unwrap();
@@ -80,7 +84,7 @@ async fn count(counts: &mut Vec<u64>, _: u64, cx: &mut Context) {
 #[tokio::test(start_paused = true)]
 async fn what_comes_after_a_hand_off_that_did_not_wait_for_it_is_passed_on() {
     const KEYS: usize = 100;
-    // The link is to outlast the cut.
+    // The link must outlast the partition.
     let patient = |_, node: NodeBuilder| {
         node.preset(Preset::Lan).setting("association.liveness_timeout", "60s").unwrap()
     };
@@ -91,7 +95,7 @@ async fn what_comes_after_a_hand_off_that_did_not_wait_for_it_is_passed_on() {
     let host = |node: usize| {
         nodes[node].entities_with("c", vec![0_u64, 0], count).shards(16).start().unwrap()
     };
-    // The coordinator runs on the oldest, which hears all.
+    // The coordinator runs on the oldest member, which all nodes can reach.
     let mut hosts = vec![host(0), host(1)];
     settle(&hosts, &[8, 8]).await;
     let ask = async |node: usize, key: usize| {
@@ -144,12 +148,13 @@ async fn a_hand_off_ends_though_its_coordinator_has_crashed() {
     let nodes = network.nodes();
     add_to(&nodes[1], KEYS, 1).await;
     let home = |key: usize| nodes[1].entity("k", &key.to_string()).home();
-    // The coordinator runs on the oldest.
+    // The coordinator runs on the oldest member.
     let lost: Vec<_> = (0..KEYS).filter(|key| home(*key) == Some(nodes[0].address())).collect();
     assert!((100..500).contains(&lost.len()));
     let mut slow = Conditions::default();
     slow.latency = Duration::from_millis(500);
-    // So that there is time between the order and its end.
+    // Slow links leave time for a crash between the coordinator's command and the end of the
+    // handoff.
     network.set_conditions(3, 1, slow.clone()).unwrap();
     network.set_conditions(3, 2, slow).unwrap();
     hosts.push(host(&nodes[3]));
@@ -179,7 +184,7 @@ async fn of_a_node_that_is_killed_while_it_leaves_what_was_confirmed_goes_on() {
     add_to(&nodes[0], KEYS, 1).await;
     let home = |key: usize| nodes[0].entity("k", &key.to_string()).home();
     let own: Vec<_> = (0..KEYS).filter(|key| home(*key) == Some(nodes[2].address())).collect();
-    // Its states reach one of the others long after the other one.
+    // The states of the leaving node reach node 1 long after node 0.
     let mut slow = Conditions::default();
     slow.latency = Duration::from_millis(300);
     network.set_conditions(2, 1, slow).unwrap();
@@ -208,8 +213,10 @@ async fn of_a_node_that_is_killed_while_it_leaves_what_was_confirmed_goes_on() {
     settle(&hosts, &[32, 32]).await;
 }
 
-/// Returns how long a node takes to give its states away, and checks that all have arrived.
-/// With `TELLWIRE_ROUNDS=200` there are 100 000.
+/// Returns how long a leaving node takes to hand off its shards, and checks that all states have
+/// arrived.
+///
+/// The test uses 500 entities per round, so `TELLWIRE_ROUNDS=200` gives 100,000 entities.
 async fn time_to_leave(is_another_one_silent: bool) -> Duration {
     let keys = 500 * std::env::var("TELLWIRE_ROUNDS").map_or(1, |it| it.parse().unwrap_or(1));
     let (network, _hosts) = start(5).await;
@@ -232,7 +239,8 @@ async fn time_to_leave(is_another_one_silent: bool) -> Duration {
     all(1_024).await;
     if is_another_one_silent {
         network.isolate(3).unwrap();
-        // Until others take it for unreachable, what is given to it waits for it.
+        // Until the isolated node is marked unreachable, handoffs to the node would wait for an
+        // answer.
         while nodes[0].cluster().state().unreachable().is_empty() {
             sleep(Duration::from_millis(10)).await;
         }
@@ -278,7 +286,8 @@ async fn a_shard_that_is_taken_back_on_its_way_goes_again_without_a_pause() {
         }
         sleep(Duration::from_millis(1)).await;
     };
-    // The shard that moves first gets states of many parts, so that others overtake it next time.
+    // Give the shard that moves first a transfer of many parts, so that other shards overtake the
+    // shard next time.
     let new = host(&nodes[1]);
     let large = first_to_move().await;
     sleep(Duration::from_millis(100)).await;
@@ -292,7 +301,7 @@ async fn a_shard_that_is_taken_back_on_its_way_goes_again_without_a_pause() {
     sleep(Duration::from_millis(3)).await;
     let begun = Instant::now();
     old.stop(WAIT).await;
-    // The first transfer is answered before the second begins. A pause would add a second.
+    // The first transfer is answered before the second begins. A backoff would add one second.
     assert!(begun.elapsed() < Duration::from_millis(900), "{:?}", begun.elapsed());
     for entity in &large {
         assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(LARGE));

@@ -1,4 +1,4 @@
-//! Entities that rest, stop or fail.
+//! Tests of entity passivation, stops and panics.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use tokio::time::sleep;
 
 use super::{WAIT, add, start};
 
-/// Adds up, but stops at 100, panics at 200 and takes a minute for 300.
+/// Adds `number` to the total, except that 100 stops the entity, 200 panics, and 300 sleeps for a
+/// minute.
 async fn act(total: &mut u64, number: u64, cx: &mut Context) {
     match number {
         100 => cx.stop(),
@@ -106,7 +107,7 @@ async fn who_watches_an_entity_learns_of_its_end() {
     assert_eq!(ask(&entity("stops"), 100).await, Ok(1));
     assert_eq!(stops.await.unwrap(), Cause::Stopped);
     let _next = nodes[0].entities_with("i", 0_u64, act).shards(16).start().unwrap();
-    // So that the other one has heard of it.
+    // Let the first host learn about the new host.
     sleep(Duration::from_millis(100)).await;
     host.stop(WAIT).await;
     assert_eq!(moves.await.unwrap(), Cause::Stopped);

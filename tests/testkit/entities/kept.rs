@@ -1,4 +1,4 @@
-//! Entities whose states a store keeps. Here all nodes share it, as they would a database.
+//! Tests of entity persistence. The nodes share an in-memory store, which stands in for a database.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ use tellwire::testkit::Network;
 use super::{WAIT, settle, start};
 use crate::diagnostics::{assert_mentions, expect_one, explained, has, summary};
 
-/// Adds up; forgets at 100, panics at 200.
+/// Adds `number` to the sum, except that 100 calls `forget` and 200 panics.
 async fn count(sum: &mut u64, number: u64, cx: &mut Context) {
     match number {
         100 => cx.forget(),
@@ -146,7 +146,7 @@ async fn what_is_not_kept_is_neither_remembered_nor_taken_over() {
     }
 }
 
-/// Starts ten hosts that take over from each other, with a sum of 1 for 100 keys.
+/// Starts ten hosts with early takeover enabled, and sets the sum of 100 keys to 1.
 async fn start_ten(store: &Store) -> (Network, Vec<Entities>) {
     let (network, _hosts) = start(10).await;
     let host = |node: &Node| {
@@ -162,7 +162,7 @@ async fn start_ten(store: &Store) -> (Network, Vec<Entities>) {
     (network, hosts)
 }
 
-/// Returns the place of the oldest node, which coordinates.
+/// Returns the index of the oldest node, which runs the coordinator.
 fn oldest(nodes: &[Node]) -> usize {
     let state = nodes[0].cluster().state();
     let oldest = state.members().iter().min_by_key(|it| it.up_number()).unwrap().node().clone();
@@ -186,7 +186,7 @@ async fn others_take_over_from_who_cannot_be_reached_and_what_that_one_still_wri
     network.isolate(cut).unwrap();
     let begun = Instant::now();
     for key in keys {
-        // Whoever is cut off gets no message, so one that is lost may be repeated.
+        // The isolated node receives no messages, so a lost ask is safe to retry.
         let sum = entity(asker, key).repeat_lost_asks().ask::<u64, u64>(&1, 10 * WAIT).await;
         assert_eq!(sum, Ok(2));
     }
@@ -250,7 +250,8 @@ async fn two_clusters_on_one_store_report_the_conflict_and_lose_nothing() {
     let ((one, _one), (other, _other)) = (start(1).await, start(1).await);
     let nodes = [one.node(0).unwrap(), other.node(0).unwrap()];
     let _one_host = host(&nodes[0], &store);
-    // Nodes of two simulations have the same ids, and so may have the same numbers at the same time.
+    // Nodes in two simulated networks have the same ids, and could choose the same epochs if they
+    // started at the same time.
     sleep(Duration::from_millis(10)).await;
     let _other_host = host(&nodes[1], &store);
     let (mut answered, mut last, mut is_reported) = ([0, 0], 0, false);
@@ -323,7 +324,8 @@ async fn who_is_remembered_begins_again_without_a_message() {
     assert!(begun.elapsed() > Duration::from_secs(4), "not all at once: {:?}", begun.elapsed());
 }
 
-/// Of an actor of yours the key alone is kept, and the factory is called again.
+/// For an entity created by a factory, only the key is stored, and the factory is called again
+/// after a restart.
 #[tokio::test(start_paused = true)]
 async fn an_actor_of_yours_is_remembered_until_it_is_forgotten() {
     let ((network, _hosts), store) = (start(1).await, Store::in_memory());
@@ -356,7 +358,7 @@ async fn an_actor_of_yours_is_remembered_until_it_is_forgotten() {
     assert_eq!(*made.lock().unwrap(), ["a", "c"].map(str::to_owned).into());
 }
 
-/// A sum that cannot be encoded while it is 13.
+/// A sum that fails to serialize when its value is 13.
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
 struct Fussy(#[serde(serialize_with = "but_13")] u64);
 
@@ -395,7 +397,7 @@ async fn a_reply_before_a_panic_never_leaves() {
     let count = async |sum: &mut u64, number: u64, cx: &mut Context| {
         *sum += number;
         drop(cx.reply(sum));
-        // So that the next message waits.
+        // Keep the turn running, so that the next message is queued.
         sleep(Duration::from_millis(100)).await;
         assert_ne!(number, 200, "by order");
     };

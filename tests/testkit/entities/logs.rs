@@ -1,4 +1,4 @@
-//! What the log says about entities during a failover.
+//! Tests of log output during entity failover and rolling restarts.
 
 #[path = "../../common/log.rs"]
 mod log;

@@ -1,4 +1,4 @@
-//! Messages to entities: all of them, in order, and none for longer than it has to wait.
+//! Tests of message delivery to entities: no loss, no reordering, and no unnecessary delay.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{SLOW, WAIT, add, add_to, dead_letters, host, join, settle, start};
 
-/// Expects the numbers from 1 on, in order, and replies with the first one that was missing; 0 for
-/// none.
+/// Expects tells with consecutive numbers from 1. An ask returns the first number that was missing,
+/// or 0 if there was no gap.
 #[expect(clippy::ptr_arg, reason = "it is the state")]
 async fn follow(seen: &mut Vec<u64>, number: u64, cx: &mut Context) {
     let [last, missing] = &mut seen[..] else { unreachable!() };
@@ -110,7 +110,7 @@ async fn a_slow_entity_holds_up_no_other_and_what_it_cannot_take_is_refused() {
     assert_eq!(b.ask::<u64, u64>(&0, WAIT).await, Ok(0));
     assert!(begun.elapsed() < Duration::from_millis(20), "{:?}", begun.elapsed());
     sleep(Duration::from_secs(12)).await;
-    // One was at work already.
+    // The queue holds 1,024 messages, and one more message was already being handled.
     assert_eq!(HANDLED.load(Ordering::Relaxed), 1_025);
     assert_eq!(nodes[1].stats().refused_by_peers, [(Reason::MailboxFull, 75)]);
 }
@@ -118,7 +118,7 @@ async fn a_slow_entity_holds_up_no_other_and_what_it_cannot_take_is_refused() {
 #[tokio::test(start_paused = true)]
 async fn senders_are_held_back_when_too_much_waits_on_a_node() {
     const MIB: usize = 1 << 20;
-    /// Bytes that have been sent, and that were handled.
+    /// The bytes sent so far. `HANDLED` counts the bytes handled.
     static SENT: AtomicUsize = AtomicUsize::new(0);
     static HANDLED: AtomicUsize = AtomicUsize::new(0);
     let bounded = |_, node: NodeBuilder| node.setting("entity.max_waiting", "1MiB").unwrap();
@@ -137,7 +137,8 @@ async fn senders_are_held_back_when_too_much_waits_on_a_node() {
         let sent = SENT.fetch_add(text.len(), Ordering::Relaxed) + text.len();
         most = most.max(sent - HANDLED.load(Ordering::Relaxed));
     }
-    // 1 MiB for entities, as much at work, and what links and mailboxes hold of any sender.
+    // The bound covers 1 MiB queued for entities, about as much being handled, and the link and
+    // mailbox buffers that any sender can fill.
     assert!((2 * MIB..32 * MIB).contains(&most), "{most} bytes were under way");
     while HANDLED.load(Ordering::Relaxed) < 64 * MIB {
         sleep(Duration::from_millis(10)).await;
@@ -150,7 +151,7 @@ async fn client(network: &Network, place: usize) -> tellwire::Node {
     client.transport(network.transport(place).unwrap()).start().await.unwrap()
 }
 
-/// Returns a key of a kind that a node has.
+/// Returns a key of `kind` that `node` owns.
 fn key_at(node: &tellwire::Node, kind: &str) -> String {
     let is_here = |key: &String| node.entity(kind, key).home() == Some(node.address());
     (0..1_000).map(|key| key.to_string()).find(is_here).unwrap()
@@ -209,7 +210,8 @@ async fn tells_of_a_client_stay_in_order_while_their_entity_moves_to_their_host(
 async fn what_a_host_cannot_pass_on_has_a_bound_and_holds_up_none_of_its_own() {
     const TELLS: u64 = 70_000;
     let (network, hosts) = start(4).await;
-    // The client takes this place, where its link is not mistaken for a second one of a member.
+    // The client takes the network slot of node 3, so that its link is not mistaken for a member's
+    // second link.
     network.crash(3).await.unwrap();
     sleep(Duration::from_secs(60)).await;
     settle(&hosts[..3], &[21, 21, 22]).await;
@@ -245,7 +247,8 @@ async fn a_host_that_leaves_stays_for_the_tells_of_who_is_not_heard_for_a_moment
     network.cut(2, 1).unwrap();
     (0..10).for_each(|_| entity.tell(&1_u64).unwrap());
     let mended = async {
-        // For long enough to be found unreachable, and not for their link to end.
+        // Long enough for the node to be marked unreachable, but too short for the link to time
+        // out.
         sleep(Duration::from_secs(7)).await;
         network.recover();
     };
@@ -309,7 +312,7 @@ async fn they_are_told_and_asked_in_bytes_also_before_they_have_a_home() {
 async fn those_that_ask_each_other_do_not_hold_up_a_move() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
-    // Asks the entity that the message names, if any.
+    // The handler asks the entity named in the message, if any.
     let relay = async |(): &mut (), other: String, cx: &mut Context| {
         if !other.is_empty() {
             let node = NODE.with(|node| node.borrow().clone().unwrap());
@@ -363,7 +366,8 @@ async fn tells_for_a_home_that_has_crashed_wait_for_the_next_one_within_their_bo
 
 #[tokio::test(start_paused = true)]
 async fn an_ask_of_a_client_lasts_as_long_as_its_asker_says() {
-    // They would take the client's link for a second one of the node whose place it has.
+    // Disable the invariants, which would mistake the client's link for a second link of the node
+    // whose network slot the client shares.
     let network = Network::builder(2).seeds(0..1).invariants(Vec::new()).start().await.unwrap();
     network.members().all_up(2).await;
     let hosts: Vec<_> = network.nodes().iter().map(host).collect();

@@ -1,4 +1,5 @@
-//! Entities on simulated nodes: where they run, how they move, and that no message is lost by it.
+//! Tests of sharded entities on a simulated network: placement, handoff, and message delivery while
+//! shards move.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 mod apart;
@@ -37,11 +38,11 @@ use tokio::time::{Instant, sleep};
 
 const WAIT: Duration = Duration::from_secs(5);
 
-/// What all entities of a test have in common: none runs at two nodes at once, and each stay has a
-/// higher number than the one before.
+/// The invariant checker shared by all entities of a test. No entity may run on two nodes at once,
+/// and the epoch of an entity must never decrease.
 #[derive(Debug, Default)]
 struct Books {
-    /// The last stay of each key, and whether a message is handled there.
+    /// For each key, the latest epoch and whether a turn is in progress.
     stays: Mutex<HashMap<String, (u64, bool)>>,
 }
 
@@ -54,14 +55,15 @@ impl Books {
     }
 
     fn end(&self, key: &str) {
-        // The books may have been cleared during the turn.
+        // `forget_all` may have cleared the map during the turn.
         if let Some(stay) = self.stays.lock().unwrap().get_mut(key) {
             stay.1 = false;
         }
     }
 }
 
-/// What `add` does with a message, beside its number.
+/// The unit of delay in a message to `add`. The handler sleeps for `number / SLOW` milliseconds,
+/// and adds `number % SLOW` to the total.
 const SLOW: u64 = 1 << 32;
 
 async fn add(total: &mut u64, number: u64, cx: &mut Context) -> Result<(), String> {
@@ -80,11 +82,11 @@ async fn add(total: &mut u64, number: u64, cx: &mut Context) -> Result<(), Strin
 }
 
 thread_local! {
-    /// Each test has a thread of its own.
+    /// The checker of the current test. Each test runs on its own thread.
     static BOOKS: Arc<Books> = Arc::default();
 }
 
-/// Begins new books, for another cluster.
+/// Clears `Books`, for example before the test uses another cluster.
 fn forget_all() {
     BOOKS.with(|books| books.stays.lock().unwrap().clear());
 }
@@ -93,7 +95,7 @@ fn host(node: &Node) -> Entities {
     node.entities_with("k", 0_u64, add).shards(64).start().unwrap()
 }
 
-/// Starts so many nodes that all run entities.
+/// Starts a cluster of `nodes` nodes, which all host the entity kind `k`.
 async fn start(nodes: usize) -> (Network, Vec<Entities>) {
     let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
     let network =
@@ -108,7 +110,7 @@ fn counts(hosts: &[Entities]) -> Vec<usize> {
     hosts.iter().map(|host| host.shards().len()).collect()
 }
 
-/// Waits until the hosts have so many shards each, in any order.
+/// Waits until the shard counts of the hosts, sorted in ascending order, equal `expected`.
 async fn settle(hosts: &[Entities], expected: &[usize]) {
     let begun = Instant::now();
     loop {
@@ -122,14 +124,14 @@ async fn settle(hosts: &[Entities], expected: &[usize]) {
     }
 }
 
-/// Starts a node that joins the others, and runs entities too.
+/// Restarts `node` as an entity host, and waits until all members are `Up`.
 async fn join(network: &Network, node: usize) -> Entities {
     let host = host(&network.restart(node).await.unwrap());
     network.members().all_up(network.nodes().len()).await;
     host
 }
 
-/// Adds to the sums of so many keys from a node, all at once, and returns the sums.
+/// Asks the first `keys` entities concurrently from `node` to add `number`, and returns their sums.
 async fn add_to(node: &Node, keys: usize, number: u64) -> Vec<u64> {
     let asks = (0..keys).map(|key| {
         let entity = node.entity("k", &key.to_string());

@@ -1,4 +1,5 @@
-//! Shards that move, whatever happens meanwhile.
+//! Tests of shard rebalancing and shutdown handoff with slow handlers, large states and node
+//! failures.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,7 +84,7 @@ async fn a_message_that_takes_long_keeps_its_shard_and_no_other() {
     hosts.push(host(&network.node(1).unwrap()));
     sleep(Duration::from_secs(2)).await;
     let early = counts(&hosts)[1];
-    // A third of the 32 that are to move have none.
+    // About a third of the 32 shards that must move have no entities.
     assert!(early > 7, "shards without entities have moved: {early}");
     for asked in asking {
         assert_eq!(asked.await.unwrap(), Ok(1));
@@ -106,7 +107,7 @@ async fn a_handler_that_never_returns_holds_up_no_shutdown_and_no_other_shard() 
     let begun = Instant::now();
     nodes[2].shutdown(Duration::from_secs(4)).await;
     assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
-    // What was interrupted has not said that it has ended.
+    // The cancelled turn never recorded its end in `Books`.
     forget_all();
     let sums = add_to(&nodes[0], 300, 0).await;
     let lost = sums.iter().filter(|sum| **sum != 1).count();
@@ -159,7 +160,8 @@ async fn large_shards_that_travel_at_the_same_time_arrive_whole() {
     };
     let (leaving, staying) = (host(0), host(1));
     sleep(WAIT).await;
-    // Each shard is done at another moment, while the parts of earlier ones are on their way.
+    // Each shard finishes its turns at a different time, while parts of earlier transfers are still
+    // in flight.
     for key in 0..KEYS {
         assert_eq!(ask(key, 1_000 - key).await, Ok(0));
     }
@@ -229,7 +231,7 @@ async fn slow_entities_of_a_node_that_leaves_hold_up_no_others_and_get_a_long_de
         for key in 0..400 {
             entity(key).tell(&1_u64).unwrap();
         }
-        // Some in each batch of shards.
+        // Put some slow entities into each batch of shards.
         for key in 0..60 {
             entity(key).tell(&(seconds * 1_000 * SLOW)).unwrap();
         }
@@ -248,7 +250,8 @@ async fn slow_entities_of_a_node_that_leaves_hold_up_no_others_and_get_a_long_de
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_cannot_reach_another_one_hands_all_over_or_says_that_it_has_not() {
-    // The first one is the coordinator, which the others reach and listen to.
+    // Node 0 runs the coordinator. The other hosts still reach the coordinator and follow its
+    // commands.
     for lost in [0, 1] {
         forget_all();
         let (network, hosts) = start(4).await;

@@ -1,4 +1,5 @@
-//! Persistent entities when their database is unreachable, or another cluster uses it.
+//! Tests of persistent entities during database outages, and when two clusters use the same
+//! database.
 
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ fn tell_all(node: &Node, times: u64) {
     }
 }
 
-/// Starts two hosts, and gives every key the sum 1.
+/// Starts two hosts, and sets the sum of every key to 1.
 async fn start_two() -> (Network, Vec<Entities>, [DatabaseConnection; 2]) {
     let (network, _hosts) = start(2).await;
     let database = SimulatedDatabase::new().latency(Duration::from_millis(1));
@@ -98,7 +99,7 @@ async fn repeated_general_outages_move_no_shard() {
     for _ in 0..8 {
         connections.iter().for_each(DatabaseConnection::cut);
         sleep(Duration::from_secs(6)).await;
-        // One host reconnects first, so the other one cannot hand off in return.
+        // One host reconnects first, so the other host cannot hand off in return.
         connections[0].restore();
         sleep(Duration::from_millis(100)).await;
         connections[1].restore();

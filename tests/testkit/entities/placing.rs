@@ -1,4 +1,4 @@
-//! Which host gets which shards.
+//! Tests of shard allocation to hosts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -128,7 +128,7 @@ async fn members_that_have_all_stood_still_go_on() {
     settle(&hosts, &[21, 21, 22]).await;
     let node = network.node(0).unwrap();
     assert_eq!(add_to(&node, 20, 1).await, [1; 20]);
-    // As on a machine that was suspended.
+    // Simulate a process pause on all nodes, as on a suspended machine.
     tokio::time::advance(Duration::from_secs(6)).await;
     assert_eq!(add_to(&node, 20, 1).await, [2; 20]);
 }

@@ -1,4 +1,4 @@
-//! Remembered entities keep running without messages, whatever stops them.
+//! Tests of remembered entities, which restart without a message after a stop, a panic or a crash.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::{WAIT, start};
 use crate::diagnostics::{expect_one, explained};
 
-/// What the factory has done, and how often it is still to fail.
+/// The number of factory calls for each key, and the number of calls that are still to fail.
 #[derive(Debug, Default)]
 struct Factory {
     starts: BTreeMap<String, u32>,

@@ -1,10 +1,10 @@
-//! A seeded simulation of busy, persistent entities under handoffs and faults.
+//! Deterministic simulation of busy, persistent entities under handoffs and faults.
 //!
-//! One node only sends tells; three host the entities and ask them. Each round starts a handoff, and
-//! aims a fault at one of its steps. Afterwards [`Ledger::verify`] checks that every acknowledged
-//! write is stored, and that every tell was handled once or reported.
+//! One node only sends tells; three nodes host and ask the entities. Each round starts a handoff,
+//! and injects a fault at a random step of the handoff. Afterwards [`Ledger::verify`] checks that
+//! every acknowledged write is stored, and that every tell was handled once or reported as lost.
 //!
-//! `TELLWIRE_SEED` is the first seed, and `TELLWIRE_SEEDS` the number of seeds.
+//! `TELLWIRE_SEED` is the first seed, and `TELLWIRE_SEEDS` is the number of seeds.
 
 mod ledger;
 
@@ -27,12 +27,13 @@ const HOSTS: [usize; 3] = [1, 2, 3];
 const ROUNDS: usize = 2;
 const SLOW_LATENCY: Duration = Duration::from_millis(150);
 
-/// Which faults a run contains.
+/// The class of faults that a run injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Faults {
     /// Handoffs and short outages of the whole database, which must lose nothing.
     Ordinary,
-    /// Also long outages, and outages of one host.
+    /// Outages of the whole database, including long outages, and outages of a single host's
+    /// connection.
     Database,
     /// Partitions that last until the cluster removes a member.
     Partitions,
@@ -40,7 +41,7 @@ enum Faults {
     All,
 }
 
-/// The step of a handoff at which a fault strikes.
+/// The step of a handoff at which a fault is injected.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Pausing,
@@ -60,7 +61,7 @@ struct Simulation {
     network: Network,
     /// The latency of links that are not slowed down.
     latency: Duration,
-    /// By the number of the node. The sender's entry stays empty.
+    /// The hosts, indexed by node number. The sender's entry is unused.
     hosts: Vec<Host>,
     ledger: Arc<Ledger>,
 }
@@ -72,7 +73,7 @@ impl Simulation {
             [random.usize(..4)];
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(4).seed(seed).seeds([0, 1]).each(lan).trace_lines(0);
-        // The invariants of links have tests of their own, and assume shorter timeouts.
+        // The link invariants are tested separately, and assume shorter timeouts.
         let network = network.invariants(Vec::new());
         let latency = millis(random.u64(1..20));
         let network = network.latency(latency).start().await.unwrap();
@@ -93,7 +94,7 @@ impl Simulation {
         self.network.node(node).unwrap()
     }
 
-    /// Starts the program of a host.
+    /// Starts the workload of a host: the entity kind, and a task that keeps asking the entities.
     fn boot(&mut self, host: usize) {
         let node = self.node(host);
         self.ledger.count_dead_letters(&node, Losses::AtHost);
@@ -165,7 +166,7 @@ impl Simulation {
         })
     }
 
-    /// Starts again whatever has left or crashed.
+    /// Restarts the hosts that have left or crashed.
     async fn restart_stopped(&mut self) {
         for host in HOSTS {
             let Host { connection, entities, callers } = &self.hosts[host];
@@ -185,7 +186,8 @@ impl Simulation {
         }
     }
 
-    /// Waits until a handoff has reached a step, or for ten seconds.
+    /// Waits until a handoff has reached `step`, for at most ten seconds, and then for a short
+    /// random delay.
     async fn wait_for(&mut self, step: Step) {
         let sender = self.node(SENDER);
         let entities: Vec<_> = (0..KEYS).map(|key| sender.entity(KIND, &key.to_string())).collect();
@@ -209,7 +211,7 @@ impl Simulation {
         sleep(millis(self.random.u64(..spread))).await;
     }
 
-    /// Injects a fault, and returns how long it is to last.
+    /// Injects a random fault, and returns how long the fault should last.
     async fn strike(&mut self, victim: usize, peer: usize) -> Duration {
         let choices = match self.faults {
             Faults::Ordinary => 0..2,
@@ -284,7 +286,7 @@ impl Simulation {
         let allowed: &[Losses] = match self.faults {
             Faults::Ordinary => &[],
             Faults::Database => &[Losses::AtSender],
-            // A report cannot cross a partition.
+            // A dead letter report cannot cross a partition.
             Faults::Partitions | Faults::All => &[Losses::AtSender, Losses::AtHost],
         };
         self.ledger.verify(&self.node(SENDER), allowed).await;

@@ -1,5 +1,5 @@
-//! Whatever happens to a cluster in whatever order, no key runs twice, and in the end each one
-//! answers.
+//! Randomized fault injection for entities: no key ever runs on two nodes at once, and every entity
+//! answers once the faults have ended.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ impl Storm {
         }
     }
 
-    /// Lets something happen, and returns what.
+    /// Applies a random fault or recovery, and returns a description.
     async fn strike(&mut self) -> String {
         let node = self.random.usize(..NODES);
         let other = (node + self.random.usize(1..NODES)) % NODES;
@@ -84,7 +84,7 @@ impl Storm {
         }
     }
 
-    /// Adds to all sums from one node until that has ended.
+    /// Spawns a task that keeps adding to all sums from `node` until the task is aborted.
     fn disturb(&mut self, node: Node) {
         self.disturbing.spawn(async move {
             let entities: Vec<_> =

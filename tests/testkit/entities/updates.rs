@@ -1,4 +1,4 @@
-//! Rolling updates, and nodes with other programs.
+//! Tests of shard placement during rolling updates, and with mixed application versions.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,8 @@ async fn an_update_that_is_taken_back_moves_no_shard_more_than_twice() {
     settle(&hosts, &[21, 21, 22]).await;
     add_to(&nodes[0], 300, 1).await;
     let mut moves = BTreeMap::<u16, usize>::new();
-    // Two are replaced by new ones, and these by two of the old version.
+    // Two hosts are replaced by hosts of the new version, which are then replaced by two hosts of
+    // the old version.
     for (next, node) in nodes.iter().enumerate().skip(3) {
         let before: BTreeMap<_, _> = hosts.iter().flat_map(|host| host.shards()).collect();
         hosts.push(host(node));

@@ -1,4 +1,4 @@
-//! Entities that watch, and are watched by other actors.
+//! Tests of death watch with entities as watchers and as targets.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,17 +12,18 @@ use tokio::time::sleep;
 
 use super::{WAIT, settle, start};
 
-/// What a guide is told.
+/// A message to a guide, the entity used in these tests.
 #[derive(Debug, Serialize, Deserialize)]
 enum Heard {
-    /// Watch the actor at this path.
+    /// Watches the actor at this path.
     Actor(String),
-    /// Watch the guide with this key.
+    /// Watches the guide with this key.
     Guide(String),
-    /// Watch it no more.
+    /// Stops watching the actor at this path.
     Leave(String),
     Stop,
-    /// A word, or the question what there was so far.
+    /// As a tell, records a word. As an ask, only returns the words and terminations recorded so
+    /// far.
     Say(String),
     End(Terminated),
 }
@@ -67,7 +68,7 @@ async fn ask(node: &Node, key: &str, message: Heard) -> Vec<String> {
     node.entity("g", key).ask(&message, 10 * WAIT).await.unwrap()
 }
 
-/// Waits until a guide has heard something, and returns that.
+/// Waits until a guide has recorded at least one entry, and returns the entries.
 async fn heard(node: &Node, key: &str) -> Vec<String> {
     for _ in 0..6000 {
         let heard = ask(node, key, Heard::Say(String::new())).await;
@@ -88,7 +89,7 @@ async fn an_entity_is_told_once_of_the_end_of_an_actor_behind_its_last_word() {
     let _host = host(&nodes[0]);
     for (at, node) in nodes.iter().enumerate() {
         let key = at.to_string();
-        // Tells the guide many words, and stops.
+        // The actor sends 100 words to the guide, and then stops.
         let talk = async |(): &mut (), key: String, cx: &mut Context| {
             let guide = cx.resolve_entity("g", &key);
             for word in 0..100 {

@@ -1,6 +1,7 @@
-//! The workload of the simulation, and the record against which the stored states are checked.
+//! Simulation workload, and the history against which the stored states are checked.
 //!
-//! The state of an entity is the list of the messages that it has handled, by their unique ids.
+//! The state of an entity is the list of the unique ids of all messages that the entity has
+//! handled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -24,7 +25,8 @@ struct Append {
     millis: u64,
 }
 
-/// The same as a tell. The type of its own tells its dead letters apart from those of asks.
+/// An `Append` sent as a tell. The separate type distinguishes the dead letters of tells from the
+/// dead letters of asks.
 #[derive(Serialize, Deserialize)]
 struct Tell(Append);
 
@@ -50,7 +52,7 @@ pub(super) fn host(node: &Node, store: &Store) -> Entities {
     builder.shards(16).kept_in(store).start().unwrap()
 }
 
-/// Where a lost tell is reported.
+/// The node on which a lost tell is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Losses {
     AtSender,
@@ -79,7 +81,8 @@ struct Sent {
 }
 
 impl Ledger {
-    /// Gives a few entities a backlog, some of it longer than the timeouts of a handoff.
+    /// Sends bursts of tells to two random entities. Some of the backlogs outlast the timeouts of a
+    /// handoff.
     pub(super) async fn tell_backlogs(&self, sender: &Node, random: &mut fastrand::Rng) {
         for _ in 0..2 {
             let key = random.usize(..KEYS);
@@ -95,14 +98,14 @@ impl Ledger {
         }
     }
 
-    /// Reads and writes from one node, and checks each reply against the earlier ones.
+    /// Keeps reading and writing from `node`, and checks each reply against the earlier replies.
     pub(super) async fn keep_asking(self: Arc<Self>, node: Node, mut random: fastrand::Rng) {
         loop {
             sleep(Duration::from_millis(random.u64(..1_500))).await;
             let entities = (0..KEYS).map(|key| node.entity(KIND, &key.to_string()));
             let is_local =
                 |key: &usize| entities.clone().nth(*key).unwrap().home() == Some(node.address());
-            // A node that is cut off from its peers can still write its own entities.
+            // A node that is partitioned from its peers can still write its own entities.
             let local: Vec<_> = (0..KEYS).filter(is_local).collect();
             let key = random.choice(local).filter(|_| random.bool());
             let key = key.unwrap_or_else(|| random.usize(..KEYS));
@@ -124,7 +127,8 @@ impl Ledger {
         });
     }
 
-    /// Notes that a node is about to crash with whatever it has queued.
+    /// Exempts the tells that `host` may have queued from the loss check, because the host is about
+    /// to crash.
     pub(super) fn excuse_tells_on(&self, host: &Node, sender: &Node) {
         let address = Some(host.address());
         let may_own = |key: usize| {
@@ -136,7 +140,8 @@ impl Ledger {
         records.excused.extend(held.map(|(id, _)| *id));
     }
 
-    /// Checks the final states. A tell may be missing only if it was reported at an `allowed` place.
+    /// Checks the final states. A tell may be missing only if the loss was reported at an `allowed`
+    /// place.
     pub(super) async fn verify(&self, sender: &Node, allowed: &[Losses]) {
         let mut stored = BTreeSet::new();
         for key in 0..KEYS {
@@ -149,7 +154,7 @@ impl Ledger {
             let is_ordered = allowed.contains(&Losses::AtHost) || tells.is_sorted();
             assert!(is_ordered, "tells to {key} were reordered: {ids:?}");
         }
-        // Reports are batched, and a link to a lost node is given up only after a while.
+        // Reports are batched, and a link to a lost node is abandoned only after a timeout.
         for _ in 0..120 {
             if self.records().unreported(&stored, allowed).is_none() {
                 break;
@@ -196,7 +201,7 @@ impl Records {
         self.last_id
     }
 
-    /// Describes the missing tells if there are more of them than dead letters.
+    /// Describes the missing tells if they outnumber the dead letters.
     fn unreported(&self, stored: &BTreeSet<u64>, allowed: &[Losses]) -> Option<String> {
         let is_missing = |id: &&u64| !stored.contains(id) && !self.excused.contains(id);
         let missing: Vec<_> = self.tells.keys().filter(is_missing).collect();
