@@ -1,4 +1,4 @@
-//! Records that were set aside and are tried again: whom they hold up, and what is said of them.
+//! Tests of retrying parked records: the effect on other records, and the resulting diagnostics.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::time::Duration;
@@ -18,7 +18,7 @@ struct Shop {
     orders: Journal<u64>,
 }
 
-/// What a printer does with an order.
+/// The outcome of printing an order. `None` means that the printer hangs.
 type Work = fn(u64) -> Option<Result<(), &'static str>>;
 
 const FAILS: Work = |_| Some(Err("no paper"));
@@ -33,7 +33,7 @@ impl Shop {
         Self { _network: network, node, orders }
     }
 
-    /// Starts a printer that takes 0.1 s for an order, and hangs where its work has no outcome.
+    /// Spawns a printer that takes 100 ms per order, and hangs if `work` returns `None`.
     fn printer(&self, path: &str, work: Work) -> LocalActor {
         let print = async |work: &mut Work, order: u64, _: &mut Context| {
             sleep(Duration::from_millis(100)).await;
@@ -52,7 +52,7 @@ impl Shop {
         }
     }
 
-    /// Has so many orders set aside by a printer that is gone then.
+    /// Parks `count` orders by delivering them to a failing printer, and then stops the printer.
     async fn set_aside(&self, count: u64, is_shared: bool) -> Follower {
         let printer = self.printer("/user/printer", FAILS);
         self.orders.append_all(&(1..=count).collect::<Vec<_>>()).await.unwrap();
@@ -63,7 +63,7 @@ impl Shop {
         follower
     }
 
-    /// Waits, and returns the diagnostic about the stalled follower, if there is one.
+    /// Waits for `seconds`, and returns the diagnostic about the stalled follower, if any.
     async fn stall_after(&self, seconds: u64) -> Option<Diagnostic> {
         sleep(Duration::from_secs(seconds)).await;
         let mut all = reported(&self.node).await;

@@ -1,4 +1,5 @@
-//! Tests of barriers: nodes meet, or learn at their own deadline why not, and nobody hangs.
+//! Tests of multi-process barriers: participants either all pass a barrier, or get an error by
+//! their own deadline. No participant hangs.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::future::Future;
@@ -36,7 +37,8 @@ async fn nodes_meet_round_after_round_under_one_label() {
 async fn a_label_that_timed_out_stays_failed_for_whoever_comes_late() {
     let controller = Controller::start(["a", "b", "c"]).await.unwrap();
     let (mut a, mut b) = (join(&controller, "a").await, join(&controller, "b").await);
-    // The one whose time is over fails the label for the patient one too.
+    // The participant that times out also fails the barrier for the participant with the longer
+    // timeout.
     let (patient, hasty) =
         soon(async { tokio::join!(a.barrier("up", LONG), b.barrier("up", SHORT)) }).await;
     for failed in [patient, hasty] {
@@ -296,7 +298,7 @@ async fn a_controller_that_talks_nonsense_is_told_apart_from_one_that_is_down() 
     assert!(matches!(soon(said(endless)).await, BarrierError::Malformed { .. }));
 }
 
-// Virtual time runs ahead here as soon as nobody has anything to say.
+// The paused clock advances as soon as all tasks are idle.
 #[tokio::test(start_paused = true)]
 async fn a_controller_that_says_nothing_is_found_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -318,7 +320,7 @@ fn a_dropped_controller_leaves_no_task_behind() {
     });
 }
 
-/// Speaks the protocol by hand, as another language would.
+/// A raw client of the barrier's line protocol, like a participant written in another language.
 struct Spoken {
     stream: BufReader<TcpStream>,
 }
@@ -340,7 +342,7 @@ impl Spoken {
         self.stream.write_all(format!("{lines}\n").as_bytes()).await.unwrap();
     }
 
-    /// Hears a line; nothing at the end of the link, in order or not.
+    /// Reads a line. Returns an empty string if the connection was closed or reset.
     async fn hear(&mut self) -> String {
         let mut line = String::new();
         drop(soon(self.stream.read_line(&mut line)).await);
@@ -356,7 +358,7 @@ async fn gone(controller: &Controller, name: &str) {
     eventually("it is gone", LONG, || !controller.present().contains(name)).await;
 }
 
-/// Returns who arrived and who was missing.
+/// Returns the arrived and the missing participants of a timeout error, as comma-separated lists.
 fn timed_out<T: std::fmt::Debug>(result: Result<T, BarrierError>) -> (String, String) {
     match result {
         Err(BarrierError::TimedOut { arrivals, .. }) => {
@@ -373,7 +375,7 @@ async fn soon<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(30), what).await.expect("it happens in time")
 }
 
-/// A deadline that a test waits for.
+/// A timeout that tests expect to expire.
 const SHORT: Duration = Duration::from_millis(100);
-/// A deadline that no test may live to see.
+/// A timeout that must never expire in a test.
 const LONG: Duration = Duration::from_secs(90);

@@ -1,4 +1,4 @@
-//! Data centres whose members come and go while they do not reach each other.
+//! Tests of membership changes while data centres are partitioned from each other.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tokio::time::sleep;
 
-/// Starts two data centres, and cuts them apart.
+/// Starts two data centres, and partitions them from each other.
 async fn parted(north: &[usize], south: &[usize]) -> Network {
     let (size, first_south) = (north.len() + south.len(), south[0]);
     let each = move |number, node: NodeBuilder| {

@@ -1,4 +1,4 @@
-//! Nodes whose wall clocks were wrong for a while, or still are.
+//! Tests of temporary and permanent wall clock skew.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::time::{Duration, SystemTime};
@@ -9,11 +9,11 @@ use tellwire::service::state::State;
 use tellwire::testkit::{Network, TestClock, eventually};
 use tokio::time::sleep;
 
-/// Longer than a node goes on without its clock when that jumps.
+/// A period longer than the delay with which a node adopts a step of its wall clock.
 const WHILE: Duration = Duration::from_secs(90);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// What is done to clocks, on which nodes, and whether they are set right again.
+/// A clock fault, the affected nodes, and whether the clocks are corrected afterwards.
 type Fault = (fn(&TestClock), &'static [usize], bool);
 
 #[tokio::test(start_paused = true)]
@@ -44,8 +44,8 @@ async fn what_is_removed_or_stopped_is_so_everywhere_although_clocks_were_wrong(
     }
 }
 
-/// Sets and removes a value, has an actor join a group and end, and a singleton move on from this
-/// node.
+/// Checks that removals on `node` reach all nodes: a shared value is removed, a group member stops,
+/// and a singleton moves to another node.
 async fn removals_arrive(nodes: &[Node], at: usize, node: &Node) {
     let prices: Vec<State<u32>> = nodes.iter().map(|node| node.state("prices")).collect();
     let groups: Vec<_> = nodes.iter().map(|node| node.group("workers")).collect();

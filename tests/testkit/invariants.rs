@@ -1,5 +1,5 @@
-//! Tests of the invariants of a network: they report what is wrong, as soon as it happens, and
-//! nothing else.
+//! Tests of the simulated network's invariant checks: violations are reported immediately, and
+//! there are no false alarms.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -195,8 +195,8 @@ async fn an_invariant_that_meddles_neither_hangs_nor_recurses() {
     sender.send_replace(None);
 }
 
-/// Tells from every node to all others in a stormy network of each seed, with a fault of `strike`
-/// after each round.
+/// Runs 60 rounds of tells between all nodes on an unreliable network, for each of several seeds.
+/// Calls `strike` after each round to inject a fault.
 async fn through_storms(strike: impl AsyncFn(&Network, &InOrder, u64, u64)) {
     for seed in 0..8 {
         let order = InOrder::new();
@@ -213,7 +213,7 @@ async fn through_storms(strike: impl AsyncFn(&Network, &InOrder, u64, u64)) {
     }
 }
 
-/// Begins a network of three nodes whose links are slow and break.
+/// Returns the builder of a three-node network with latency, jitter and random link failures.
 fn stormy(seed: u64) -> NetworkBuilder {
     Network::builder(3)
         .seed(seed)
@@ -230,14 +230,14 @@ fn calm(network: &Network) {
     }
 }
 
-/// Registers an actor that takes everything.
+/// Registers a mailbox that accepts every `Count`, and reports each message to `order`.
 fn listen(node: &Node, order: &InOrder) {
     let at = format!("/user/counter of {}", node.unique_address());
     let mailbox = order.around(at, |_: Count| {}, |count: &Count| (count.from, count.number));
     node.register("/user/counter", mailbox).unwrap();
 }
 
-/// Lets every node that runs tell every other the number.
+/// Sends `number` from every running node to every other node.
 fn tell_all(network: &Network, number: u64) {
     for from in 0..network.size() {
         for to in (0..network.size()).filter(|to| *to != from && network.is_live(from)) {

@@ -1,4 +1,4 @@
-//! Journals and their followers, when the node of one of them stands still or crashes.
+//! Tests of journals and followers when a node or an actor hangs or crashes.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tellwire::testkit::Network;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Has the printer on another node follow the orders of this one.
+/// Creates the journal `orders` on `here`, with the printer on `there` as its follower.
 fn follow(here: &Node, there: &Node) -> (Journal<u64>, Follower) {
     let orders = here.journal::<u64>("orders", &Store::in_memory()).unwrap();
     let printer = here.resolve(format!("{}/user/printer", there.address())).unwrap();
@@ -50,7 +50,7 @@ async fn a_follower_whose_node_stands_still_is_named_before_the_link_is_given_up
 #[tokio::test(start_paused = true)]
 async fn a_record_that_ends_the_process_of_its_actor_is_set_aside_and_no_other_one() {
     for is_shared in [false, true] {
-        // Two stay, so that the cluster does.
+        // Use three nodes, so that the cluster survives the crash of a single node.
         let network = Network::builder(3).seed(1).seeds([0]).start().await.unwrap();
         network.members().all_up(3).await;
         let (here, (fatal, mut ends)) = (network.node(0).unwrap(), mpsc::unbounded_channel());
@@ -77,7 +77,7 @@ async fn a_record_that_ends_the_process_of_its_actor_is_set_aside_and_no_other_o
             false => orders.follow(&here.resolve(printer).unwrap()),
         };
         let follower = follow.tries(2).start().unwrap();
-        // The last one comes of trying it again.
+        // The last crash is caused by retrying the parked record.
         for crash in 1..=5 {
             timeout(Duration::from_secs(600), ends.recv()).await.unwrap();
             network.crash(2).await.unwrap();
@@ -161,7 +161,7 @@ async fn what_is_to_be_tried_again_waits_for_a_member_and_is_named_if_it_hangs()
     }
 }
 
-/// The answer to the last records is lost, and nobody needs it any more.
+/// The acknowledgement of the last records is lost in the crash, but is no longer needed.
 #[tokio::test(start_paused = true)]
 async fn a_crash_of_a_journal_leaves_no_dead_letter_at_its_followers() {
     for seed in 1..=20 {
@@ -185,7 +185,7 @@ async fn a_crash_of_a_journal_leaves_no_dead_letter_at_its_followers() {
 
 #[tokio::test(start_paused = true)]
 async fn a_type_that_the_program_of_a_follower_lacks_is_named() {
-    /// It is in no table.
+    /// A message type that is not registered in any table.
     #[derive(serde::Serialize, serde::Deserialize)]
     struct Refund;
     impl tellwire::codec::RemoteMessage for Refund {

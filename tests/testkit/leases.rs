@@ -1,4 +1,5 @@
-//! What a lease decides: which half of a cluster goes on, and who runs a singleton that needs one.
+//! Tests of leases: breaking the tie of an even partition, guarding cluster formation, and running
+//! leased singletons.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::sync::{Arc, Mutex};
@@ -16,11 +17,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::diagnostics::{assert_mentions, expect_one, explained, has};
 
-/// A cluster whose members each have a way of their own to the same leases.
+/// A cluster in which each member has its own connection to a shared lease backend.
 struct Leased {
     network: Network,
     ways: Vec<Leases>,
-    /// As they were at first: who has ended comes back as another one.
+    /// The initial incarnations. A downed member rejoins as a new incarnation.
     members: Vec<UniqueAddress>,
 }
 
@@ -36,7 +37,8 @@ impl Leased {
         let network = network.await.unwrap();
         network.members().all_up(size).await;
         let members = network.nodes().iter().map(Node::unique_address).collect();
-        // All have to know that all are up, or who has just come up has no vote.
+        // Wait until every member knows that all members are `Up`. Otherwise the newest member does
+        // not count in a downing decision.
         sleep(Duration::from_secs(5)).await;
         Self { network, ways, members }
     }
@@ -160,7 +162,8 @@ async fn a_leased_singleton_stops_when_its_lease_cannot_be_renewed_and_runs_else
 async fn two_clusters_with_the_same_leases_have_one_leased_singleton() {
     let (leases, mut nodes, mut singletons) = (Leases::new(), Vec::new(), Vec::new());
     for _ in 0..2 {
-        // As if the engine had lost it: there would be no second cluster otherwise.
+        // Release the cluster lease, as if the backend had lost the lease. Otherwise the second
+        // cluster could not form.
         for name in leases.names().iter().filter(|name| name.starts_with("cluster/")) {
             leases.give_back(name, &leases.holder(name).unwrap()).await.unwrap();
         }
@@ -225,7 +228,8 @@ async fn any_member_renews_the_cluster_lease_and_reports_failure() {
         let all = problems(&cluster, node).await;
         assert_eq!(has(&all, Code::ClusterLeaseUnavailable), node < 3, "{all:#?}");
     }
-    // Nothing tells a cluster of which nobody reaches the engine from one that has ended.
+    // A cluster in which no member reaches the backend is indistinguishable from a cluster that has
+    // stopped.
     cluster.ways[3].set_away(true);
     sleep(long).await;
     cluster.ways.iter().for_each(|way| way.set_away(false));
@@ -238,7 +242,7 @@ async fn any_member_renews_the_cluster_lease_and_reports_failure() {
     assert_eq!(problems(&cluster, 1).await, []);
 }
 
-/// An engine that gives all, or fails for a reason.
+/// A lease backend that grants every request, or fails with the configured error message.
 #[derive(Debug, Clone, Default)]
 struct Failing(Arc<Mutex<Option<&'static str>>>);
 

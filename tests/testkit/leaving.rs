@@ -1,4 +1,4 @@
-//! How nodes leave a cluster whose members cannot all reach each other, and what they say about it.
+//! Tests of leaving a partitioned cluster, and of the resulting shutdown reports and diagnostics.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::time::Duration;
@@ -20,8 +20,8 @@ use tokio::time::sleep;
 use crate::diagnostics::reported;
 use crate::diagnostics::{assert_mentions, expect_one, explained, summary};
 
-/// Starts a cluster with the times of a real network, so that a lost member is missed for a while
-/// before it is declared dead.
+/// Starts a cluster with LAN timeouts, so that a lost member stays unreachable for a while before
+/// being downed.
 async fn cluster(size: usize, when_downed: WhenDowned) -> Network {
     let lan = move |_, builder: NodeBuilder| {
         let mut settings = Settings::lan();
@@ -35,7 +35,7 @@ async fn cluster(size: usize, when_downed: WhenDowned) -> Network {
     network
 }
 
-/// Cuts the last node off, and waits until the first one misses it.
+/// Isolates the last node, and waits until the first node sees the last node as unreachable.
 async fn lose_the_last(network: &Network) {
     let last = network.size() - 1;
     let (first, lost) = (network.node(0).unwrap(), network.node(last).unwrap().unique_address());
@@ -52,7 +52,8 @@ async fn until(mut is_so: impl FnMut() -> bool) {
     tokio::time::timeout(Duration::from_secs(90), polling).await.unwrap();
 }
 
-/// Waits for far longer than a node that begins anew takes, and checks that this one has not.
+/// Asserts that `node` has stopped with `cause`, and has not rejoined after far longer than a
+/// rejoin takes.
 async fn stays_out(node: &Node, cause: StopCause) {
     let before = node.unique_address();
     assert_eq!(node.cluster().when_up().await, Err(UpError::Ended(cause)));
@@ -64,7 +65,7 @@ async fn stays_out(node: &Node, cause: StopCause) {
 async fn who_is_declared_dead_while_it_leaves_stays_out() {
     let network = cluster(4, WhenDowned::Rejoin).await;
     let (ada, bob) = (network.node(0).unwrap(), network.node(1).unwrap());
-    // While one of them is missed, nobody can finish leaving.
+    // No member can finish leaving while another member is unreachable.
     lose_the_last(&network).await;
     let leaving = tokio::spawn({
         let cluster = bob.cluster();
@@ -103,7 +104,7 @@ async fn a_node_that_shuts_down_joins_no_cluster_meanwhile() {
     assert_eq!(bob.cluster().when_stopped().await, Ok(StopCause::Downed));
     let report = bob.shutdown(Duration::from_secs(60)).await;
     assert_eq!((report.unhandled, bob.unique_address()), (0, before));
-    // It was told by a member, so they know.
+    // The node learned of its downing from a member, so the cluster knows of the departure.
     assert!(report.has_left, "{report:?}");
 }
 
@@ -116,7 +117,7 @@ async fn who_was_cut_off_does_not_say_that_it_has_left() {
         assert_eq!(cleo.cluster().when_stopped().await, Ok(StopCause::Downed));
         let report = cleo.shutdown(Duration::from_secs(30)).await;
         assert!(!report.has_left && !report.is_whole(), "{when_downed:?}: {report:?}");
-        // Whoever asks again hears the same.
+        // A second call returns the same report.
         assert_eq!(cleo.shutdown(Duration::from_secs(30)).await, report);
     }
 }
@@ -141,7 +142,7 @@ async fn actors_finish_their_work_although_a_member_cannot_be_reached() {
         let slow = bob.spawn("/user/slow", slow).unwrap();
         let slow = ada.resolve(slow.path().clone()).unwrap();
         lose_the_last(&network).await;
-        // There are always twenty that wait.
+        // Keep a constant backlog of twenty messages.
         (0..20_u32).for_each(|number| slow.tell(&number).unwrap());
         let telling = tokio::spawn({
             let (ada, bob) = (ada.clone(), bob.unique_address());
@@ -155,7 +156,7 @@ async fn actors_finish_their_work_although_a_member_cannot_be_reached() {
         });
         let report = bob.shutdown(Duration::from_secs(deadline)).await;
         assert_eq!((report.unhandled, report.has_left), (0, has_left), "{report:?}");
-        // It refuses nothing before the others know that it leaves.
+        // The node refuses no message before the other members know that it is leaving.
         assert_eq!(telling.await.unwrap(), Some(MemberStatus::Leaving));
     }
 }
@@ -163,7 +164,7 @@ async fn actors_finish_their_work_although_a_member_cannot_be_reached() {
 #[tokio::test(start_paused = true)]
 async fn who_was_removed_hears_that_from_a_member_that_has_come_since() {
     let mut settings = ClusterSettings::local();
-    // As one that sleeps, it decides nothing.
+    // The isolated node makes no downing decision, as if its process were paused.
     settings.downing.stable_after = StableAfter::Fixed(Duration::from_secs(600));
     let undecided = move |_, builder: NodeBuilder| builder.cluster_settings(settings.clone());
     let network = Network::builder(3).seeds([0, 1]).each(undecided).start().await.unwrap();
@@ -250,7 +251,7 @@ async fn rejoining_node_does_not_wait_for_seed_that_left() {
 async fn downed_members_that_then_leave_share_one_line() {
     let network = cluster(5, WhenDowned::Rejoin).await;
     let first = network.node(0).unwrap();
-    // The one is told before it begins anew, the other one after.
+    // Node 3 is told to leave before rejoining as a new incarnation, and node 4 afterwards.
     for (node, begins_anew) in [(3, false), (4, true)] {
         let node = network.node(node).unwrap();
         let (cluster, was) = (node.cluster(), node.unique_address());
@@ -316,7 +317,8 @@ async fn restarted_node_that_awaits_removal_is_reported_by_both_sides() {
     assert_mentions(expect_one(&own, Code::NodeNotJoined, restarted.as_str()), "first remove");
 }
 
-/// The greeting of the others is for its former incarnation, and the next one answers it.
+/// The other cluster's greeting is addressed to the node's former incarnation, and the new
+/// incarnation answers the greeting.
 #[tokio::test(start_paused = true)]
 async fn clusters_that_only_talk_stay_two_though_a_node_is_started_again_at_once() {
     let network = Network::builder(3).start().await.unwrap();
@@ -347,7 +349,7 @@ async fn clusters_that_only_talk_stay_two_though_a_node_is_started_again_at_once
 async fn member_downed_while_leaving_is_not_reported() {
     let network = cluster(5, WhenDowned::Rejoin).await;
     let [ada, bob] = [0, 1].map(|it| network.node(it).unwrap());
-    // While one of them is missed, nobody can finish leaving.
+    // No member can finish leaving while another member is unreachable.
     lose_the_last(&network).await;
     let (cluster, address) = (bob.cluster(), bob.address());
     tokio::spawn(async move { cluster.leave().await });
@@ -447,7 +449,7 @@ async fn of_two_that_do_not_reach_each_other_the_one_goes_that_leaves_anyway() {
             tokio::spawn(async move { node.shutdown(Duration::from_secs(30)).await })
         }));
         for end in ends {
-            // The first one can hear of its removal from the third alone.
+            // Node 0 can learn of its removal only from node 2.
             assert!(end.await.unwrap().has_left || leavers.contains(&2));
         }
         assert_eq!(
@@ -494,7 +496,7 @@ async fn a_shutdown_keeps_its_deadline_when_each_of_its_steps_takes_all_its_time
     (0..3_u32).for_each(|n| node.resolve("/user/slow").unwrap().tell(&n).unwrap());
     network.isolate(0).unwrap();
     node.state::<u32>("stock").set("apples", &1).unwrap();
-    // The clock is paused, so this counts waits.
+    // The clock is paused, so the elapsed time measures only the waits.
     let (begin, deadline) = (tokio::time::Instant::now(), Duration::from_secs(5));
     let report = node.shutdown(deadline).await;
     assert!(begin.elapsed() <= deadline + Duration::from_millis(110), "{:?}", begin.elapsed());

@@ -1,4 +1,7 @@
-//! Tests of the test kit, in one program, since linking several takes longer than running them.
+//! Tests of the test kit, and tests that use its simulated network.
+//!
+//! The modules form a single binary, because linking several binaries takes longer than running the
+//! tests.
 
 #[path = "../common/failing.rs"]
 mod failing;

@@ -1,4 +1,5 @@
-//! Tests of the expectations about clusters: true ones pass, and false ones fail and say why.
+//! Tests of the membership assertions in `Members`: true expectations pass, and false expectations
+//! fail with an explanation.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::time::Duration;
@@ -141,7 +142,7 @@ fn id(network: &Network, node: usize) -> UniqueAddress {
     network.node(node).unwrap().unique_address()
 }
 
-/// Runs an expectation that must fail, and returns what it said.
+/// Runs an expectation that must fail, and returns the panic message.
 async fn fails(members: Members, expect: impl AsyncFnOnce(&mut Members)) -> String {
     failure(members, expect).await.1
 }

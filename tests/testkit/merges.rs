@@ -1,7 +1,7 @@
-//! Several clusters are told to join each other while members crash and the network is cut. Once
-//! that is over they are one.
+//! Randomized cluster merge tests: several clusters are told to join each other during crashes and
+//! partitions, and must form a single cluster once the faults have ended.
 //!
-//! `TELLWIRE_SEEDS` runs more stories, and `TELLWIRE_SEED` one of them again.
+//! `TELLWIRE_SEEDS` runs more scenarios, and `TELLWIRE_SEED` replays a single scenario.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::time::Duration;
@@ -30,7 +30,8 @@ async fn who_joins_a_data_centre_of_six_at_its_end_does_not_wait_for_the_younges
     play(837).await;
 }
 
-/// Starts clusters of three, which are dealt out to data centres.
+/// Starts clusters of three nodes each, and assigns the clusters to data centres in round-robin
+/// order.
 async fn start(seed: u64, clusters: usize, centres: usize) -> Network {
     let each = move |number: usize, node: NodeBuilder| {
         node.preset(Preset::Lan).data_centre(format!("c{}", number / 3 % centres))
@@ -52,7 +53,8 @@ async fn play(seed: u64) {
     let mut later = Vec::from_iter(1..clusters);
     rng.shuffle(&mut later);
     for cluster in later {
-        // The third of each cluster may crash; the others meet.
+        // The third node of each cluster may crash, so only the other two nodes are used for the
+        // join.
         let (one, other) =
             (3 * cluster + rng.usize(..2), 3 * rng.usize(..cluster) + rng.usize(..2));
         let (node, seed) = (network.node(one).unwrap(), network.address(other).unwrap());
@@ -85,7 +87,7 @@ async fn play(seed: u64) {
     sleep(LONG).await;
     let nodes = network.nodes();
     if centres > 1 {
-        // A data centre without a full member waits for that.
+        // A data centre without a full member waits for manual downing.
         for gone in (0..size).filter(|node| network.node(*node).is_err()) {
             for node in &nodes {
                 drop(node.cluster().down(&network.address(gone).unwrap()).await);
@@ -100,5 +102,5 @@ async fn play(seed: u64) {
     }
 }
 
-/// Time in which all is decided.
+/// A period long enough for all membership decisions to complete.
 const LONG: Duration = Duration::from_secs(150);

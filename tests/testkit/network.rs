@@ -1,4 +1,4 @@
-//! Tests of the in-process network: each fault does what it says, and nothing else.
+//! Tests of the simulated network: each fault has its documented effect and no other.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::num::NonZeroU64;
@@ -92,7 +92,7 @@ async fn what_is_under_way_at_a_crash_is_gone_and_accounted_for() {
     let to_ada = target(&bob, &ada);
     to_ada.tell(&Count(1)).unwrap();
     assert_eq!(inbox.recv().await, Some(Count(1)));
-    // By then a sign of life has told that it came.
+    // Wait until a ping has acknowledged the first message.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let (mut letters, mut events) = (bob.dead_letters(), bob.events());
     to_ada.tell(&Count(2)).unwrap();
@@ -164,7 +164,7 @@ async fn isolation_and_splits_cut_just_what_they_name() {
     assert_eq!(reach(&network).await, ["01", "01", "2", "34", "34"]);
     assert!((0..5).all(|node| network.is_live(node)), "cut off is not dead");
     network.recover();
-    // Half-broken: a line instead of a mesh.
+    // A partial partition, which turns the mesh into a line.
     for (one, other) in [(0, 2), (0, 3), (0, 4), (1, 3), (1, 4), (2, 4)] {
         network.cut(one, other).unwrap();
     }
@@ -224,7 +224,7 @@ async fn latency_and_bandwidth_take_their_time() {
     let round_trip = start.elapsed().as_millis();
     assert!((200..250).contains(&round_trip), "{round_trip} ms");
 
-    // Long enough for each side to have asked the other.
+    // Wait until each side has pinged the other.
     tokio::time::sleep(10 * Settings::lan().association.ping_interval).await;
     for node in [&ada, &bob] {
         let round_trip = node.associations()[0].round_trip.unwrap().as_millis();
@@ -294,13 +294,14 @@ async fn two_nodes_come_together_again_once_corruption_stops_whatever_they_were_
         let targets = [target(&bob, &ada), target(&ada, &bob)];
         for count in 0..100 {
             for target in &targets {
-                // A target whose credit was garbled may be full.
+                // A target whose credit was corrupted may be full.
                 target.tell(&Count(count)).ok();
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
             inboxes.iter_mut().for_each(|inbox| while inbox.try_recv().is_ok() {});
         }
-        // A garbled name of an actor or a type stays so for as long as its link lives.
+        // A corrupted actor path or manifest persists for the lifetime of the link, so break the
+        // links once.
         let mut breaking = Conditions::default();
         breaking.link_loss = 1.0;
         for conditions in [breaking, Conditions::default()] {
@@ -470,20 +471,20 @@ fn a_dropped_network_leaves_no_task_behind() {
     });
 }
 
-/// Registers a mailbox for counts.
+/// Registers a mailbox for `Count` messages at `/user/counter`.
 fn counter(node: &Node) -> mpsc::Receiver<Count> {
     let (counts, inbox) = mpsc::channel(1024);
     node.register("/user/counter", counts).unwrap();
     inbox
 }
 
-/// Returns the handle of `from` to the counter of `to`.
+/// Returns a reference from the node `from` to the counter on the node `to`.
 fn target(from: &Node, to: &Node) -> RemoteRef {
     from.resolve(to.path("/user/counter").unwrap()).unwrap()
 }
 
-/// Returns a pair that has a link, its second node, the way from there to a counter of the first,
-/// and what it counts.
+/// Returns a network of two linked nodes, the second node, its reference to a counter on the first
+/// node, and the counter's inbox.
 async fn linked() -> (Network, Node, RemoteRef, mpsc::Receiver<Count>) {
     let network = Network::pair().await.unwrap();
     let (ada, bob) = both(&network);
@@ -497,11 +498,11 @@ fn both(network: &Network) -> (Node, Node) {
     (network.node(0).unwrap(), network.node(1).unwrap())
 }
 
-/// Returns, for each node that runs, the numbers of those that answer its asks.
+/// Returns, for each running node, the numbers of the nodes that answer its asks.
 async fn reach(network: &Network) -> Vec<String> {
     let nodes = network.nodes();
     for node in &nodes {
-        // A second time the actor is there already.
+        // The spawn fails on later calls, because the actor already exists.
         drop(node.spawn("/user/echo", async |count: Count, cx: &mut Context| cx.reply(&count)));
     }
     let mut reached = Vec::new();
@@ -519,7 +520,7 @@ async fn reach(network: &Network) -> Vec<String> {
     reached
 }
 
-/// Ends the test if nothing comes for long.
+/// Awaits `what`, and panics if `LONG` elapses first.
 async fn soon<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(LONG, what).await.expect("it comes in time")
 }
@@ -541,5 +542,5 @@ async fn until<T>(events: &mut EventStream, pick: impl Fn(NodeEvent) -> Option<T
     }
 }
 
-/// A deadline that virtual time alone may reach.
+/// A timeout that should only ever elapse in virtual time.
 const LONG: Duration = Duration::from_secs(90);

@@ -1,7 +1,10 @@
-//! Whole nodes get orders at any moment of any trouble. Once that is over they are one cluster with
-//! one singleton, and none of them says that anything is wrong.
+//! Randomized cluster tests: complete nodes receive operator commands at arbitrary moments during
+//! crashes and partitions.
 //!
-//! `TELLWIRE_SEEDS` runs more stories, and `TELLWIRE_SEED` one of them again.
+//! Once the faults have ended, the nodes must form a single cluster with a single singleton
+//! instance, and no node may report a diagnostic.
+//!
+//! `TELLWIRE_SEEDS` runs more scenarios, and `TELLWIRE_SEED` replays a single scenario.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::collections::BTreeMap;
@@ -32,7 +35,8 @@ use crate::singletons::{Books, Only, SLOW};
 
 #[test]
 fn whatever_is_ordered_in_trouble_nothing_is_wrong_in_the_end() {
-    // A newcomer's only acquaintances are one that is started again, and one that leaves.
+    // Seed 2088: a joining node knows only two members, of which the first restarts and the second
+    // leaves.
     let setting = Setting { rare: &[2088], ..USUAL };
     play(setting, async |story| {
         story.order_anything().await;
@@ -47,7 +51,8 @@ fn with_a_minimum_whatever_is_ordered_nothing_is_wrong_in_the_end() {
 
 #[test]
 fn however_nodes_come_to_a_parted_cluster_below_its_minimum_the_singleton_never_runs_twice() {
-    // Each side is left with one founder, and gets enough newcomers.
+    // Seed 11: each side keeps one founding member, and gains enough new nodes to reach the
+    // minimum.
     let setting = Setting { seeds: 6, minimum: 3, rare: &[11], ..USUAL };
     play(setting, async |story| {
         for node in 0..story.size {
@@ -75,7 +80,7 @@ fn however_nodes_come_to_a_parted_cluster_below_its_minimum_the_singleton_never_
 
 #[test]
 fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
-    // A Welcome is lost, and the only member that is left is no seed.
+    // Seed 1869: a `Welcome` is lost, and the only remaining member is not a seed node.
     let setting = Setting { rare: &[1869], ..USUAL };
     play(setting, async |story| {
         story.waits = &[200, 1_000, 2_000, 6_000];
@@ -94,7 +99,7 @@ fn whoever_comes_and_goes_within_seconds_nothing_is_wrong_in_the_end() {
 
 #[test]
 fn whoever_leaves_in_trouble_the_singleton_never_runs_twice() {
-    // A node is Down when its own decision is due.
+    // Seed 1838: a node is already `Down` when its own downing decision is due.
     let setting = Setting { rare: &[1838], ..USUAL };
     play(setting, async |story| {
         for _ in 0..story.rng.u8(2..=6) {
@@ -139,11 +144,12 @@ fn restart_in_order(centres: usize) {
 
 #[test]
 fn with_members_files_the_singleton_never_runs_twice_whoever_is_killed_and_started() {
-    // Two nodes form a cluster at the same moment.
+    // Seeds 343 and 489: two nodes form a cluster at the same moment.
     let setting = Setting { seeds: 6, has_files: true, rare: &[343, 489], ..USUAL };
     play(setting, async |story| {
-        // Once, as nodes that change sides may count for both. So may one that reaches both, with
-        // an old file: that takes a lease, and fails about one story in a thousand (1079).
+        // Change the network only once, because a node that changes sides may count for both sides.
+        // So may a node that reaches both sides and has an outdated members file. Preventing the
+        // latter requires a lease, and about one scenario in a thousand fails (seed 1079).
         story.change_network();
         story.kill_and_start().await;
     });
@@ -170,7 +176,7 @@ fn with_members_files_the_singleton_never_runs_twice_whoever_has_another_strateg
 
 #[test]
 fn with_data_centres_the_singleton_never_runs_twice_whoever_is_killed_and_started() {
-    // Two of three data centres are started again behind the cut.
+    // Seed 71: two of three data centres are restarted during the partition.
     let setting = Setting { centres: 3, seeds: 6, has_files: true, rare: &[71], ..USUAL };
     play(setting, async |story| {
         if story.rng.bool() {
@@ -203,7 +209,7 @@ fn whatever_is_ordered_all_entities_groups_and_states_are_there_in_the_end() {
 
 #[test]
 fn with_members_files_no_entity_runs_twice_whoever_is_killed_and_started() {
-    // In 3, the coordinator is killed before the next one has heard of all newcomers.
+    // Seed 3: the coordinator is killed before its successor has learned of all new members.
     for centres in [1, 3] {
         play(Setting { centres, seeds: 6, has_files: true, ..USUAL }, async |story| {
             story.add_services().await;
@@ -239,8 +245,9 @@ fn whatever_is_set_and_ordered_all_is_decided_and_nothing_is_wrong_in_the_end() 
 
 #[test]
 fn whatever_is_set_nothing_runs_twice_with_members_files() {
-    // The node that has formed a cluster without a member is killed while it waits for that.
-    // Two newcomers that do not know each other outlive all full members.
+    // These seeds cover two cases. A node forms a cluster without a former member, and is killed
+    // while waiting for the member. Two new nodes that do not know each other outlive all full
+    // members.
     play(
         Setting { seeds: 6, has_files: true, is_drawn: true, rare: &[440, 635], ..USUAL },
         async |story| {
@@ -251,7 +258,7 @@ fn whatever_is_set_nothing_runs_twice_with_members_files() {
     );
 }
 
-/// Draws what a cluster of this size has in place of the usual settings.
+/// Returns random cluster settings for a cluster of `size` nodes.
 fn draw_settings(rng: &mut Rng, size: usize) -> ClusterSettings {
     let mut settings = ClusterSettings::default();
     let seconds = Duration::from_secs;
@@ -264,7 +271,7 @@ fn draw_settings(rng: &mut Rng, size: usize) -> ClusterSettings {
     settings
 }
 
-/// Gives a node one of the strategies; 0 is the usual one.
+/// Configures the downing strategy with the index `strategy`. Index 0 is the default strategy.
 fn with_strategy(node: NodeBuilder, strategy: u8, size: usize) -> NodeBuilder {
     match strategy {
         0 => node,
@@ -277,7 +284,8 @@ fn with_strategy(node: NodeBuilder, strategy: u8, size: usize) -> NodeBuilder {
     }
 }
 
-/// Plays the usual stories, and those with a `rare` turn unless a variable says which.
+/// Runs the scenario for the default seeds and then for the `rare` seeds. If an environment
+/// variable selects the seeds, runs only the selected seeds.
 fn play(setting: Setting, plot: impl AsyncFn(&mut Story)) {
     let play = |seed| {
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
@@ -293,49 +301,53 @@ fn play(setting: Setting, plot: impl AsyncFn(&mut Story)) {
 
 #[derive(Clone, Copy)]
 struct Setting {
-    /// The most data centres.
+    /// The maximum number of data centres.
     centres: usize,
-    /// The most nodes that are seeds.
+    /// The maximum number of seed nodes.
     seeds: usize,
     /// Whether the nodes have members files.
     has_files: bool,
-    /// Members that it takes for any to come up, unless there are fewer nodes.
+    /// The number of members required before any member becomes `Up`, capped at the number of
+    /// nodes.
     minimum: usize,
-    /// Whether the strategy and the settings of the cluster are drawn, `minimum` among them.
+    /// Whether the downing strategy and the cluster settings, including `minimum`, are chosen at
+    /// random.
     is_drawn: bool,
     rare: &'static [u64],
 }
 
 #[derive(Default)]
 struct Stays {
-    /// The number with which each entity has handled its last message.
+    /// For each entity, the epoch in which the latest message was handled.
     last: BTreeMap<String, u64>,
-    /// The first one that went on after a later stay had begun, and its node.
+    /// The first entity that handled a message after a later epoch had begun, and the entity's
+    /// node.
     twice: Option<(String, usize)>,
 }
 
-/// A cluster, and what was done to it.
+/// A scenario: a cluster and the history of the actions applied to the cluster.
 struct Story {
     rng: Rng,
     size: usize,
     minimum: usize,
-    /// The nodes are dealt out to so many data centres.
+    /// The number of data centres, to which the nodes are assigned in round-robin order.
     centres: usize,
-    /// Whether the cluster and the singleton have a lease.
+    /// Whether the cluster and the singleton use a lease.
     is_leased: bool,
-    /// A bit for each node that has another strategy when it is started.
+    /// A bit mask of the nodes that use a different downing strategy from their next start.
     unlike: Arc<AtomicU8>,
     network: Network,
     books: Arc<Books>,
     singletons: BTreeMap<usize, Singleton>,
-    /// The kinds of entities, if the story has any, and what each node has of them.
+    /// The entity kinds of the scenario, if any. `hosts` has the handle for each node and kind.
     kinds: &'static [&'static str],
     hosts: BTreeMap<(usize, &'static str), Entities>,
     stays: Arc<Mutex<Stays>>,
-    /// The nodes that were told to leave or to end since they were started: whether to end, and
-    /// that order.
+    /// The nodes that were told to leave or to shut down since their last start. Each entry has a
+    /// flag that is true for a shutdown, and the task that runs the command.
     sent_off: BTreeMap<usize, (bool, JoinHandle<()>)>,
-    /// The longest pauses between two orders, in milliseconds: one is drawn each time.
+    /// Upper bounds for the delay between two commands, in milliseconds. Each delay uses a randomly
+    /// chosen bound.
     waits: &'static [u64],
     told: Vec<String>,
 }
@@ -431,7 +443,7 @@ impl Story {
             self.wait().await;
             self.has_run_once_at_a_time();
         }
-        // The singleton of a second cluster waits a while.
+        // The singleton of a second cluster would start only after a delay.
         self.pass(LONG / 2).await;
         self.mend().await;
         self.has_run_once_at_a_time();
@@ -446,7 +458,7 @@ impl Story {
         self.singletons.insert(number, singleton.start().unwrap());
     }
 
-    /// Has all nodes run entities, join a group, and write into a state.
+    /// Makes every node host entities, join a group, and write to a shared state.
     async fn add_services(&mut self) {
         self.kinds = if self.centres > 1 { &["anywhere", "c0"] } else { &["anywhere"] };
         (0..self.size).for_each(|node| self.offer_services(node));
@@ -477,7 +489,7 @@ impl Story {
         }
     }
 
-    /// Lets time pass, in which all nodes keep some entities busy.
+    /// Waits for `time`, while all nodes keep sending tells to a few entities.
     async fn pass(&mut self, time: Duration) {
         let end = Instant::now() + time;
         while Instant::now() < end && !self.kinds.is_empty() {
@@ -492,7 +504,7 @@ impl Story {
         sleep_until(end).await;
     }
 
-    /// Draws two nodes.
+    /// Returns two distinct random nodes.
     fn pair(&mut self) -> (usize, usize) {
         let one = self.rng.usize(..self.size);
         (one, (one + self.rng.usize(1..self.size)) % self.size)
@@ -514,7 +526,7 @@ impl Story {
         self.told.push(told);
     }
 
-    /// Has a node hear all others and not be heard, or the other way round.
+    /// Cuts either all outgoing or all incoming traffic of a random node.
     fn cut_one_direction(&mut self) {
         let (node, is_mute) = (self.rng.usize(..self.size), self.rng.bool());
         for other in (0..self.size).filter(|other| *other != node) {
@@ -551,14 +563,14 @@ impl Story {
         self.network.crash(node).await.unwrap();
     }
 
-    /// Kills some nodes at once, and starts them again.
+    /// Simulates a power failure: kills and immediately restarts a random subset of the nodes.
     async fn cut_power(&mut self) {
         for node in Vec::from_iter((0..self.size).filter(|_| self.rng.bool())) {
             self.restart(node).await;
         }
     }
 
-    /// Tells a node to leave and run on, or to end.
+    /// Tells a random node either to leave the cluster and keep running, or to shut down.
     fn send_off(&mut self) {
         let (number, ends) = (self.rng.usize(..self.size), self.rng.bool());
         let Some(node) = self.staying().remove(&number) else { return };
@@ -572,7 +584,8 @@ impl Story {
         self.sent_off.insert(number, (ends, tokio::spawn(order)));
     }
 
-    /// Starts a node that is out, or else any, again.
+    /// Restarts a random node that has crashed or was told to leave, or any node if there is no
+    /// such node.
     async fn start(&mut self) {
         let (staying, any) = (self.staying(), self.rng.usize(..self.size));
         let out = Vec::from_iter((0..self.size).filter(|node| !staying.contains_key(node)));
@@ -580,7 +593,8 @@ impl Story {
         self.restart(node).await;
     }
 
-    /// Starts the nodes again that have done as they were told, as a supervisor does.
+    /// Restarts the nodes that have finished leaving or shutting down, as a process supervisor
+    /// would.
     async fn start_who_has_gone(&mut self) {
         let gone = self.sent_off.iter().filter(|(_, (_, order))| order.is_finished());
         for node in Vec::from_iter(gone.map(|(node, _)| *node)) {
@@ -588,7 +602,7 @@ impl Story {
         }
     }
 
-    /// Gives the singleton some seconds of work.
+    /// Gives the singleton six seconds of work.
     fn keep_busy(&mut self) {
         let Some((number, node)) = self.staying().pop_first() else { return };
         self.told.push(format!("{number} keeps it busy"));
@@ -610,13 +624,14 @@ impl Story {
         self.pass(time).await;
     }
 
-    /// Returns the nodes that run, and were not sent off.
+    /// Returns the running nodes that were not told to leave or to shut down.
     fn staying(&self) -> BTreeMap<usize, Node> {
         let staying = (0..self.size).filter(|node| !self.sent_off.contains_key(node));
         staying.filter_map(|node| Some((node, self.network.node(node).ok()?))).collect()
     }
 
-    /// Mends the network, and then starts the nodes that are out.
+    /// Heals the network, restarts the nodes that have crashed or left, and checks that the cluster
+    /// recovers.
     async fn mend(&mut self) {
         self.network.recover();
         sleep(LONG).await;
@@ -627,7 +642,8 @@ impl Story {
         }
         let staying = self.staying();
         if self.centres > 1 {
-            // The last members of a data centre stay until they are back, or downed by hand.
+            // The last members of a data centre remain members until they return or are downed
+            // manually.
             for gone in (0..self.size).filter(|node| !staying.contains_key(node)) {
                 for node in staying.values() {
                     drop(node.cluster().down(&self.network.address(gone).unwrap()).await);
@@ -648,7 +664,8 @@ impl Story {
         for node in self.staying().values() {
             let mut problems =
                 Admin::new(node, &node.address()).unwrap().diagnostics().await.unwrap();
-            // Two nodes have no quorum with one to spare.
+            // Two nodes cannot keep a quorum after a failure, so `ClusterFragile` is expected in
+            // small clusters.
             problems.retain(|problem| {
                 self.size >= 3 * self.centres || problem.code != Code::ClusterFragile
             });
@@ -656,7 +673,7 @@ impl Story {
         }
     }
 
-    /// Checks that no decision stays due, while the trouble lasts.
+    /// Checks that no downing decision stays overdue while the faults persist.
     async fn is_all_decided(&self) {
         sleep(LONG).await;
         for node in self.staying().values() {
@@ -671,7 +688,8 @@ impl Story {
         }
     }
 
-    /// Checks that those that stay are Up, and no others, and that all reach the one singleton.
+    /// Checks that the remaining nodes are the only members and are all `Up`, and that every node
+    /// reaches the only singleton instance.
     async fn are_one_cluster(&self) {
         let staying = self.staying();
         for node in staying.values() {
@@ -701,7 +719,8 @@ impl Story {
         self.require(runs.len() == 1, &("it runs on", &runs));
     }
 
-    /// Checks that those that are out know no groups of others, and knock nowhere.
+    /// Checks that the nodes that have left know no members of remote groups, and make no further
+    /// refused handshakes.
     async fn leave_each_other_alone(&self) {
         let out = self.sent_off.iter().filter(|(_, (ends, _))| !ends);
         let out = Vec::from_iter(out.filter_map(|(node, _)| self.network.node(*node).ok()));
@@ -728,7 +747,8 @@ impl Story {
 
 const USUAL: Setting =
     Setting { centres: 1, seeds: 3, has_files: false, minimum: 0, is_drawn: false, rare: &[] };
-/// Stories of each kind.
+/// The default number of seeds for each test.
 const SEEDS: u64 = 6;
-/// Time in which all is decided, and nothing is said any more of what is over.
+/// A period long enough for all membership decisions to complete, and for the diagnostics of
+/// resolved problems to clear.
 const LONG: Duration = Duration::from_secs(75);

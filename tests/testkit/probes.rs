@@ -1,4 +1,4 @@
-//! Tests of the expectations about messages: true ones pass, and false ones fail.
+//! Tests of message probes and assertions: true expectations pass, and false expectations fail.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::collections::VecDeque;
@@ -122,7 +122,7 @@ async fn a_raw_peer_talks_frame_by_frame_whoever_chooses_the_link() {
         let told = raw.expect_tell().await;
         assert_eq!((told.target.as_str(), told.payload.as_slice()), ("/user/any", &b"\x02ho"[..]));
         assert_eq!((told.wire_name.as_str(), told.correlation), ("bincode:probes.v1.Text", None));
-        // Pings are answered while a frame is waited for, so that the link lives.
+        // The raw peer answers pings while waiting for a frame, which keeps the link alive.
         let gossip = async {
             tokio::time::sleep(9 * SECOND).await;
             ada.gossip(&network.address(other).unwrap(), b"rumour").unwrap();
@@ -178,14 +178,14 @@ async fn a_transport_that_breaks_a_promise_does_not_conform() {
     assert!(run.await.unwrap_err().is_panic());
 }
 
-/// Returns a pair whose node 0 has a probe.
+/// Returns a network of two nodes, and a probe registered on node 0.
 async fn probed() -> (Network, Probe<Text>) {
     let network = Network::pair().await.unwrap();
     let probe = Probe::register(&network.node(0).unwrap(), "/user/probe").unwrap();
     (network, probe)
 }
 
-/// Crashes `other` and returns a raw peer in its place that has dialled `node`.
+/// Crashes `other`, and returns a raw peer that has taken its address and dialled `node`.
 async fn raw(network: &Network, node: usize, other: usize) -> RawPeer {
     network.crash(other).await.unwrap();
     let claims = UniqueAddress::new(network.address(other).unwrap(), Uid::new(7));
@@ -197,7 +197,7 @@ fn text(text: &str) -> Text {
     Text(text.to_owned())
 }
 
-/// Runs an expectation that must fail, and returns its subject.
+/// Runs an expectation that must fail, and returns `subject`.
 async fn fails<S: Send + 'static>(subject: S, run: impl AsyncFnOnce(&mut S)) -> S {
     failure(subject, run).await.0
 }
@@ -262,11 +262,11 @@ enum Flaw {
     LosesTheBatch,
 }
 
-/// Breaks one promise of a mailbox.
+/// A mailbox that violates one requirement of the `Mailbox` contract.
 struct Flawed {
     flaw: Flaw,
     capacity: usize,
-    /// The messages; none once it is closed.
+    /// The queued messages, or `None` once the mailbox is closed.
     queue: Mutex<Option<VecDeque<u32>>>,
 }
 
@@ -325,7 +325,7 @@ impl Subject<u32> for Flawed {
     }
 }
 
-/// Takes addresses of other transports for its own.
+/// A faulty transport that accepts addresses with the schemes of other transports.
 #[derive(Debug)]
 struct Misnamed(InProcessNetwork);
 

@@ -1,4 +1,4 @@
-//! Tests of the fault proxy over real sockets, by itself and in front of a node.
+//! Tests of the fault proxy over real sockets, both standalone and in front of a node.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::future::Future;
@@ -96,7 +96,7 @@ async fn a_half_close_ends_one_direction_alone() {
     near.write_all(b"into nowhere").await.unwrap();
     far.write_all(b"still here").await.unwrap();
     assert_eq!(read(&mut near, 10).await, b"still here");
-    // Links made later are whole.
+    // The half-close does not affect later connections.
     let mut later = TcpStream::connect(proxy.address()).await.unwrap();
     let (mut at, _) = soon(_target.accept()).await.unwrap();
     later.write_all(b"whole").await.unwrap();
@@ -179,7 +179,7 @@ async fn a_node_behind_a_proxy_outlives_its_faults() {
     to_ada.tell(&Count(1)).unwrap();
     assert_eq!(soon(inbox.recv()).await, Some(Count(1)));
     proxy.handle().reset();
-    // What is told before the reset is noticed may be lost with the link.
+    // Retry, because a tell sent before the reset is noticed may be lost with the link.
     let arrived = async {
         loop {
             to_ada.tell(&Count(2)).unwrap();
@@ -231,7 +231,8 @@ async fn a_mesh_for_datagrams_does_the_same() {
 async fn parts_each_pair(mesh: Mesh, scheme: &str, over: impl Fn(Detours) -> Detours) {
     let (mut nodes, mut inboxes) = (Vec::new(), Vec::new());
     for number in 0..3 {
-        // As a process reads it from its environment.
+        // Convert the detours to text and back, as a child process would read them from its
+        // environment.
         let detours: Detours = mesh.detours(number).to_string().parse().unwrap();
         let node = Node::builder("Test").listen(format!("{scheme}://127.0.0.1:0"));
         let node = node.transport(over(detours)).settings(lively());
@@ -276,7 +277,7 @@ async fn parts_each_pair(mesh: Mesh, scheme: &str, over: impl Fn(Detours) -> Det
     })
     .await;
     mesh.heal();
-    // What is told before the reset is noticed may be lost with the link.
+    // Retry, because a tell sent before the reset is noticed may be lost with the link.
     let arrived = async {
         loop {
             tell(1, 2, 7);
@@ -288,7 +289,7 @@ async fn parts_each_pair(mesh: Mesh, scheme: &str, over: impl Fn(Detours) -> Det
     assert_eq!(soon(arrived).await, Some(Count(7)));
 }
 
-/// Finds links soon that end without a word.
+/// Returns settings that quickly detect links that fail silently.
 fn lively() -> Settings {
     let mut settings = Settings::local();
     settings.association.ping_interval = Duration::from_millis(300);
@@ -296,7 +297,7 @@ fn lively() -> Settings {
     settings
 }
 
-/// Returns a proxy, its target, and both ends of a link through it.
+/// Returns a proxy, its target, and both ends of a connection through the proxy.
 async fn linked() -> (FaultProxy, TcpListener, TcpStream, TcpStream) {
     let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxy = FaultProxy::to(target.local_addr().unwrap()).await.unwrap();
@@ -338,8 +339,8 @@ async fn soon<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, what).await.expect("it happens in time")
 }
 
-/// A time that is over soon, for what may have been lost.
+/// A short timeout for receiving a message that may have been lost.
 const SHORT: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Proxies that are dialled in vain, each some times.
+/// The number of proxies without a target. The node dials each proxy several times.
 const PROXIES: usize = 50;

@@ -1,4 +1,4 @@
-//! Backpressure for replies, and asks that expire while they are queued.
+//! Tests of backpressure for replies, and of asks that expire while queued.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::num::NonZeroU64;
@@ -254,7 +254,7 @@ async fn expired_asks_are_skipped_and_counted() {
         let failed = failures((0..50).map(ask).collect()).await;
         assert_eq!(failed, vec![AskError::Timeout(SECOND); 47]);
         slow.tell(&0_u64).unwrap();
-        // Four asks have begun in time, and a tell never expires.
+        // Four asks started before their timeout, and a tell never expires.
         assert_eq!(slow.ask::<u64, u64>(&0, WAIT).await, Ok(6));
         assert_eq!(server.stats().dead_letters, [(Reason::Expired, 46)]);
     }

@@ -1,5 +1,5 @@
-//! Tests of the number of round trips that an association takes, in virtual time over a link with
-//! latency.
+//! Tests of the number of round trips needed to establish an association, measured in virtual time
+//! over a link with latency.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::time::Duration;
@@ -18,7 +18,8 @@ tellwire::remote_messages! {
     "round_trips.v1.Count" => Count,
 }
 
-/// Asks twice, first without an association; returns how many round trips each ask took.
+/// Asks twice, starting without an association, and returns the number of round trips that each ask
+/// took.
 async fn asks(from: usize, to: usize) -> [f64; 2] {
     let network = Network::pair().await.unwrap();
     for (from, to) in [(0, 1), (1, 0)] {
@@ -43,10 +44,11 @@ async fn a_first_tell_arrives_after_two_and_a_half_round_trips_whoever_dials() {
     for (from, to) in [(0, 1), (1, 0)] {
         let [cold, warm] = asks(from, to).await;
         assert!((0.99..1.01).contains(&warm), "a warm ask took {warm} round trips");
-        // One to connect, one for the handshake; tell and reply are under way for half of one each.
+        // Connecting and the handshake take one round trip each. The request and the reply take
+        // half a round trip each.
         assert!((2.99..3.01).contains(&cold), "the first ask took {cold} round trips");
     }
 }
 
-/// So long that the nodes' own time does not count.
+/// The one-way latency, which is long enough to make the nodes' processing time negligible.
 const ONE_WAY: Duration = Duration::from_millis(50);

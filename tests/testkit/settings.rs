@@ -1,4 +1,4 @@
-//! Clusters in trouble whose settings are not the usual ones.
+//! Tests of crashes and partitions in clusters with non-default settings.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::sync::atomic::AtomicBool;
@@ -39,7 +39,8 @@ fn at_least(members: usize, node: NodeBuilder) -> NodeBuilder {
     node.cluster_settings(settings)
 }
 
-/// Has the first seed form a second cluster behind a cut, which stays.
+/// Isolates and restarts the first seed, so that the seed forms a second cluster. The partition
+/// remains.
 async fn form_another(network: &Network) {
     network.isolate(0).unwrap();
     network.restart(0).await.unwrap();
@@ -320,7 +321,7 @@ async fn stuck_actors_and_entities_are_reported_without_asks() {
     assert_eq!(problems(&network, 0).await, []);
 }
 
-/// Starts nodes of which the first has another strategy once it is started again.
+/// Starts a cluster in which the first node switches to another downing strategy when restarted.
 async fn start_with_a_change(nodes: usize) -> Network {
     let was_started = AtomicBool::new(false);
     let each = move |number, node: NodeBuilder| match number == 0 && was_started.swap(true, Relaxed)
@@ -407,7 +408,7 @@ async fn two_clusters_become_one_though_a_node_by_which_they_have_met_is_gone_be
     }
 }
 
-/// Starts the clusters {0, 1, 2} and {3, 4, 5}, of which these nodes keep clusters apart.
+/// Starts the clusters {0, 1, 2} and {3, 4, 5}. The nodes in `apart` use `Islands::KeepApart`.
 async fn two_clusters(apart: &'static [usize]) -> Network {
     let each = |number, node: NodeBuilder| {
         let mut settings = ClusterSettings::default();
@@ -425,8 +426,8 @@ async fn two_clusters(apart: &'static [usize]) -> Network {
     network
 }
 
-/// Cuts a node off from its own cluster, but not from the other, and checks that all is as before
-/// when that is over.
+/// Partitions `node` from its own cluster but not from the other cluster, and checks that both
+/// clusters have their original size after the partition heals.
 async fn comes_home(network: &Network, node: usize) {
     for other in (0..6).filter(|other| *other != node && other / 3 == node / 3) {
         network.cut(node, other).unwrap();
@@ -502,7 +503,7 @@ async fn an_operator_makes_no_first_seed_of_a_node_without_seeds() {
 
     admin.join([&own]).await.unwrap();
     cluster.when_up().await.unwrap();
-    // It has no seeds, and needs none to come back.
+    // The node has no seeds, and needs no seeds to form a cluster again.
     cluster.down(&own).await.unwrap();
     sleep(LONG).await;
     assert_eq!(cluster.phase(), tellwire::membership::Phase::Member);

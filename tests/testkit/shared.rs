@@ -1,4 +1,4 @@
-//! Journals that a group shares, when records fail or become slow.
+//! Tests of journals shared by a group of competing consumers, with records that fail or are slow.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::collections::BTreeSet;
@@ -11,12 +11,13 @@ use tellwire::service::journal::{Follower, Journal, Store};
 use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 
-/// Records from these numbers on take half a second, fail, or panic.
+/// The first job number that takes half a second. Jobs from `BAD` upward fail, and jobs from
+/// `POISON` upward panic.
 const SLOW: u64 = 1_000_000;
 const BAD: u64 = 2_000_000;
 const POISON: u64 = 3_000_000;
 
-/// The records that workers have begun.
+/// The records that the workers have started to handle.
 #[derive(Clone, Default)]
 struct Tried(Arc<Mutex<Vec<u64>>>);
 

@@ -1,4 +1,4 @@
-//! Singletons while the network falls apart: one of them runs at a time.
+//! Tests of cluster singletons under partitions and crashes: at most one instance runs at a time.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,7 +17,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::diagnostics::{assert_mentions, expect_one, explained, has};
 
-/// What all runs have in common.
+/// The state shared by all instances of a singleton, used to detect overlapping instances and
+/// fencing tokens that do not increase.
 #[derive(Debug, Default)]
 pub(crate) struct Books {
     is_running: AtomicBool,
@@ -55,19 +56,20 @@ impl Actor<u32> for Only {
     }
 }
 
-/// Has a node stand by to run it.
+/// Registers `node` as a candidate for running the singleton `only`.
 fn offer(node: &Node, books: &Arc<Books>) -> Singleton {
     let books = Arc::clone(books);
     node.singleton::<u32, _>("only", move |run| Only::begin(&run, &books)).start().unwrap()
 }
 
-/// A message that takes a second.
+/// A message that takes one second to handle.
 pub(crate) const SLOW: u32 = u32::MAX;
 
 #[tokio::test(start_paused = true)]
 async fn of_a_partition_that_grows_only_the_side_that_stays_runs_it() {
     for (seed, later) in [(1, 0), (2, 1_000), (3, 4_000), (4, 6_000), (5, 8_000)] {
-        // With longer waits than those of tests, there is time for more to happen.
+        // The LAN timeouts are longer than the test defaults, which leaves time for further
+        // failures.
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(6).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
         network.members().all_up(6).await;
@@ -79,7 +81,7 @@ async fn of_a_partition_that_grows_only_the_side_that_stays_runs_it() {
         let (mate, rest) = others.split_first().unwrap();
         network.split(&[&[first, *mate], rest]).unwrap();
         sleep(Duration::from_millis(later)).await;
-        // The losing side loses one more, of which the others learn nothing.
+        // The losing side splits again, without the winning side's knowledge.
         network.cut(first, *mate).unwrap();
         let next = runs_on(&singletons, rest.iter().copied()).await;
         assert!(singletons[next].runs_here().is_some() && singletons[first].runs_here().is_none());
@@ -141,7 +143,8 @@ async fn those_that_are_enough_just_as_the_network_is_back_join_the_cluster_that
         network.node(2).unwrap().shutdown(Duration::from_secs(30)).await;
         let host = runs_on(&singletons, 3..5).await;
         let run = singletons[host].runs_here();
-        // A new process dials at once, where the others wait until their packets are sent again.
+        // A new process dials immediately, while the other nodes wait for their packets to be
+        // retransmitted.
         network.recover();
         network.split(&[&[0, 1, 2], &[3, 4]]).unwrap();
         network.restart(2).await.unwrap();
@@ -244,7 +247,7 @@ async fn who_reaches_it_goes_on_although_another_member_does_not() {
     assert!(singletons[first].runs_here().is_some());
 }
 
-/// Nothing comes for some seconds, as the network stands still.
+/// The network stalls, so that no message arrives for a few seconds.
 #[tokio::test(start_paused = true)]
 async fn what_a_sender_holds_back_is_done_however_late_it_comes() {
     const TOLD: u64 = 1_000;
@@ -284,16 +287,18 @@ async fn what_a_sender_holds_back_is_done_however_late_it_comes() {
     assert_eq!(lost, 0);
 }
 
-/// How the first run of a singleton comes to its end.
+/// The way in which the first instance of a singleton ends.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum End {
     NodeLeaves,
     IsStopped,
-    /// Its node crashes in the middle of the hand-over, and no other one would run it.
+    /// The instance's node is lost during the handoff, and no other node is eligible to run the
+    /// singleton.
     IsCutShort,
 }
 
-/// It has work for two minutes, and tells wait for 30 s if it runs nowhere.
+/// The singleton has two minutes of work, whereas tells wait for only 30 s if no instance is
+/// running.
 #[tokio::test(start_paused = true)]
 async fn tells_wait_as_long_as_a_hand_over_goes_on() {
     for end in [End::NodeLeaves, End::IsStopped, End::IsCutShort] {
@@ -363,7 +368,8 @@ async fn it_stops_at_once_when_its_process_has_stood_still_and_hears_nobody() {
 
 #[tokio::test(start_paused = true)]
 async fn short_standstills_do_not_put_off_its_end_behind_a_cut_and_end_none_without_one() {
-    // The seconds for which it runs, and then stands still.
+    // Each pair gives the seconds for which the process runs, and the seconds for which the process
+    // is then paused.
     let stutters: [&[(u64, u64)]; 3] = [&[(0, 8), (1, 8)], &[(0, 9), (4, 0)], &[(5, 8)]];
     for (stutter, is_cut) in stutters.into_iter().flat_map(|it| [(it, true), (it, false)]) {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
@@ -398,7 +404,8 @@ async fn it_does_not_start_by_what_members_have_said_before_its_process_stood_st
         while network.node(rest[0]).unwrap().cluster().members().len() > 2 {
             sleep(Duration::from_millis(100)).await;
         }
-        // The next one waits for the dead, and has the word of the third by some moment of that.
+        // The successor waits for the downed node to stop, and receives the third member's answer
+        // at some point during the wait.
         sleep(later).await;
         network.cut(rest[0], rest[1]).unwrap();
         let last = books.last.load(Ordering::SeqCst);
@@ -408,7 +415,8 @@ async fn it_does_not_start_by_what_members_have_said_before_its_process_stood_st
     }
 }
 
-/// Takes so many seconds for a message, and counts it.
+/// A singleton that sleeps for the number of seconds in each message, and counts the completed
+/// messages.
 struct Slow(Only, Arc<AtomicU64>);
 
 impl Actor<u64> for Slow {
@@ -419,7 +427,7 @@ impl Actor<u64> for Slow {
     }
 }
 
-/// Has a node stand by to run such a one.
+/// Registers `node` as a candidate for running a `Slow` singleton.
 fn offer_slow(node: &Node, books: &Arc<Books>, done: &Arc<AtomicU64>) -> Singleton {
     let (books, done) = (Arc::clone(books), Arc::clone(done));
     let begin = move |run| Slow(Only::begin(&run, &books), Arc::clone(&done));
@@ -479,7 +487,8 @@ async fn exiting_node_is_reported_only_once_it_is_isolated() {
 
 #[tokio::test(start_paused = true)]
 async fn one_at_work_has_ended_before_the_next_one_starts_however_its_node_goes() {
-    // Its jobs in seconds, whether its node leaves, when that is cut off, and how many get done.
+    // Each case has the job durations in seconds, whether the singleton's node leaves, the delay in
+    // seconds before the node is isolated, and the expected number of completed jobs.
     let mut cases = vec![(&[10, 1, 1][..], true, None, 3), (&[10, 600, 1], true, None, 1)];
     cases.push((&[600, 1], false, Some(0), 0));
     cases.extend((0..6).map(|seconds| (&[600, 1][..], true, Some(seconds), 0)));
@@ -491,7 +500,7 @@ async fn one_at_work_has_ended_before_the_next_one_starts_however_its_node_goes(
         let singletons = Vec::from_iter(nodes.iter().map(|it| offer_slow(it, &books, &done)));
         let first = runs_on(&singletons, 0..3).await;
         if cut.is_some_and(|seconds| seconds % 2 == 0) {
-            // Then another one is the next than that which leads.
+            // In these cases, the singleton's successor is not the leader.
             singletons[1].stop();
         }
         let group = nodes[(first + 1) % 3].group("only");
@@ -538,7 +547,7 @@ async fn one_that_leaves_goes_on_with_its_work_if_who_is_lost_meanwhile_cannot_t
     }
 }
 
-/// Waits until it runs on one of these.
+/// Waits until the singleton runs on any of `nodes`, and returns the number of that node.
 async fn runs_on(singletons: &[Singleton], nodes: impl Iterator<Item = usize> + Clone) -> usize {
     let begun = Instant::now();
     loop {
@@ -608,7 +617,8 @@ async fn a_node_that_crashes_again_and_again_does_not_keep_it_from_moving() {
     }
 }
 
-/// Does something while a node crashes after each `life`, and is started again by its supervisor.
+/// Runs `work` while `node` is in a crash loop: the node crashes, restarts two seconds later, and
+/// runs for `life`.
 pub(crate) async fn beside_crash_loop(
     network: &Network,
     node: usize,
@@ -631,7 +641,8 @@ pub(crate) async fn beside_crash_loop(
 
 #[tokio::test(start_paused = true)]
 async fn a_cut_that_moves_while_it_is_decided_about_makes_no_second_cluster() {
-    // Before the decision, as it spreads, and when the losers are removed.
+    // The partition moves before the downing decision, while the decision spreads, or when the
+    // losers are removed.
     let times = [7_000, 12_600, 13_300, 14_000, 15_400, 16_100];
     for (size, later) in [3, 5].into_iter().flat_map(|size| times.map(|later| (size, later))) {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);

@@ -1,5 +1,5 @@
-//! States in simulated clusters, from seeds: every member ends with the same table, and what a
-//! majority has is not lost while a majority lives.
+//! Seeded simulations of shared state replication: all members converge to the same table, and a
+//! write that has reached a majority is not lost while a majority survives.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,12 +43,13 @@ fn members_that_wrote_at_random_and_were_cut_off_end_alike() {
             }
             members.run_for(Duration::from_millis(random.u64(..400)));
         }
-        // Who is cut off now has crashed; the others are a majority.
+        // The members that are still partitioned count as crashed. The remaining members are a
+        // majority.
         members.run_for(Duration::from_secs(60));
         assert!(members.agree(), "after a minute");
         let living = (0..count).find(|it| !cut.contains(it)).unwrap();
         for (key, version) in acknowledged {
-            // One that was written elsewhere at the same time may have won.
+            // A concurrent write on another member may have won.
             assert!(members.version(living, "s", &key) >= version, "{key} is lost");
         }
     }
@@ -69,7 +70,7 @@ fn many_members_agree_on_a_group_within_a_minute() {
     assert!((members.bytes() - before) / 60 / 200 < 200, "a round with nothing new is small");
 }
 
-/// What was done with a key while some clocks were wrong for three seconds.
+/// The time at which a key is removed, relative to a three-second period of clock skew.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Removed {
     Before,
@@ -77,7 +78,7 @@ enum Removed {
     After,
 }
 
-/// How wrong a clock is.
+/// The direction and size of a clock step.
 #[derive(Debug, Clone, Copy)]
 enum Jump {
     Ahead(Duration),
@@ -99,7 +100,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const MEMBERS: usize = 5;
 
-/// Returns members that remember removals for ten minutes.
+/// Returns simulated members that keep tombstones for ten minutes.
 fn forgetful(seed: u64) -> Spread {
     let mut settings = StateSettings::default();
     settings.remember_removals = 600 * SECOND;
@@ -110,7 +111,8 @@ fn all_have(members: &Spread, key: &str, value: Option<&[u8]>) -> bool {
     (0..MEMBERS).all(|member| members.read(member, "s", key).as_deref() == value)
 }
 
-/// Runs a check with clocks that are wrong by all that happens, on one, some and all members.
+/// Runs `check` for every combination of clock step, affected members (one, some or all) and
+/// removal time.
 fn with_wrong_clocks(check: impl Fn(Jump, &[usize], Removed)) {
     for by in [3 * SECOND, DAY, 3_650 * DAY] {
         for jump in [Jump::Ahead(by), Jump::Back(by)] {
@@ -124,8 +126,8 @@ fn with_wrong_clocks(check: impl Fn(Jump, &[usize], Removed)) {
     }
 }
 
-/// Writes a key and removes it, at a member whose clock is wrong for a moment, and at one whose
-/// clock is not.
+/// Writes two keys, and removes them before, during or after a brief clock step. Member 1, whose
+/// clock is always affected, removes the first key, and member 2 removes the second key.
 #[expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 fn remove_with(members: &mut Spread, jump: Jump, wrong: &[usize], removed: Removed) {
     for key in ["one", "two"] {
@@ -154,7 +156,8 @@ fn a_removal_removes_whatever_the_clocks_have_said_for_a_moment() {
         members.run_for(20 * SECOND);
         assert!(all_have(&members, "one", None) && all_have(&members, "two", None));
         assert!(members.agree());
-        // Whoever sets them again is not undone, now or when the removals are forgotten.
+        // A new write to a removed key must survive, both now and after the tombstones have
+        // expired.
         members.write(3, "s", "one", b"new").unwrap();
         members.run_for(700 * SECOND);
         members.write(4, "s", "two", b"new").unwrap();

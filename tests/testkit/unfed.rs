@@ -1,4 +1,4 @@
-//! Followers that a store knows, and that nobody gives the records.
+//! Tests of inactive followers, which have an offset in the store but no running delivery.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::time::Duration;
@@ -13,7 +13,8 @@ use tokio::time::sleep;
 
 use crate::diagnostics::{assert_mentions, summary};
 
-/// A node whose printer has had the first order, and refused it if it is 0. It follows no more.
+/// A node whose printer has received the first order, and whose follower has since stopped. The
+/// printer rejects the order if the order is 0.
 struct Shop {
     _network: Network,
     node: Node,
