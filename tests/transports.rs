@@ -1,6 +1,7 @@
-//! Tests of the transports: the conformance checks for all, and then what is special about each.
+//! Transport tests: the conformance suite for every transport, followed by transport-specific
+//! tests.
 //!
-//! A new transport adds one test that calls [`conforms`].
+//! A new transport needs one test that calls [`conforms`].
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 #[cfg(feature = "tls")]
@@ -103,7 +104,7 @@ mod tcp {
 
     #[tokio::test]
     async fn tcp_conforms_over_ipv6() {
-        // Not every machine has IPv6, and this is the one honest way to ask.
+        // Not every machine has IPv6, and binding a socket is the only reliable check.
         let Ok((_held, nobody)) = deaf_socket("[::1]:0") else { return };
         conforms(subject("tcp://[::1]:0", &nobody)).await;
     }
@@ -142,7 +143,7 @@ mod tcp {
 
     #[tokio::test]
     async fn tcp_cannot_listen_on_an_address_of_another_machine() {
-        // 203.0.113.0/24 is for documentation (RFC 5737): no machine has it.
+        // 203.0.113.0/24 is reserved for documentation (RFC 5737), so no machine has this address.
         let at = endpoint("tcp://203.0.113.1:0");
         match TcpTransport::new().listen(&at).await {
             Err(TransportError::Bind { endpoint, .. }) => assert_eq!(endpoint, at),
@@ -163,7 +164,8 @@ mod tcp {
         }
     }
 
-    /// Takes a port without listening on it, so that nobody else can.
+    /// Binds a port without listening, so that connections are refused and no other socket can take
+    /// the port.
     fn deaf_socket(at: &str) -> std::io::Result<(TcpSocket, String)> {
         let at: std::net::SocketAddr = at.parse().unwrap();
         let socket = if at.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
@@ -228,7 +230,7 @@ mod unix {
         let folder = tempfile::tempdir().unwrap();
         let (sockets, at) = (UnixSockets::new(folder.path()), endpoint("unix://node:7"));
         let file = folder.path().join("node-7.sock");
-        // Its file stays, as that of a killed process does.
+        // Dropping the listener leaves the socket file behind, as a killed process would.
         drop(UnixListener::bind(&file).unwrap());
         assert!(file.exists());
         let mut listener = sockets.listen(&at).await.unwrap();
@@ -247,13 +249,13 @@ mod unix {
     async fn a_socket_that_another_user_has_made_in_a_folder_for_all_hears_nothing() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::set_permissions(&folder, Permissions::from_mode(0o1777)).unwrap();
-        // Where the other user can reach it.
+        // Copy the test binary to a directory that the other user can access.
         let program = folder.path().join("program");
         std::fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
         let mut taking = Command::new(program);
         taking.args(["--ignored", "--exact", "unix::other_user", "--nocapture"]);
         taking.env(TAKEN, folder.path().join("node-7.sock")).uid(NOBODY).gid(NOBODY);
-        // Only root can start such a process.
+        // Only root can start a process as another user. Skip the test otherwise.
         let Ok(mut other) = taking.stdout(Stdio::piped()).spawn() else { return };
         let mut said = BufReader::new(other.stdout.take().unwrap()).lines().map(Result::unwrap);
         assert!(said.any(|line| line.ends_with("listening")));
@@ -267,7 +269,8 @@ mod unix {
         assert!(other.wait().unwrap().success());
     }
 
-    /// Runs in a process of another user: takes the place of a node, and says what it is told.
+    /// Runs in a child process as another user. Binds the socket path of a node, and prints the
+    /// number of bytes received.
     #[test]
     #[ignore = "runs in a process of its own, started by its parent"]
     #[expect(clippy::print_stdout, reason = "its parent reads that")]
@@ -281,7 +284,7 @@ mod unix {
         println!("heard {} bytes", heard.len());
     }
 
-    /// The environment variable with the path that the other user takes.
+    /// The environment variable with the socket path that the other user binds.
     const TAKEN: &str = "TELLWIRE_TAKEN_SOCKET";
     const NOBODY: u32 = 65534;
 }
@@ -296,7 +299,7 @@ mod quic {
 
     #[tokio::test]
     async fn quic_conforms() {
-        // It takes datagrams and answers none.
+        // This socket receives datagrams and never answers.
         let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
         let transport = Quic::new(Authority::new("the shop").identity(&["127.0.0.1"]));
         assert_eq!(transport.privacy(), Privacy::Encrypted);

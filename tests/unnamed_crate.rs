@@ -1,6 +1,7 @@
-//! Tests that a dependency which no code names registers nothing.
+//! Tests of link-time registration: a dependency that no code references registers no messages.
 //!
-//! `tellwire-shop` is such a crate here; `tests/protocol/named_crate.rs` names it.
+//! This binary never references `tellwire-shop`. `tests/protocol/named_crate.rs` covers the
+//! opposite case.
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
@@ -16,7 +17,8 @@ impl RemoteMessage for Order {
     type Codec = Bincode;
 }
 
-/// Stands in for the table of the crate: to name that table would be to link it.
+/// A stand-in for the message table of `tellwire-shop`. Referencing the real table would link the
+/// crate.
 static SHOP: &[CodecEntry] =
     &[CodecEntry::new::<Order>(Origin::new("tests/shop/src/lib.rs", 15, "tellwire_shop"))];
 

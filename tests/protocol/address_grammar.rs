@@ -1,4 +1,4 @@
-//! Tests of the grammar of addresses and paths, with generated values and hostile texts.
+//! Tests of address and path parsing, with generated values and malicious input.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::hash_map::DefaultHasher;
@@ -26,7 +26,7 @@ fn system() -> impl Strategy<Value = String> {
 }
 
 fn host_name() -> impl Strategy<Value = String> {
-    // The last label begins with a letter, so that it is never a number.
+    // The last label starts with a letter, and is therefore never numeric.
     "([a-z0-9_]([a-z0-9_-]{0,20}[a-z0-9_])?\\.){0,3}[a-z]([a-z0-9_-]{0,61}[a-z0-9_])?"
 }
 
@@ -71,7 +71,8 @@ fn path() -> impl Strategy<Value = ActorPath> {
     ]
 }
 
-/// Makes addresses from so few parts that equal ones, and ones that differ in one part, are common.
+/// Generates addresses from very few components, so that pairs are often equal or differ in a
+/// single component.
 fn crowded_address() -> impl Strategy<Value = Address> {
     let host = prop_oneof!["[ab]", "::[12]", "10\\.0\\.0\\.[12]"];
     ("t(cp|ls)", "[AB]", host, 9_u16..=11)
@@ -248,14 +249,15 @@ fn never_panics<T: FromStr<Err: Display> + Display + Debug>(text: &str) {
     }
 }
 
-/// Asserts what every error owes to a log: one bounded line of visible characters.
+/// Asserts that an error is safe to log: a single line of at most 512 bytes, without control
+/// characters.
 fn shown(error: impl Display) {
     let message = error.to_string();
     assert!(message.len() <= 512, "{} bytes", message.len());
     assert!(!message.chars().any(char::is_control), "{message:?}");
 }
 
-/// Expands to a check that a text is refused with a variant, and with a printable message.
+/// Asserts that parsing each text fails with the given error variant and a printable message.
 macro_rules! refused {
     ($type:ty, $($text:expr => $error:pat),+ $(,)?) => {$(
         let text = $text;
@@ -284,7 +286,7 @@ fn hostile_endpoints_are_refused_for_the_right_reason() {
 #[test]
 fn hostile_addresses_are_refused_for_the_right_reason() {
     refused! { Address,
-        // Length comes before everything else.
+        // The length is checked first.
         format!("tcp://A@{}:1", "a".repeat(375)) => AddressError::TooLong { length: 385, limit: 384 },
         "\u{0}".repeat(1 << 20) => AddressError::TooLong { .. },
         // Schemes.
@@ -296,7 +298,7 @@ fn hostile_addresses_are_refused_for_the_right_reason() {
         "t.cp://A@h:1" => AddressError::SchemeInvalid(_),
         "abcdefghijklmnopq://A@h:1" => AddressError::SchemeInvalid(_),
         "t\u{441}p://A@h:1" => AddressError::SchemeInvalid(_),
-        // Systems.
+        // System names.
         "tcp://h:1" => AddressError::SystemMissing(_),
         "tcp://@h:1" => AddressError::SystemInvalid(_),
         "tcp://A:pw@h:1" => AddressError::SystemInvalid(_),

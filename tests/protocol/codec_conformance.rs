@@ -1,4 +1,4 @@
-//! Tests of the conformance checks of codecs: the built-in codec passes, and faulty ones are found.
+//! Tests of the codec conformance suite: the provided codecs pass, and faulty codecs are detected.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use tellwire_messagepack::MessagePack;
 use tellwire_postcard::Postcard;
 use tellwire_protobuf::Protobuf;
 
-/// Counts the heap of this thread.
+/// Returns the peak heap usage of `run` on the current thread, in bytes.
 fn heap(run: &mut dyn FnMut()) -> usize {
     usize::try_from(allocation_counter::measure(run).bytes_max).unwrap_or(usize::MAX)
 }
@@ -52,7 +52,7 @@ fn protobuf_holds_little() {
     message_conforms_within::<Protobuf, _>(&messages, &[Gap::Framing], heap);
 }
 
-/// A message of Protocol Buffers that contains others like it.
+/// A recursive Protocol Buffers message.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Tree {
     #[prost(string, tag = "1")]
@@ -73,7 +73,7 @@ fn a_long_list_of_large_absent_things_is_refused_before_it_fills_the_memory() {
     sparse_lists_are_bounded::<Cbor>();
 }
 
-/// Takes one byte on the wire and 264 in memory when it is absent.
+/// A type whose `None` takes one byte on the wire and 264 bytes in memory.
 type Sparse = Option<[u64; 32]>;
 
 type SparseMaps = Vec<BTreeMap<u8, Sparse>>;
@@ -118,7 +118,7 @@ fn framing_that_works_is_no_gap() {
     message_conforms::<Bincode, _>(&["tea".to_owned()], &[Gap::Framing]);
 }
 
-/// Declares a codec that is right in everything but one thing.
+/// Declares a codec with a single defect.
 macro_rules! flawed {
     ($name:ident, |$message:ident, $out:ident| $encode:expr, |$bytes:ident| $decode:expr) => {
         struct $name;

@@ -1,5 +1,5 @@
-//! Tests of the codec registry: messages travel unchanged, and hostile bytes and wrong set-ups are
-//! refused.
+//! Tests of the codec registry: messages round-trip unchanged, and malicious input and invalid
+//! registrations are rejected.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -44,7 +44,7 @@ struct Page<T> {
 }
 
 tellwire::remote_messages! {
-    /// Lists the animals.
+    /// The messages of the zoo.
     #[allow(missing_docs)]
     pub table ZOO, codec = tellwire::codec::Bincode;
     "zoo.v1.Zoo" => Zoo,
@@ -144,7 +144,7 @@ fn long_lists_of_small_numbers_are_no_bomb() {
     assert_eq!(<Bincode as Codec<_>>::decode(&bytes), Ok(numbers));
 }
 
-/// Nests through newtype variants.
+/// A recursive type that nests through newtype variants.
 #[derive(Serialize, Deserialize)]
 enum Variants {
     Leaf,
@@ -176,7 +176,7 @@ fn input_beyond_the_byte_limit_is_refused() {
     assert_eq!(refusal::<Page<u8>>(&bytes), CodecFault::TooLarge { limit: Bincode::MAX_BYTES });
 }
 
-/// Records what the format offers to reserve for, and the way it hands over text.
+/// A nested sequence that records the deserializer's size hints in `HINTS`.
 struct Probe;
 
 thread_local! {
@@ -230,7 +230,7 @@ fn finished_collections_give_their_reservation_back() {
     assert_eq!(hints.iter().filter(|hint| **hint == 1).count(), 2000);
 }
 
-/// Asks for an owned string and accepts a borrowed one only.
+/// A type that requests an owned string from the deserializer, but accepts only a borrowed string.
 struct Borrowed;
 
 impl Serialize for Borrowed {
@@ -267,7 +267,7 @@ fn owned_text_is_requested_in_borrowed_form() {
     assert!(<Bincode as Codec<Borrowed>>::decode(b"\x03abc").is_ok());
 }
 
-/// Swallows whatever goes wrong inside.
+/// A type whose `Deserialize` implementation ignores errors from its contents.
 struct Lenient;
 
 impl Serialize for Lenient {
@@ -299,7 +299,7 @@ fn types_that_need_a_self_describing_format_get_a_plain_error() {
     assert!(refused.contains("untagged, and this format does not say it"), "{refused}");
 }
 
-/// Fails to convert, in the way its number says.
+/// A type whose serialization and deserialization fail or panic. The number selects the failure.
 struct Faulty(u8);
 
 impl Serialize for Faulty {
@@ -506,7 +506,7 @@ static HASHED: &[CodecEntry] =
     &[CodecEntry::new::<Zoo>(Origin::new("hashed.rs", 5, "other::hashed"))
         .with_schema(Some(0xabc))];
 
-/// Shares the origin of [`CLASH`], as two types of one declaration do.
+/// An entry with the same origin as [`CLASH`], like two types in a single declaration.
 static TWIN: &[CodecEntry] = &[CodecEntry::new::<Zoo>(Origin::new("clash.rs", 3, "other::clash"))];
 
 #[test]
@@ -619,7 +619,7 @@ fn fingerprint_depends_on_names_and_schemas_alone() {
     assert_eq!(fingerprint(&[HASHED]), fnv1a(b"bincode:zoo.v1.Zoo 0000000000000abc\n"));
 }
 
-/// Hashes by the published definition, apart from the code under test.
+/// Computes the FNV-1a hash from the published definition, independently of the code under test.
 fn fnv1a(bytes: &[u8]) -> u64 {
     let mut hash = 14_695_981_039_346_656_037_u128;
     for byte in bytes {

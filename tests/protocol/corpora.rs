@@ -1,4 +1,5 @@
-//! The corpora of the fuzz targets, replayed so that every test run covers what fuzzing has found.
+//! Fuzz regression tests: replays the corpus of each fuzz target, so that every test run covers the
+//! inputs found by fuzzing.
 
 #[path = "../fuzz/src/lib.rs"]
 #[expect(unreachable_pub, reason = "a library where the fuzz targets use it")]
@@ -15,7 +16,7 @@ fn every_corpus_keeps_the_promises() {
         assert!(!inputs.is_empty(), "{name} has no corpus");
         let mut accepted = 0;
         for (file, bytes) in &inputs {
-            // Shown only when the input breaks a promise.
+            // The test harness shows this output only if an input violates an invariant.
             eprintln!("{}", file.display());
             accepted += usize::from(run(*target, bytes) == Verdict::Accepted);
         }
@@ -60,7 +61,7 @@ fn every_cut_seed_keeps_the_promises() {
 fn the_node_under_fuzz_hears_every_caller() {
     let (name, target) = TARGETS.iter().find(|(name, _)| *name == "association").expect("a target");
     let links = seeds(name);
-    // The others bring a handshake of their own, which is only good once.
+    // The other inputs contain their own handshake, which is valid only once.
     let links: Vec<_> = links.iter().filter(|link| link.first() == Some(&0)).collect();
     for turn in 0..500 {
         let is_heard = |link: &&&Vec<u8>| run(*target, link) == Verdict::Accepted;

@@ -1,4 +1,5 @@
-//! Tests that a message with the derive macro is registered exactly like one in a table.
+//! Tests of the `RemoteMessage` derive macro: a derived message is registered exactly like a
+//! message in a table.
 
 use serde::{Deserialize, Serialize};
 use tellwire::codec::{self, Bincode, CodecRegistry};
@@ -110,8 +111,7 @@ fn derived_versions_convert_both_ways() {
     assert_eq!(bytes, [255]);
 }
 
-/// The hash is part of what nodes tell each other: a release of this crate that changes it splits
-/// clusters.
+/// Nodes exchange the schema hash, so a release that changes the hash would split clusters.
 #[test]
 fn schema_hashes_are_frozen() {
     let fnv1a = |text: &str| {

@@ -1,5 +1,5 @@
-//! Tests of the conformance checks of downing strategies: the built-in ones pass, and faulty ones
-//! are found.
+//! Tests of the downing strategy conformance suite: the built-in strategies pass, and faulty
+//! strategies are detected.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -40,7 +40,7 @@ fn down_all_conforms() {
     conforms(&DownAll, &[], &[]);
 }
 
-/// Decides by a closure.
+/// A named downing strategy whose decision is made by a closure.
 struct By<F>(&'static str, F);
 
 impl<F> std::fmt::Debug for By<F> {
@@ -126,7 +126,7 @@ fn a_gap_that_does_not_show_is_refused() {
     assert!(why.contains("is no gap"), "{why}");
 }
 
-/// Returns what the suite has against a strategy.
+/// Returns the panic message with which the conformance suite rejects a strategy.
 fn refusal(strategy: &dyn DowningStrategy, gaps: &[Gap]) -> String {
     let run = catch_unwind(AssertUnwindSafe(|| conforms(strategy, &[], gaps)));
     *run.expect_err("it conforms").downcast::<String>().unwrap()

@@ -1,4 +1,5 @@
-//! Tests that a crate is linked, and registers its messages, once the code names it.
+//! Tests of link-time registration: a crate that the code references is linked and registers its
+//! messages.
 
 use tellwire::Node;
 use tellwire::codec::CodecRegistry;

@@ -1,5 +1,5 @@
-//! Tests of the wire format: the bytes of protocol version 1 are frozen, and no input upsets a
-//! reader.
+//! Tests of the wire format: the encoding of protocol version 1 is frozen, and no input makes a
+//! decoder panic.
 
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, prop_assert, prop_assert_eq, prop_oneof, proptest};
@@ -9,7 +9,7 @@ use tellwire::wire::{
     FrameError, FrameKind, HelloPrefix, ReplyHeader, TellHeader, TextId, TextRef,
 };
 
-/// Writes one frame whose body `encode` appends.
+/// Returns the bytes of a single frame, whose body is appended by `encode`.
 fn written(kind: FrameKind, encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut out = Vec::new();
     let mark = wire::begin(&mut out, kind);
@@ -18,7 +18,8 @@ fn written(kind: FrameKind, encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     out
 }
 
-/// Reads `bytes` in pieces of the given sizes, in turn, and takes every frame as soon as it can.
+/// Feeds `bytes` to a decoder in chunks, cycling through the sizes in `pieces`, and collects each
+/// frame as soon as the frame is complete.
 fn read(mut bytes: &[u8], pieces: &[usize]) -> Result<Vec<(FrameKind, Vec<u8>)>, FrameError> {
     let mut decoder = FrameDecoder::default();
     let mut frames = Vec::new();
@@ -38,7 +39,7 @@ fn read(mut bytes: &[u8], pieces: &[usize]) -> Result<Vec<(FrameKind, Vec<u8>)>,
     Ok(frames)
 }
 
-/// Asserts that `bytes` are one frame and returns its body.
+/// Asserts that `bytes` contains exactly one frame of the given kind, and returns the body.
 fn body_of(bytes: &[u8], kind: FrameKind) -> Vec<u8> {
     let mut frames = read(bytes, &[usize::MAX]).expect("frames within the limit");
     assert_eq!(frames.len(), 1);
@@ -297,7 +298,7 @@ fn extensions_beyond_their_length_field_are_refused() {
     assert_eq!(Extensions::parse(&[0; 65_536]), Err(refused));
 }
 
-/// Owns what a [`TextRef`] borrows.
+/// An owned counterpart of [`TextRef`].
 #[derive(Clone, Debug)]
 enum Text {
     Literal(String),

@@ -1,4 +1,5 @@
-//! Runs the first program of the README in a package of its own, and a message that is derived.
+//! Downstream smoke test: runs the first example of the README, plus a message declared with the
+//! derive macro, in a separate package.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,5 @@
-//! The crate `opentelemetry_sdk`, if it is wanted: a dependency of tests cannot be optional, but
-//! its features can.
+//! Optional re-export of `opentelemetry_sdk`, enabled by the feature `wanted`.
+//!
+//! A dev-dependency cannot be optional, but the features of a dev-dependency can.
 #[cfg(feature = "wanted")]
 pub use opentelemetry_sdk::*;

@@ -1,4 +1,5 @@
-//! The crate `rcgen`, if it is wanted: a dependency of tests cannot be optional, but its features
-//! can.
+//! Optional re-export of `rcgen`, enabled by the feature `wanted`.
+//!
+//! A dev-dependency cannot be optional, but the features of a dev-dependency can.
 #[cfg(feature = "wanted")]
 pub use rcgen::*;

@@ -1,4 +1,5 @@
-//! The crate `stateright`, if it is wanted: a dependency of tests cannot be optional, but its
-//! features can.
+//! Optional re-export of `stateright`, enabled by the feature `wanted`.
+//!
+//! A dev-dependency cannot be optional, but the features of a dev-dependency can.
 #[cfg(feature = "wanted")]
 pub use stateright::*;
