@@ -1,4 +1,4 @@
-//! Diagnostics for a singleton that is not running, as far as this node knows.
+//! Singleton diagnostics: explains why a singleton is not running, as far as this node knows.
 
 use std::fmt::Display;
 
@@ -10,7 +10,8 @@ use crate::membership::{Member, Phase};
 use crate::node::clock::now;
 
 impl Task {
-    /// Publishes why the singleton is not running, if it is not.
+    /// Publishes the reason why the singleton is not running, or clears the diagnostic if the
+    /// singleton is running.
     pub(super) fn diagnose(&mut self, takes_part: bool) {
         let name = &self.plan.name;
         let state = self.singletons.cluster.state();
@@ -78,7 +79,8 @@ impl Task {
         self.problem(Code::SingletonWaiting, message)
     }
 
-    /// Reports where the singleton may be, when nothing on this node keeps it from starting.
+    /// Reports where the singleton may be running, when no local condition prevents the singleton
+    /// from starting.
     fn whereabouts(&self, is_new: bool) -> Diagnostic {
         let state = self.singletons.cluster.state();
         let is_lost =

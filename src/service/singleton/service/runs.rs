@@ -1,4 +1,4 @@
-//! The runs of a singleton on this node: how one begins, finishes its work, and ends.
+//! Singleton lifecycle on this node: starting a run, draining its messages, and stopping the actor.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -20,9 +20,12 @@ use crate::service::state::Members;
 use crate::service::watch::Rest;
 
 impl Task {
-    /// Runs it as a number of the members; `shown` is the one that the run is told.
+    /// Starts a run of the singleton. `number` is the run number agreed among the members.
+    ///
+    /// `shown` is the number passed to the factory. It equals `number`, unless the singleton has a
+    /// lease, which supplies its own number.
     pub(super) fn start_run(&mut self, number: u64, shown: u64) {
-        // First, so that a node which begins to leave right now waits too.
+        // Take the token first, so that a concurrent leave of this node also waits for this run.
         let run = self.singletons.runs.token();
         let Some(node) = self.plan.node.upgrade().filter(|_| !self.is_node_going()) else { return };
         (self.begun, self.run) = (now(), Some(run));
@@ -42,11 +45,13 @@ impl Task {
         }
     }
 
-    /// Lets the members find the run with this number.
+    /// Marks the run `number` as started and adds the actor to the singleton's group, so that other
+    /// members can find the actor.
     pub(super) fn started(&mut self, number: u64) {
         self.starting = None;
         let Some(actor) = &self.actor else { return };
-        // What peers hold back for it goes nowhere else.
+        // Keep the path open, because the messages that peers have queued for this actor are not
+        // rerouted.
         self.core.directory.keep_open(actor.path().local());
         if let Err(error) = self.groups.seat(&self.plan.name, actor.path().clone()) {
             return self.give_up_start(error.to_string());
@@ -64,7 +69,7 @@ impl Task {
         }
     }
 
-    /// Says why it does not start.
+    /// Logs a start failure and records the failure as the singleton's diagnostic.
     fn note_failure(&mut self, error: String) {
         let singleton = &self.plan.name;
         let code = Code::SingletonStartFailed;
@@ -74,7 +79,7 @@ impl Task {
         self.fail(code, &error);
     }
 
-    /// Has the factory start the actor.
+    /// Calls the factory to start the actor. A panic in the factory is returned as an error.
     fn begin(&mut self, node: &Node, number: u64) -> Result<LocalActor, String> {
         let Plan { path, from, start, .. } = &mut self.plan;
         let run = Run { number, path: path.clone() };
@@ -85,12 +90,15 @@ impl Task {
         begun.map_err(|error| error.to_string())
     }
 
-    /// Ends what runs here, after what it has to do unless that has no time, and waits for its end.
+    /// Stops the local run and waits for the actor to terminate.
+    ///
+    /// The actor first processes its pending messages, unless `at_once` is set or `lack_of_time`
+    /// cuts the drain short.
     pub(super) async fn stop_run(&mut self, at_once: bool, why: &str) {
         let Some(actor) = self.actor.take() else { return };
         self.starting = None;
         self.plan.runs.send_replace(None);
-        // Nobody tells the singleton of a service anything that would wait.
+        // The singleton of a service receives no tells that would have to wait for a handoff.
         if !at_once && !self.plan.name.starts_with(OF_SERVICES) {
             self.groups.begin_hand_over(&self.core, &self.plan.name);
             self.publish(Some(self.finishes_on(self.core.address())));
@@ -98,7 +106,7 @@ impl Task {
         let left = self.groups.leave(&self.plan.name, actor.path());
         let mut cut_short = at_once.then_some(why);
         if !at_once {
-            // Who knows that it has left tells it nothing more.
+            // Members stop sending to the actor once they learn that the actor has left its group.
             if let Some(left) = left {
                 drop(left.reached(Members::All, NOTICE).await);
             }
@@ -113,8 +121,11 @@ impl Task {
         tracing::info!(singleton = self.plan.name, why, "it has stopped here");
     }
 
-    /// Waits for the end of an actor that gets no more, and interrupts it once it has no time.
-    /// Returns why it was cut short, before or now.
+    /// Waits for an unregistered actor to terminate, and interrupts the actor if `lack_of_time`
+    /// requires an immediate stop.
+    ///
+    /// Returns the reason for the interruption, whether the interruption happened before or during
+    /// this call.
     async fn when_stopped<'a>(
         &mut self,
         actor: &LocalActor,
@@ -144,8 +155,10 @@ impl Task {
         }
     }
 
-    /// Returns why what runs here may not go on with its work, if so: others may run it already, or
-    /// have waited long enough. `wait` is the longest that the task has waited since it last asked.
+    /// Returns the reason why the local run must stop immediately, if any. Either another member
+    /// may already be running the singleton, or the deadline for leaving has passed.
+    ///
+    /// `wait` is the longest time that the task may have waited since the previous check.
     fn lack_of_time(&mut self, wait: Duration) -> Option<&'static str> {
         if !self.takes_part() {
             return Some(OUT);
@@ -158,11 +171,14 @@ impl Task {
         Some(TOO_SLOW)
     }
 
-    /// Waits until an actor has handled all that it was told. Some of that may wait in front of its
-    /// mailbox, and some is still with its senders, who get more credit as it gets on: each says
-    /// when it has no more. Then only those can come who have waited for room themselves.
+    /// Drains the actor: waits until the actor has handled all messages sent so far.
     ///
-    /// Returns why it has no time for that, if so.
+    /// Messages can be queued in front of the mailbox, or held by senders that receive more credit
+    /// as the actor progresses. Each sending node signals when its queue is empty. After that,
+    /// messages can only come from senders that were themselves waiting for capacity, and a quiet
+    /// period allows for those.
+    ///
+    /// Returns the reason if the drain had to be cut short.
     async fn finish(&mut self, actor: &LocalActor) -> Option<&'static str> {
         let path = actor.path().local();
         let mut senders = self.core.peers.remote();
@@ -185,13 +201,14 @@ impl Task {
         lack
     }
 
-    /// Returns whether this node is a member of a cluster, and may run something there.
+    /// Returns whether this node may run the singleton: the node is an active cluster member and
+    /// has not lost the lease.
     pub(super) fn takes_part(&self) -> bool {
         let has_lost = self.right.as_ref().is_some_and(Right::is_lost);
         self.singletons.cluster.view().borrow().takes_part() && !has_lost
     }
 
-    /// Notes that it has ended here, and lets others have it.
+    /// Records that the local run has ended, and allows other members to start the singleton.
     pub(super) fn stopped(&mut self) {
         let was_starting = self.starting.take().is_some();
         if self.actor.take().is_some() {
@@ -214,21 +231,25 @@ impl Task {
     }
 }
 
-/// The time for those who have waited for room at an actor that has left its group, beside that for
-/// two exchanges with them.
+/// The quiet period that ends a drain, to which the time for two exchanges with the senders is
+/// added. The period allows for senders that were waiting for capacity when the actor left its
+/// group.
 const QUIET: Duration = Duration::from_millis(200);
 /// How often a stopping singleton is checked for remaining work. Mailboxes do not signal that they
 /// are idle.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A run that ends by itself within this time counts as one that has not started: not all
-/// frameworks tell.
+/// A run that ends by itself within this time counts as a failed start, because not all actor
+/// frameworks report start failures.
 const AT_ITS_START: Duration = Duration::from_secs(1);
-/// Says that a run was shorter than that. Not each framework tells which of the two it was.
+/// The message for a run shorter than `AT_ITS_START`. The message names two possible causes,
+/// because not all actor frameworks distinguish them.
 const ENDS_EARLY: &str = "it has ended right after its start: that has failed, or one of its \
                           first messages has ended it";
-/// Why a run is cut short on a node that leaves.
+/// The reason reported when a run is interrupted at the deadline for leaving the cluster.
 const TOO_SLOW: &str = "it has not finished in the time that leaving may take";
-/// The time after which it is logged that a run does not end, and then less and less often.
+/// The delay before the first warning about a run that does not stop. Later warnings use
+/// exponential backoff.
 const WARN_AFTER: Duration = Duration::from_secs(10);
-/// A longer round trip was measured across an outage, and says nothing of the next one.
+/// The upper bound on the round-trip time used for the quiet period. A longer measurement spans an
+/// outage and does not predict the next round trip.
 const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(750);
