@@ -1,8 +1,8 @@
-//! The machine of a node's states: what it tells the others, and what it makes of what they say
-//! (anti-entropy).
+//! Anti-entropy protocol for shared state: the state machine that pushes local writes and
+//! reconciles tables between members.
 //!
-//! No IO and no clock: the time is given, and what is to be sent comes back. So a thousand members
-//! can be simulated.
+//! The state machine performs no I/O and reads no clock. The caller passes in the time and sends
+//! the returned messages, so a thousand members can be simulated.
 //!
 //! ```text
 //! one member                      another one
@@ -24,31 +24,33 @@ use crate::address::Address;
 use crate::node::clock::Moment;
 use crate::settings::{PushTo, StateSettings};
 
-/// The states of one node, and what it owes to others.
+/// The shared state table of a node, and the entries that the node still has to send to other
+/// members.
 #[derive(Debug)]
 pub(super) struct Exchange {
     table: Table,
-    /// Entries that were written here and are not told yet.
+    /// Local writes that have not been pushed yet.
     untold: Vec<Arc<Entry>>,
-    /// Until when no other comparison begins, since one is under way.
+    /// The time until which no new comparison starts, because a comparison is in progress or the
+    /// table is full.
     compares_until: Option<Instant>,
-    /// The hashes of entries that members still get.
+    /// The hashes of the entries that remain to be sent, by member.
     owed: HashMap<Address, Vec<u64>>,
     max_owed: usize,
 }
 
-/// What comes of a message of a member.
+/// An outcome of handling a message from a member.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// This entry is new here.
+    /// The entry is new and was added to the local table.
     New(Arc<Entry>),
-    /// Some entry was not taken.
+    /// At least one entry was rejected.
     Refused(StateError),
-    /// The member is told something.
+    /// Send this message to the member.
     Tell(StatePdu),
-    /// The member gets what it is owed, one message after the other.
+    /// Start sending the entries queued for the member, one message at a time.
     SendOwed,
-    /// What the member is told if it has asked.
+    /// The reply to send if the message was an ask.
     Answer(Stored),
 }
 
@@ -67,7 +69,7 @@ impl Exchange {
         &self.table
     }
 
-    /// Writes here; the others are told by [`news`](Self::news).
+    /// Writes an entry to the local table, and queues the entry for [`news`](Self::news).
     pub(super) fn write(
         &mut self,
         now: Moment,
@@ -76,14 +78,14 @@ impl Exchange {
         version: Option<u64>,
     ) -> Result<Arc<Entry>, StateError> {
         let entry = self.table.write(now, place, content, version)?;
-        // Beyond that, comparing is cheaper than telling.
+        // Beyond this limit, anti-entropy is cheaper than pushing.
         if self.untold.len() < MOST_UNTOLD {
             self.untold.push(Arc::clone(&entry));
         }
         Ok(entry)
     }
 
-    /// Returns the messages about what was written here since the last time.
+    /// Returns the messages that push the local writes made since the previous call.
     pub(super) fn news(&mut self) -> Vec<StatePdu> {
         let (mut news, mut bytes) = (Vec::new(), 0);
         let mut entries = Vec::new();
@@ -101,13 +103,14 @@ impl Exchange {
         news
     }
 
-    /// Begins a comparison: returns what one member is told, unless another one is under way.
+    /// Expires old tombstones and returns the message that starts a comparison with a member.
+    /// Returns `None` while `is_busy` holds.
     pub(super) fn compare(&mut self, now: Moment) -> Option<StatePdu> {
         self.table.forget(now);
         (!self.is_busy(now)).then(|| StatePdu::Sum { sum: self.table.sum(), forgotten: 0 })
     }
 
-    /// Takes what a member says.
+    /// Handles a message from a member, and appends the outcomes to `steps`.
     pub(super) fn take(
         &mut self,
         now: Moment,
@@ -130,15 +133,17 @@ impl Exchange {
         }
     }
 
-    /// Returns the messages that say all that is here, to ask whether another one has it, or more.
+    /// Returns `Have` messages that list the whole local table. The replies show whether a member
+    /// lacks any of these entries or has additional entries.
     pub(super) fn inventory(&self) -> Vec<StatePdu> {
-        // No part has such a sum but by chance, and then the next comparison finds it.
+        // Comparing with `u64::MAX` selects every bucket. A bucket that has this sum by chance is
+        // covered by the next comparison.
         let mut messages = Vec::new();
         say_hashes(self.table.unlike(&[u64::MAX; PARTS]), &mut messages);
         messages
     }
 
-    /// Returns the next message of what a member is owed; `None` when that was all.
+    /// Returns the next batch of entries queued for a member, or `None` if all have been sent.
     pub(super) fn owed(&mut self, to: &Address) -> Option<StatePdu> {
         let hashes = self.owed.get_mut(to)?;
         if hashes.is_empty() {
@@ -149,14 +154,15 @@ impl Exchange {
         Some(StatePdu::Missing { entries, is_all: hashes.is_empty() })
     }
 
-    /// Owes a member nothing more: it cannot be told.
+    /// Discards the entries queued for a member to which sending is impossible.
     pub(super) fn forget_owed(&mut self, to: &Address) {
         self.owed.remove(to);
     }
 
-    /// Compares the whole table, and tells the sums of its parts if the member has another one.
+    /// Compares the checksum of the whole table with a member's checksum, and sends the bucket
+    /// checksums if the two differ.
     fn compare_sum(&mut self, now: Moment, sum: u64, steps: &mut Vec<Step>) {
-        // As the one who asks has just done.
+        // Expire tombstones first, as the sender did before computing its checksum.
         self.table.forget(now);
         let is_same = self.table.sum() == sum;
         steps.push(Step::Answer(Stored { is_there: is_same, is_here: is_same }));
@@ -165,8 +171,8 @@ impl Exchange {
         }
     }
 
-    /// Compares some parts entry by entry: wants those that are lacking here, and owes those that
-    /// are lacking there.
+    /// Compares buckets entry by entry. Requests the entries that are missing locally, and queues
+    /// the entries that the member lacks.
     fn compare_hashes(
         &mut self,
         from: &Address,
@@ -185,10 +191,11 @@ impl Exchange {
         self.owe(from, there, steps);
     }
 
-    /// Takes what was lacking here: the end of a comparison, once that is all.
+    /// Merges entries that were missing locally. The last batch ends the comparison.
     fn fill_up(&mut self, now: Moment, entries: Vec<Shared>, is_all: bool, steps: &mut Vec<Step>) {
         let has_room = self.merge(now, entries, steps);
-        // A full table would be sent the same again in each round.
+        // Back off when the table is full. Otherwise the same entries would arrive again in every
+        // round.
         let pause = match (has_room, is_all) {
             (false, _) => Some(FULL_FOR),
             (true, false) => Some(PATIENCE),
@@ -209,7 +216,7 @@ impl Exchange {
         }
     }
 
-    /// Tells a member the hashes in the parts that are others there.
+    /// Sends a member the entry hashes of the buckets whose checksums differ.
     fn tell_unlike(&mut self, now: Moment, sums: &[u64], steps: &mut Vec<Step>) {
         let unlike = self.table.unlike(sums);
         if !unlike.is_empty() {
@@ -220,7 +227,8 @@ impl Exchange {
         steps.extend(have.into_iter().map(Step::Tell));
     }
 
-    /// Takes entries of other members; returns whether there was room for all.
+    /// Merges entries from another member. Returns `false` if any entry was rejected, for example
+    /// because the table is full.
     fn merge(&mut self, now: Moment, entries: Vec<Shared>, steps: &mut Vec<Step>) -> bool {
         let (mut refused, mut over) = (None, Vec::new());
         for Shared(entry) in entries {
@@ -239,13 +247,14 @@ impl Exchange {
         has_room
     }
 
-    /// Returns whether a comparison is under way, or there is no room for what it would bring.
+    /// Returns whether comparisons are suspended, because a comparison is in progress or the table
+    /// was recently full.
     fn is_busy(&self, now: Moment) -> bool {
         self.compares_until.is_some_and(|until| now.instant < until)
     }
 }
 
-/// Puts some parts in each message, so that it stays within its bound.
+/// Splits the buckets into `Have` messages of bounded size.
 fn say_hashes(unlike: Vec<(u8, Vec<u64>)>, messages: &mut Vec<StatePdu>) {
     let (mut parts, mut hashes) = (Vec::new(), 0);
     for part in unlike {
@@ -261,7 +270,7 @@ fn say_hashes(unlike: Vec<(u8, Vec<u64>)>, messages: &mut Vec<StatePdu>) {
     }
 }
 
-/// Chooses members at random, as many as `push_to` says.
+/// Reduces `members` to a random sample of the size that `push_to` specifies.
 pub(super) fn choose<T>(members: &mut Vec<T>, push_to: PushTo, random: &mut fastrand::Rng) {
     let count = push_to.count(members.len());
     if count < members.len() {
@@ -270,15 +279,16 @@ pub(super) fn choose<T>(members: &mut Vec<T>, push_to: PushTo, random: &mut fast
     }
 }
 
-/// Entries that may wait to be told; more are found by comparing.
+/// The maximum number of entries waiting to be pushed. Further writes spread through anti-entropy.
 const MOST_UNTOLD: usize = 65_536;
-/// Bytes of entries in one message about what was written.
+/// The maximum total size of the entries in a `News` message, in bytes. A larger entry is sent
+/// alone.
 pub(super) const MOST_NEWS: usize = 64 * 1024;
-/// Hashes after which no part is added to a message.
+/// The number of hashes after which no further bucket is added to a `Have` message.
 const MOST_HASHES: usize = 8_192;
-/// How long a comparison may go on without a word before another one begins.
+/// The time without progress after which a comparison is abandoned and another may start.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long a full table does not look at others.
+/// The time for which comparisons are suspended after the table was found to be full.
 const FULL_FOR: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
@@ -305,7 +315,7 @@ mod tests {
         let now = Moment { instant: Instant::now(), since_1970: Duration::from_secs(9_000_000) };
         let removal = exchange.write(now, ("s", "k"), Content::NOTHING, None).unwrap();
         let member = "mem://Test@a:1".parse().unwrap();
-        // So says one of the first versions whose clock is ahead.
+        // A member that runs an early release sends such a value if its clock is ahead.
         let sum = StatePdu::Sum { sum: exchange.table().sum(), forgotten: u64::MAX };
         exchange.take(now, &member, sum, &mut steps);
         assert_eq!(steps, [Step::Answer(Stored { is_there: true, is_here: true })]);

@@ -1,8 +1,9 @@
-//! What this node has written lately, for members that may have missed it.
+//! Recent writes buffer: resends this node's latest writes to members that may have missed them.
 //!
-//! A write is told to the members that its node knows, and taken by those that know its node. While
-//! nodes join, some do not, and have compared their tables a moment too early. The next comparison
-//! may be seconds away, and until then nobody finds a group's member or an entity's home.
+//! A write is pushed only to the members that the writer knows, and is accepted only by members
+//! that know the writer. While nodes are joining, either condition can fail for a member that has
+//! only just compared its table. The next comparison may be seconds away, and until then the member
+//! cannot find a new group member or an entity's home.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -13,19 +14,21 @@ use super::pdu::{Entry, Shared, StatePdu};
 use super::table::Table;
 use crate::address::UniqueAddress;
 
-/// The last writes of this node, and who was told them.
+/// The latest writes of this node, and the members to which the writes were offered.
 #[derive(Debug, Default)]
 pub(super) struct Lately {
-    /// The latest one last; as many as fit into one message, and at least one.
+    /// The writes, oldest first. Limited to the size of one message, except that a single larger
+    /// entry is kept.
     entries: VecDeque<(Instant, Arc<Entry>)>,
     bytes: usize,
     known: HashSet<UniqueAddress>,
-    /// Those of them that are Up, and this node if it is.
+    /// The nodes that are `Up`, among the `known` members and this node.
     up: HashSet<UniqueAddress>,
 }
 
 impl Lately {
-    /// Notes what is told of writes at this moment, and forgets what is old.
+    /// Records the writes that are being pushed, and evicts writes that are too old or exceed the
+    /// size limit.
     pub(super) fn note(&mut self, now: Instant, news: &[StatePdu]) {
         for pdu in news {
             let StatePdu::News(entries) = pdu else { continue };
@@ -41,8 +44,10 @@ impl Lately {
         }
     }
 
-    /// Returns the members that may have missed something: those that are new here; and again when
-    /// one of them or this node has come Up, for only then are the two sure to know each other.
+    /// Returns the members that may have missed a write.
+    ///
+    /// A member is returned when first seen, and again when the member or this node becomes `Up`.
+    /// Only then are the two nodes certain to know each other.
     pub(super) fn who_missed(
         &mut self,
         members: Vec<UniqueAddress>,
@@ -63,7 +68,7 @@ impl Lately {
         missed
     }
 
-    /// Returns the message about those writes that nothing has replaced, if there are any.
+    /// Returns a message with the recent writes that have not been overwritten, if there are any.
     pub(super) fn news(&self, table: &Table) -> Option<StatePdu> {
         let stands = |it: &&Arc<Entry>| table.get(&it.state, &it.key) == Some(*it);
         let entries = self.entries.iter().map(|(_, entry)| entry).filter(stands);
@@ -72,7 +77,8 @@ impl Lately {
     }
 }
 
-/// The time in which the members hear of one that has joined, with a good margin.
+/// How long writes are kept: the time for all members to learn of a new member, with a generous
+/// margin.
 const RECENT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

@@ -1,13 +1,17 @@
-//! Shared state: values that every member of a cluster has.
+//! Shared state: an eventually consistent key-value map, replicated to every member of a cluster.
 //!
 //! ```text
 //! set("tea", …) ─▶ own table ─▶ News ─▶ up to 32 members at once, or the root of their number
 //!                      ▲
 //!                      └─ each second: Sum ─▶ one member; what differs goes both ways
 //! ```
-//! The last write wins: by a clock that is never behind what the node has seen, or by versions of
-//! the caller's own. Two writes at once end alike everywhere. A removal is remembered for a day, so
-//! that no member that was away brings the value back.
+//!
+//! The last write wins. Writes are ordered by versions, which either come from a clock that never
+//! falls behind the versions that the node has seen, or are supplied by the caller. All members
+//! resolve concurrent writes in the same way.
+//!
+//! A removal leaves a tombstone for a day by default, so that a disconnected member cannot bring
+//! the value back.
 
 mod exchange;
 mod lately;
@@ -39,7 +43,9 @@ use crate::node::observers::Subscription;
 use crate::node::peer::Peer;
 use crate::node::{Node, Observed, Peers};
 
-/// Values by key that every member of the cluster has, of type `V`.
+/// A named key-value map with values of type `V`, replicated to every member of the cluster.
+///
+/// Reads are local. Writes replicate in the background, and the last write wins.
 ///
 /// ```standalone_crate
 /// # use tellwire::Node;
@@ -58,87 +64,89 @@ pub struct State<V> {
     value: PhantomData<fn() -> V>,
 }
 
-/// A write that was done here, and is on its way to the others.
+/// A write that has been applied locally and is replicating to the other members.
 #[derive(Clone)]
 pub struct Write {
     core: Arc<Core>,
     entry: Arc<Entry>,
 }
 
-/// How many members are to have a write, this node among them.
+/// The number of members that must acknowledge a write, including this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Members {
-    /// All of them. Those that are removed meanwhile do not count.
+    /// All members. Members that are removed during the wait do not count.
     All,
-    /// More than half of them.
+    /// More than half of the members.
     Majority,
-    /// So many, or all if there are fewer.
+    /// The given number of members, or all members if the cluster is smaller.
     Number(usize),
 }
 
-/// Who has a write.
+/// The result of successfully waiting for a write to replicate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reached {
-    /// The members that have said so, and this node.
+    /// The members that acknowledged the write, including this node.
     pub members: Vec<UniqueAddress>,
-    /// The time that it took.
+    /// The duration of the wait.
     pub took: Duration,
 }
 
-/// Too few members have said in time that they have a write. It stands all the same, and goes on to
-/// the others.
+/// The error returned when too few members acknowledge a write before the timeout.
+///
+/// The write is not undone, and continues to replicate to the other members.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{} of {needed} members have it", has.len())]
 #[non_exhaustive]
 pub struct NotReached {
-    /// The members that have it, and this node.
+    /// The members that acknowledged the write, including this node.
     pub has: Vec<UniqueAddress>,
-    /// The others.
+    /// The members that did not acknowledge the write.
     pub lacks: Vec<UniqueAddress>,
-    /// How many were to have it.
+    /// The number of acknowledgments required.
     pub needed: usize,
 }
 
-/// Why nothing was written.
+/// The error returned when a write to a shared state fails. The state is unchanged.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateError {
-    /// The name of a state or a key that is empty, or longer than 1 024 bytes; the caller's fault.
+    /// The state name or the key is empty or longer than 1,024 bytes. This is a programming error.
     #[error("the {what} has {length} bytes, and may have 1 to 1024")]
     Name {
-        /// Which of them.
+        /// The invalid name: `"state"` or `"key"`.
         what: &'static str,
-        /// Its length in bytes.
+        /// The length of the name in bytes.
         length: usize,
     },
-    /// A name that begins with a zero byte, as the library's own do; the caller's fault.
+    /// The state name starts with a zero byte, which is reserved for the library. This is a
+    /// programming error.
     #[error("names that begin with a zero byte are the library's own")]
     Reserved,
-    /// A value that is larger than `state.max_value`.
+    /// The value is larger than `state.max_value`.
     #[error("the value has {size} bytes, and may have {limit} (`state.max_value`)")]
     TooLarge {
-        /// Its size.
+        /// The encoded size of the value in bytes.
         size: usize,
-        /// The bound.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// All states of this node together have reached a bound.
+    /// The combined size of all states on this node has reached a limit.
     #[error("there is no room: `{setting}` is {limit}")]
     Full {
-        /// The setting.
+        /// The name of the setting that defines the limit.
         setting: &'static str,
-        /// Its value.
+        /// The value of the setting.
         limit: usize,
     },
-    /// A version that is not later than the one that is there; 0 if nothing is.
+    /// The version of the write is not higher than the key's current version.
     #[error("{}", outdated(*version))]
     Outdated {
-        /// The version that is there.
+        /// The current version, or 0 if the key has none.
         version: u64,
     },
-    /// A value that cannot be encoded.
+    /// The value could not be encoded.
     #[error(transparent)]
     Value(#[from] CodecError),
     /// This node has stopped.
@@ -146,8 +154,10 @@ pub enum StateError {
     Stopped,
 }
 
-/// A value of another type, or of a version that this program does not know. It stays for the
-/// others.
+/// The error returned when a stored value cannot be decoded, because the value has a different type
+/// or a type version unknown to this program.
+///
+/// The value remains available to other members.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{}` in the state `{state}` is no such value: {why}", OneLine(.key))]
 #[non_exhaustive]
@@ -156,94 +166,109 @@ pub struct Unreadable {
     pub state: String,
     /// The key.
     pub key: String,
-    /// What is wrong with it.
+    /// The decoding error.
     pub why: DecodeError,
 }
 
 debug_in_words!(NotReached, StateError, Unreadable);
 
-/// The changes of a state from the subscription on: a stream of [`Observed`] items.
+/// A stream of the changes made to a state after subscribing, as [`Observed`] items.
 pub struct Changes<V> {
-    /// None if the node has no services.
+    /// The subscription, or `None` if the node has no services.
     stream: Option<Subscription<Arc<Entry>>>,
     state: State<V>,
 }
 
-/// What has happened to a key.
+/// A change to a key of a shared state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Change<V> {
-    /// The key.
+    /// The key that changed.
     pub key: String,
-    /// Its value; none if it was removed, an error if this program cannot read it.
+    /// The new value, `Ok(None)` if the key was removed, or an error if this program cannot decode
+    /// the value.
     pub value: Result<Option<V>, Unreadable>,
 }
 
 impl Node {
-    /// Returns a state by its name, the same one on every member. Alone, a node keeps it for
-    /// itself, and brings it along into a cluster.
+    /// Returns a handle to the shared state with the given name. A name refers to the same state on
+    /// every member.
+    ///
+    /// A node outside a cluster keeps its values locally, and merges them when joining a cluster.
     #[must_use]
     pub fn state<V: RemoteMessage>(&self, name: &str) -> State<V> {
         let state = State { core: Arc::clone(self.core()), name: name.into(), value: PhantomData };
-        // From here on it learns what the others have.
+        // Start the gossip task, so that this node begins to receive the other members' entries.
         state.states().into_iter().for_each(|states| states.wake(self.core()));
         state
     }
 }
 
 impl<V: RemoteMessage> State<V> {
-    /// Sets a value. All members learn of it, most of them at once.
+    /// Sets the value of a key. The write is applied locally, and replicates to all members in the
+    /// background.
     ///
     /// # Errors
-    /// [`StateError`]: nothing was written.
+    /// Returns [`StateError`] if a name is invalid, the value cannot be encoded or is too large,
+    /// the table is full, or the node has stopped. The state is then unchanged.
     pub fn set(&self, key: &str, value: &V) -> Result<Write, StateError> {
         self.write(key, self.encode(value)?, None)
     }
 
-    /// The same at a version of your own, from 1 on, if that is later than the one that is there.
-    /// For a key that is only written so: the versions of [`set`](Self::set) and
-    /// [`remove`](Self::remove) are far higher.
+    /// Sets the value of a key at a version chosen by the caller. Versions start at 1, and
+    /// `version` must be higher than the key's local version.
+    ///
+    /// Do not mix this method with [`set`](Self::set) or [`remove`](Self::remove) on the same key,
+    /// because their versions are timestamps and far higher.
     ///
     /// # Errors
-    /// As for [`set`](Self::set), and [`StateError::Outdated`].
+    /// Returns [`StateError::Outdated`] if `version` is not higher than the local version.
+    /// Otherwise fails like [`set`](Self::set).
     pub fn set_at(&self, key: &str, value: &V, version: u64) -> Result<Write, StateError> {
         self.write(key, self.encode(value)?, Some(version))
     }
 
-    /// Removes a value, also where it has not arrived yet.
+    /// Removes a key. The removal also takes effect on members that have not yet received the
+    /// value.
     ///
     /// # Errors
-    /// As for [`set`](Self::set).
+    /// Returns the same errors as [`set`](Self::set).
     pub fn remove(&self, key: &str) -> Result<Write, StateError> {
         self.write(key, Content::NOTHING, None)
     }
 
-    /// Returns the value that this node has.
+    /// Returns the value of a key from this node's replica.
     ///
     /// # Errors
-    /// [`Unreadable`]: there is one of another type, or of a version that this program does not know.
+    /// Returns [`Unreadable`] if the stored value has a different type, or a type version unknown
+    /// to this program.
     pub fn get(&self, key: &str) -> Result<Option<V>, Unreadable> {
         let entry = self.states().and_then(|states| states.get(&self.name, key));
         entry.map_or(Ok(None), |entry| self.decode(&entry))
     }
 
-    /// Waits until this node has all that the others had when it joined them. Right after that, a
-    /// state may still be empty here. Returns at once if there is no other member, and waits while
-    /// all other members are unreachable. Cancel safe.
+    /// Waits until this node has received all entries that the other members had when this node
+    /// joined. Immediately after joining, the local replica may still be empty.
+    ///
+    /// Returns immediately if there is no other member, and keeps waiting while all other members
+    /// are unreachable.
+    ///
+    /// This method is cancel safe.
     pub async fn when_ready(&self) {
         if let Some(states) = self.states() {
             states.when_complete(&self.core).await;
         }
     }
 
-    /// Returns the version of a key, removed ones included; 0 if this node knows of none.
+    /// Returns the version of a key, even if the key was removed. Returns 0 if the key is unknown
+    /// to this node.
     #[must_use]
     pub fn version(&self, key: &str) -> u64 {
         let entry = self.states().and_then(|states| states.get(&self.name, key));
         entry.map_or(0, |entry| entry.version)
     }
 
-    /// Returns all keys with their values, as they are at this moment, in the order of the keys.
+    /// Returns a snapshot of all keys and their values, in key order.
     pub fn entries(&self) -> impl Iterator<Item = (String, Result<V, Unreadable>)> + use<V> {
         let entries = self.states().map(|states| states.of_state(&self.name)).unwrap_or_default();
         let state = self.clone();
@@ -252,7 +277,7 @@ impl<V: RemoteMessage> State<V> {
         })
     }
 
-    /// Subscribes to the changes from now on, whoever makes them.
+    /// Subscribes to all future changes of this state, made by any member.
     #[must_use]
     pub fn changes(&self) -> Changes<V> {
         let stream = self.states().map(|states| states.changes.subscribe());
@@ -288,8 +313,8 @@ impl<V: RemoteMessage> State<V> {
         Ok(Content::Value { by: format!("{codec}:{manifest}"), bytes })
     }
 
-    /// Returns the first format that every peer with a link takes, if the type has more than one:
-    /// an older one while some members are not upgraded yet.
+    /// Returns the first format that no linked peer refuses, if the type has several formats.
+    /// During a rolling upgrade, the result is an older format.
     fn older_format(&self) -> Option<&'static Encoding<V>> {
         let mut formats = V::ENCODINGS.iter().copied().flatten();
         formats.clone().nth(1)?;
@@ -323,7 +348,8 @@ impl Write {
         Self { core, entry }
     }
 
-    /// Waits until members have said that they have it, or a later write of this key.
+    /// Waits until the given number of members have acknowledged this write, or a later write of
+    /// the same key.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -336,7 +362,8 @@ impl Write {
     /// ```
     ///
     /// # Errors
-    /// [`NotReached`] names those that have it and those that have not. The write goes on to them.
+    /// Returns [`NotReached`] if too few members acknowledge the write within `wait`. The error
+    /// lists the members with and without the write. Replication continues in the background.
     pub async fn reached(&self, members: Members, wait: Duration) -> Result<Reached, NotReached> {
         let states: Option<Arc<States>> = self.core.slots.get();
         match states {
@@ -353,7 +380,7 @@ impl Write {
 }
 
 impl Members {
-    /// Returns how many of `all` members that is.
+    /// Returns the required number of members in a cluster of `all` members.
     fn of(self, all: usize) -> usize {
         match self {
             Self::All => all,
@@ -364,15 +391,22 @@ impl Members {
 }
 
 impl<V: RemoteMessage> Changes<V> {
-    /// Waits for the next change; `None` when the node has stopped, whatever has changed before:
-    /// the state can still be [read](State::entries). A subscriber that is too slow is told how
-    /// many it has missed, those of other states among them. Cancel safe.
+    /// Waits for the next change.
+    ///
+    /// Returns `None` once the node has stopped, even if changes are still buffered. The state can
+    /// still be [read](State::entries) at that point.
+    ///
+    /// A subscriber that falls behind receives the number of missed changes. This number includes
+    /// changes to other states.
+    ///
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<Observed<Change<V>>> {
         poll_fn(|cx| self.poll_change(cx)).await
     }
 
     fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Option<Observed<Change<V>>>> {
-        // What waits is of no use any more: all of it can be read.
+        // Discard buffered changes after the node has stopped, since the final state can be read
+        // directly.
         let stream = self.stream.as_mut().filter(|_| !self.state.core.tasks.cancel.is_cancelled());
         let Some(stream) = stream else { return Poll::Ready(None) };
         loop {
@@ -425,7 +459,7 @@ fn outdated(version: u64) -> String {
     }
 }
 
-/// The service, as nodes start it.
+/// The plan from which a node starts the shared state service.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(service::SERVICE_PATH),
     codecs: codecs![StatePdu, Stored],

@@ -1,8 +1,10 @@
-//! What a node still knows of removals that it shares with nobody any more: two numbers each.
+//! Expired tombstones: a compact record of removals that this node no longer replicates, with two
+//! version numbers per key.
 //!
-//! Members forget a removal at slightly different times, and sooner where there is no room. Whoever
-//! still has it, or the value that it removed, would bring it back to the others. So each keeps
-//! this for some minutes, and says so to whoever comes with either.
+//! Members expire a tombstone at slightly different times, and earlier when their table is full. A
+//! member that still has the tombstone, or the removed value, would spread that entry to the others
+//! again. Each node therefore remembers expired tombstones for some minutes, and corrects any
+//! member that sends either kind of entry.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -10,11 +12,11 @@ use std::time::{Duration, Instant};
 
 use super::pdu::{Content, Entry};
 
-/// The removals that are over, by the hash of their place.
+/// Recently expired tombstones, indexed by the hash of the state name and key.
 #[derive(Debug, Default)]
 pub(super) struct Past {
     removals: HashMap<u64, Removal>,
-    /// In the order of the times: when each was over, its place and version.
+    /// The expiry time, key hash and version of each tombstone, oldest first.
     order: VecDeque<(Instant, u64, u64)>,
     hasher: RandomState,
 }
@@ -22,14 +24,16 @@ pub(super) struct Past {
 #[derive(Debug, Clone, Copy)]
 struct Removal {
     version: u64,
-    /// The version up to which values are removed. It is 0 for a removal from a clock that was far
-    /// ahead: what members write that do not know of it is later, and has a lower version.
+    /// The version up to which values count as removed.
+    ///
+    /// This is 0 for a removal from a clock that was far ahead. Members that do not know of such a
+    /// removal write newer values with lower versions, and those values must survive.
     removes: u64,
 }
 
 impl Past {
-    /// Notes a removal that is shared no more; versions above `latest` are from clocks that were
-    /// far ahead.
+    /// Records a tombstone that is no longer replicated. A version above `latest` is assumed to
+    /// come from a clock that was far ahead.
     pub(super) fn note(&mut self, now: Instant, removal: &Entry, latest: u64) {
         let (place, version) = (self.place(&removal.state, &removal.key), removal.version);
         let removes = if version <= latest { version } else { 0 };
@@ -40,7 +44,7 @@ impl Past {
         }
     }
 
-    /// Forgets what was noted long ago.
+    /// Drops the records that are older than `KNOWN_FOR`.
     pub(super) fn forget(&mut self, now: Instant) {
         let is_old = |at: Instant| now.saturating_duration_since(at) >= KNOWN_FOR;
         while self.order.front().is_some_and(|(at, ..)| is_old(*at)) {
@@ -50,18 +54,23 @@ impl Past {
 
     fn forget_first(&mut self) {
         let Some((_, place, version)) = self.order.pop_front() else { return };
-        // A later one may have taken its place.
+        // A later tombstone for the same key may have replaced this record.
         if self.removals.get(&place).is_some_and(|removal| removal.version == version) {
             self.removals.remove(&place);
         }
     }
 
-    /// Returns the version up to which the values of a key are removed; 0 if none are known to be.
+    /// Returns the version up to which the values of a key are removed, or 0 if no removal is
+    /// known.
     pub(super) fn removes(&self, state: &str, key: &str) -> u64 {
         self.get(state, key).map_or(0, |removal| removal.removes)
     }
 
-    /// Returns what a member has to know that still has this entry, if that is over.
+    /// Returns the correction for a member that still has `entry`, if an expired tombstone covers
+    /// the entry.
+    ///
+    /// A removed value is answered with the tombstone, and an expired tombstone with
+    /// `Content::OVER`.
     pub(super) fn answer(&self, entry: &Entry) -> Option<Entry> {
         let removal = self.get(&entry.state, &entry.key)?;
         let is_removed = entry.version <= removal.removes;
@@ -79,17 +88,19 @@ impl Past {
     }
 
     fn get(&self, state: &str, key: &str) -> Option<&Removal> {
-        // Mostly there are none, and hashing costs something.
+        // The map is usually empty, so avoid the cost of hashing.
         if self.removals.is_empty() { None } else { self.removals.get(&self.place(state, key)) }
     }
 
-    /// Other programs cannot find keys of the same hash, which is another one in each process.
+    /// Hashes a state name and key. The hash is seeded randomly in each process, so other programs
+    /// cannot construct collisions.
     fn place(&self, state: &str, key: &str) -> u64 {
         self.hasher.hash_one((state, key))
     }
 }
 
-/// How long it takes at most until all members that can be reached have compared what they have.
+/// How long an expired tombstone is remembered: an upper bound on the time for all reachable
+/// members to compare their tables.
 const KNOWN_FOR: Duration = Duration::from_secs(10 * 60);
-/// Removals that are known so, the latest ones: about 10 MB.
+/// The maximum number of expired tombstones to remember, about 10 MB. The oldest are dropped first.
 const MOST: usize = 131_072;

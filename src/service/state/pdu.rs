@@ -1,4 +1,4 @@
-//! What the nodes of a cluster tell each other about their tables, all of it to `/system/state`.
+//! Wire messages of the shared state protocol. All messages are sent to `/system/state`.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::codec::{Bincode, Codec, RemoteMessage};
 
-/// What one key of a state has, or that it has nothing any more.
+/// The versioned value or tombstone of a key in a state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) state: String,
@@ -16,21 +16,24 @@ pub(crate) struct Entry {
     pub(crate) content: Content,
 }
 
-/// The content of an entry. The order decides between two of one version.
+/// The content of an entry. The ordering of this type breaks ties between entries with the same
+/// version.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Content {
-    /// A message, and the wire name of its codec. A node keeps and passes on what it cannot read.
+    /// An encoded message, with its wire name (`codec:manifest`) in `by`. A node stores and
+    /// replicates values even if the node cannot decode them.
     Value { by: String, bytes: Vec<u8> },
-    /// Nothing since this second after 1970, by which members of the first versions forget it.
-    /// Second 0 says that the removal with this version is over, and need not be remembered any
-    /// more.
+    /// A tombstone. `at` is the time of the removal in seconds since the Unix epoch, which members
+    /// running early releases use to expire the tombstone.
+    ///
+    /// An `at` of 0 means that the tombstone with this version has expired and can be dropped.
     Removed { at: u64 },
 }
 
 impl Content {
-    /// No value any more. It is dated when it is written.
+    /// The content to pass when removing a key. The table sets the timestamp during the write.
     pub(crate) const NOTHING: Self = Self::Removed { at: 0 };
-    /// What a member is told that still shares a removal which is over.
+    /// The content sent to a member that still replicates an expired tombstone.
     pub(super) const OVER: Self = Self::NOTHING;
 
     /// Encodes a value that a service stores under `wire_name`.
@@ -56,43 +59,48 @@ impl Content {
         }
     }
 
-    /// Returns the content of a removal with this version. All members date it alike.
+    /// Returns the tombstone for a removal with this version. The timestamp is derived from the
+    /// version, so that all members compute the same tombstone.
     pub(super) fn removed(version: u64) -> Self {
         Self::Removed { at: ((version >> COUNTER_BITS) / 1000).max(1) }
     }
 }
 
-/// A message between the services of two members.
+/// A message between the shared state services of two members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum StatePdu {
-    /// New entries, as soon as they are written.
+    /// New entries, pushed as soon as they are written.
     News(Vec<Shared>),
-    /// The sum of a table. Begins a comparison; who asks is told [`Stored`]. Members of the first
-    /// versions say until which second after 1970 they have forgotten removals, and forget as many
-    /// as they are told: so others say 0, and go by no number that they are told.
+    /// The checksum of the sender's table, which starts a comparison. If sent as an ask, the reply
+    /// is [`Stored`].
+    ///
+    /// Early releases set `forgotten` to the Unix time, in seconds, up to which they have expired
+    /// tombstones, and expire their own tombstones up to any time that they receive. Current
+    /// releases therefore send 0 and ignore the field.
     Sum { sum: u64, forgotten: u64 },
-    /// The sums of the parts, since the sum is another one here.
+    /// The checksum of each bucket, sent in response to a `Sum` that differs.
     Sums(Vec<u64>),
-    /// The hashes in parts whose sums differ; who asks is told [`Stored`].
+    /// The entry hashes of the buckets whose checksums differ. If sent as an ask, the reply is
+    /// [`Stored`].
     Have(Vec<(u8, Vec<u64>)>),
-    /// The hashes of entries that are not here.
+    /// A request for the entries with these hashes, which the sender lacks.
     Want(Vec<u64>),
-    /// Entries that are not there, and whether that was all.
+    /// Entries that the receiver lacks. `is_all` marks the last batch.
     Missing { entries: Vec<Shared>, is_all: bool },
-    /// An entry to be kept; the reply is [`Stored`].
+    /// A request to store an entry. The reply is [`Stored`].
     Store(Shared),
 }
 
-/// What a member says to an entry, or to a part of a table.
+/// A member's reply about an entry, a table, or some buckets of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stored {
-    /// Whether the member has all of it, or later ones.
+    /// Whether the replying member has all of the entries in question, or later versions of them.
     pub(super) is_there: bool,
-    /// Whether the asker has all that the member has.
+    /// Whether the asking member has all of the replying member's entries.
     pub(super) is_here: bool,
 }
 
-/// An entry that travels without being copied.
+/// A reference-counted entry, which can be put into a message without copying.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Shared(pub(super) Arc<Entry>);
 
@@ -118,7 +126,7 @@ impl RemoteMessage for Stored {
     type Codec = Bincode;
 }
 
-/// The bits of a version that count within one millisecond.
+/// The number of low bits of a version that count writes within a millisecond.
 pub(super) const COUNTER_BITS: u32 = 16;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The service of one node: it carries out what the exchange says, and keeps its lock.
+//! Shared state service: guards the `Exchange` state machine with a lock and performs its I/O.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,30 +26,33 @@ use crate::node::observers::Publisher;
 use crate::node::{Peers, RemoteRef, ReplyTo};
 use crate::settings::{PushTo, StateSettings};
 
-/// The states of one node.
+/// The shared state service of a node.
 pub(crate) struct States {
     core: Weak<Core>,
     pub(crate) cluster: Cluster,
     settings: StateSettings,
     clock: WallClock,
     exchange: Mutex<Exchange>,
-    /// Wakes the task when there is something to tell.
+    /// Wakes the gossip task when there are local writes to push.
     written: Notify,
     pub(super) changes: Publisher<Arc<Entry>>,
-    /// Are called for each entry that is new here: what stands on the states follows them by that.
+    /// Callbacks for each new entry. Services built on shared state use these callbacks to track
+    /// changes.
     listeners: RwLock<Vec<Listener>>,
-    /// Whether the task runs: from the first use on, here or by a member.
+    /// Whether the gossip task is running. The task starts at the first local use, or at the first
+    /// message from a member.
     is_awake: AtomicBool,
-    /// The incarnation of this node that has had all that the others had when it came; 0 for none.
+    /// The UID of this node's last incarnation to complete the initial sync with other members, or
+    /// 0 if none has.
     ready: AtomicU64,
 }
 
 type Listener = Box<dyn Fn(&Entry) + Send + Sync>;
 
-/// Ends the streams of changes with the node.
+/// A guard owned by the gossip task, which ends the change streams when the node stops.
 struct Awake(Arc<States>);
 
-/// Starts the service with its node.
+/// Starts the shared state service while the node starts.
 pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Acceptor>> {
     let settings = core.settings.state.clone();
     let states = Arc::new(States {
@@ -76,13 +79,14 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
 }
 
 impl States {
-    /// Has a service that stands on the states told of each entry that is new here. It must not
-    /// come back to them from there.
+    /// Registers a callback for each new entry, whether written locally or received from a member.
+    ///
+    /// The callback runs under the table's lock, and must not call back into this service.
     pub(crate) fn listen(&self, listener: impl Fn(&Entry) + Send + Sync + 'static) {
         self.listeners.write().push(Box::new(listener));
     }
 
-    /// Writes here, and has the members told.
+    /// Writes an entry locally, and wakes the gossip task to push the entry to other members.
     pub(crate) fn write(
         &self,
         core: &Arc<Core>,
@@ -101,8 +105,8 @@ impl States {
         Ok(entry)
     }
 
-    /// Tells this node's own of a new entry. Under the lock, so that the last change of a key that
-    /// is told is the last one.
+    /// Notifies local listeners and subscribers of a new entry. The caller must hold the table's
+    /// lock, so that notifications arrive in the order of the changes.
     fn tell_here(&self, entry: &Arc<Entry>) {
         self.listeners.read().iter().for_each(|listener| listener(entry));
         self.changes.publish(Arc::clone(entry));
@@ -116,12 +120,12 @@ impl States {
         self.exchange.lock().table().of_state(state).cloned().collect()
     }
 
-    /// Returns the entries of all states whose names begin so.
+    /// Returns the entries of all states whose names start with `prefix`.
     pub(crate) fn of_prefix(&self, prefix: &str) -> Vec<Arc<Entry>> {
         self.exchange.lock().table().of_prefix(prefix).cloned().collect()
     }
 
-    /// Waits until so many members have an entry.
+    /// Waits until the `wanted` number of members have acknowledged an entry, for at most `wait`.
     pub(crate) async fn reached(
         &self,
         core: &Arc<Core>,
@@ -142,7 +146,8 @@ impl States {
             if left.is_zero() {
                 return Err(NotReached { has: has.into_iter().collect(), lacks, needed });
             }
-            // In rounds, so that a member that is removed meanwhile is waited for no longer.
+            // Ask in rounds, so that the wait does not include members that have been removed
+            // meanwhile.
             let new = store_at(core, entry, lacks, (missing, left.min(ROUND))).await;
             if new.len() < missing {
                 sleep(AGAIN_AFTER.min(left)).await;
@@ -151,11 +156,12 @@ impl States {
         }
     }
 
-    /// Waits until this node has what the others had when it came, or has nobody to learn from.
+    /// Waits for the initial sync, after which this node has all entries that the other members had
+    /// when this node joined. Also returns if there is no reachable member to sync from.
     pub(crate) async fn when_ready(&self, core: &Arc<Core>) {
         let mut view = self.cluster.view();
         let is_settled = |view: &ClusterView| !matches!(view.phase, Phase::Joining | Phase::Idle);
-        // A node that is in no cluster has all there is.
+        // A node outside a cluster has nothing to sync.
         if self.cluster.phase() == Phase::Joining && view.wait_for(is_settled).await.is_err() {
             return;
         }
@@ -164,7 +170,8 @@ impl States {
             let others = self.choose(core, PushTo::Members(2));
             let (Some(one), Some(other)) = (others.first(), others.last()) else { return };
             let compare = |with| self.compare_all(core, with, ROUND, |stored| stored.is_here);
-            // One that has stalled is not missed yet.
+            // The first member may be stalled without being marked unreachable yet, so try a second
+            // member after a delay.
             let instead = async {
                 sleep(STALLED_AFTER).await;
                 compare(other).await
@@ -197,16 +204,17 @@ impl States {
         }
     }
 
-    /// Waits until another member has all that is here: this node leaves, and may be the only one
-    /// that has some of it.
+    /// Waits until another member has all local entries. Called before leaving, because this node
+    /// may hold the only copy of some entries.
     async fn hand_over(&self, wait: Duration) {
         let Some(core) = self.core.upgrade().filter(|_| self.exchange.lock().table().len() > 0)
         else {
             return;
         };
-        // One that is busy answers late, and has part of it by then.
+        // Keep retrying: a busy member replies late, but has received some of the entries by then.
         let handing_over = async {
-            // One that has stalled is not missed yet, and must leave time for the others.
+            // A stalled member may not be marked unreachable yet. A short first timeout leaves time
+            // to try other members.
             let mut patience = ROUND.min(wait / PATIENCE_PART);
             loop {
                 let heirs = self.choose(&core, PushTo::Members(HEIRS));
@@ -227,8 +235,10 @@ impl States {
         }
     }
 
-    /// Compares the whole table with a member's until it says that all is there, or here; gives up
-    /// if the member does not answer, the first time within `patience`.
+    /// Compares the whole table with a member's table until the replies satisfy `is_done`.
+    ///
+    /// Returns `false` if an ask fails or times out. The timeout is `patience` for the first ask
+    /// and `ROUND` for later asks.
     async fn compare_all(
         &self,
         core: &Arc<Core>,
@@ -247,8 +257,8 @@ impl States {
         }
         let mut backoff = Backoff::new(AGAIN_AFTER, ROUND);
         loop {
-            // What was written meanwhile is told anyway; all the rest is compared until it is
-            // there.
+            // New writes are pushed anyway. Repeat the comparison until all other entries have been
+            // transferred.
             let (mut is_all, inventory) = (true, self.exchange.lock().inventory());
             for have in inventory {
                 match to.ask::<_, Stored>(&have, ROUND).await {
@@ -263,7 +273,7 @@ impl States {
         }
     }
 
-    /// Takes what a member says.
+    /// Handles a message from a member.
     fn take(self: &Arc<Self>, pdu: StatePdu, from: &Address, mut asker: Option<ReplyTo>) {
         let Some(core) = self.core.upgrade() else { return };
         self.wake(&core);
@@ -294,14 +304,14 @@ impl States {
         }
     }
 
-    /// Sends a member what it is owed, as fast as it takes it.
+    /// Spawns a task that sends a member its queued entries, with backpressure.
     fn send_owed(self: &Arc<Self>, core: &Arc<Core>, node: Address) {
         let (states, to) = (Arc::clone(self), RemoteRef::to_service(core, SERVICE_PATH, &node));
         core.tasks.spawn(async move {
             loop {
                 let next = states.exchange.lock().owed(&node);
                 let Some(missing) = next else { return };
-                // It may have left meanwhile.
+                // The member may have left the cluster meanwhile.
                 let to = to.as_ref().filter(|to| to.core().is_among(&Peers::Members, &node));
                 let sent = match to {
                     Some(to) => to.send(&missing).await.is_ok(),
@@ -314,7 +324,7 @@ impl States {
         });
     }
 
-    /// Starts the task that tells members, if it does not run yet.
+    /// Starts the gossip task, unless the task is already running.
     pub(crate) fn wake(self: &Arc<Self>, core: &Arc<Core>) {
         if !self.is_awake.swap(true, Ordering::AcqRel) {
             let awake = Awake(Arc::clone(self));
@@ -338,7 +348,7 @@ impl States {
             if has_changed {
                 let was_member = is_member;
                 is_member = self.cluster.phase() == Phase::Member;
-                // A new member learns at once what the others have.
+                // A node that has just become a member starts a comparison immediately.
                 is_round = is_member && !was_member;
                 self.tell_again(&core, &mut lately);
             }
@@ -358,7 +368,7 @@ impl States {
         }
     }
 
-    /// Tells the last writes to members that may have missed them.
+    /// Resends recent writes to members that may have missed them.
     fn tell_again(&self, core: &Arc<Core>, lately: &mut Lately) {
         let state = self.cluster.state();
         let is_up = |node: &_| state.member(node).is_some_and(|it| it.status() == MemberStatus::Up);
@@ -371,7 +381,8 @@ impl States {
         to.iter().for_each(|member| tell(core, member.address(), &news));
     }
 
-    /// Chooses among the other members that can be reached and have states.
+    /// Chooses random targets among the other members that are reachable, are not leaving, and
+    /// support shared state.
     fn choose(&self, core: &Core, push_to: PushTo) -> Vec<UniqueAddress> {
         self.choose_among(core, push_to, |_| true)
     }
@@ -399,7 +410,7 @@ impl States {
 
     fn members(&self, without: &[&UniqueAddress]) -> Vec<UniqueAddress> {
         if self.cluster.view().borrow().is_out() {
-            // It still knows who was there.
+            // The membership state still lists the members of the former cluster.
             return Vec::new();
         }
         let state = self.cluster.state();
@@ -409,8 +420,8 @@ impl States {
     }
 }
 
-/// Has members keep an entry, and returns who does: as soon as these are as many as wanted, or
-/// after a while.
+/// Asks `members` to store an entry, and returns the members that acknowledged. Returns as soon as
+/// `wanted` members have acknowledged, and at the latest after `wait`.
 async fn store_at(
     core: &Arc<Core>,
     entry: &Arc<Entry>,
@@ -435,7 +446,8 @@ async fn store_at(
     keepers
 }
 
-/// Tells a member something, unless there is no room: the next comparison makes up for it.
+/// Sends a message to a member. The message is dropped if the outbox is full, and the next
+/// comparison repairs the loss.
 fn tell(core: &Arc<Core>, node: &Address, pdu: &StatePdu) {
     let Some(to) = RemoteRef::to_service(core, SERVICE_PATH, node) else { return };
     if let Err(error) = to.tell(pdu) {
@@ -451,14 +463,17 @@ impl Drop for Awake {
 
 /// The path of this service on each node.
 pub(super) const SERVICE_PATH: &str = "/system/state";
-/// Members that are asked in turn to have all that a leaving node has, again and again until one
-/// says so.
+/// The number of members that a leaving node tries per round when handing over its entries. Rounds
+/// repeat until a member confirms.
 const HEIRS: usize = 3;
-/// The part of the time that each of them has for its first answer: half of it is left then.
+/// The divisor of the handover time that gives the first timeout for each member. If all `HEIRS`
+/// members time out, half of the time remains.
 const PATIENCE_PART: u32 = 6;
-/// How long a member is waited for that may be removed meanwhile.
+/// The timeout for a single ask to a member. The timeout is short because the member may be removed
+/// during the wait.
 const ROUND: Duration = Duration::from_secs(1);
-/// Time after which a second member is asked for what it has: `/readyz` waits for half a second.
+/// The delay before the initial sync also tries a second member. The delay is below the 0.5 s for
+/// which `/readyz` waits.
 const STALLED_AFTER: Duration = Duration::from_millis(200);
-/// The time before members are asked again.
+/// The delay before retrying a request to members.
 const AGAIN_AFTER: Duration = Duration::from_millis(20);

@@ -1,7 +1,8 @@
-//! Simulated members that share states, in virtual time: how fast a write spreads, and what it
-//! costs.
+//! Shared state simulator: measures in virtual time how fast writes spread and how much traffic
+//! they cause.
 //!
-//! The machine of each member is that of real nodes; what lies between them is a delay.
+//! Each simulated member runs the same state machine as a real node. The network is modeled as a
+//! random delay.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use crate::codec::encode;
 use crate::node::clock::Moment;
 use crate::settings::{PushTo, StateSettings};
 
-/// Members that share states, without network or clock.
+/// A simulated cluster that replicates shared state in virtual time, without a network.
 ///
 /// ```
 /// use std::time::Duration;
@@ -33,7 +34,7 @@ pub struct Spread {
     random: fastrand::Rng,
     settings: StateSettings,
     members: Vec<SimMember>,
-    /// What happens next, in the order of the times.
+    /// The scheduled events, in chronological order.
     due: BTreeMap<(Instant, u64), Due>,
     events: u64,
     bytes: u64,
@@ -43,7 +44,7 @@ struct SimMember {
     address: Address,
     exchange: Exchange,
     is_cut_off: bool,
-    /// What its wall clock shows, against the right time.
+    /// The offset of the member's wall clock from the true time.
     clock: Skew,
 }
 
@@ -59,19 +60,19 @@ enum Due {
 }
 
 impl Spread {
-    /// Begins with members that have nothing; the same seed gives the same course.
+    /// Creates a simulation whose members have empty tables. The same `seed` produces the same run.
     ///
     /// # Panics
-    /// Beyond 65 535 members.
+    /// Panics if `members` exceeds 65,535.
     #[must_use]
     pub fn new(members: usize, seed: u64) -> Self {
         Self::with_settings(members, seed, StateSettings::default())
     }
 
-    /// The same with settings of your own.
+    /// Creates a simulation with custom settings.
     ///
     /// # Panics
-    /// As [`new`](Self::new).
+    /// Panics under the same condition as [`new`](Self::new).
     #[must_use]
     pub fn with_settings(members: usize, seed: u64, settings: StateSettings) -> Self {
         let begun = Instant::now();
@@ -95,10 +96,10 @@ impl Spread {
         spread
     }
 
-    /// Writes at a member.
+    /// Writes a value on the given member.
     ///
     /// # Errors
-    /// [`StateError`], as for a node.
+    /// Returns [`StateError`] in the same cases as a write on a real node.
     pub fn write(
         &mut self,
         member: usize,
@@ -110,10 +111,10 @@ impl Spread {
         self.put(member, (state, key), content)
     }
 
-    /// Removes at a member.
+    /// Removes a key on the given member.
     ///
     /// # Errors
-    /// [`StateError`], as for a node.
+    /// Returns [`StateError`] in the same cases as a removal on a real node.
     pub fn remove(&mut self, member: usize, state: &str, key: &str) -> Result<(), StateError> {
         self.put(member, (state, key), Content::NOTHING)
     }
@@ -134,8 +135,11 @@ impl Spread {
         Ok(())
     }
 
-    /// Has some members keep what one of them has for a key, as a write does that waits for them;
-    /// returns how many have it then, that one among them.
+    /// Copies the entry that `member` has for a key directly to `others`, as waiting for
+    /// replication does on a real node.
+    ///
+    /// Returns the number of members that acknowledged the entry, including `member`, or 0 if
+    /// `member` has no such entry.
     pub fn reach(&mut self, member: usize, state: &str, key: &str, others: &[usize]) -> usize {
         let entry = self.members[member].exchange.table().get(state, key).cloned();
         let Some(entry) = entry else { return 0 };
@@ -154,7 +158,7 @@ impl Spread {
         count
     }
 
-    /// Returns the value that a member has.
+    /// Returns the value of a key on the given member.
     #[must_use]
     pub fn read(&self, member: usize, state: &str, key: &str) -> Option<Vec<u8>> {
         match &self.members[member].exchange.table().get(state, key)?.content {
@@ -163,35 +167,34 @@ impl Spread {
         }
     }
 
-    /// Returns the version that a member has of a key; 0 if it knows of none.
+    /// Returns the version of a key on the given member, or 0 if the member does not know the key.
     #[must_use]
     pub fn version(&self, member: usize, state: &str, key: &str) -> u64 {
         self.members[member].exchange.table().get(state, key).map_or(0, |entry| entry.version)
     }
 
-    /// Cuts a member off from the others, or lets it back in.
+    /// Partitions a member from all other members, or heals the partition.
     pub fn cut(&mut self, member: usize, is_cut_off: bool) {
         self.members[member].is_cut_off = is_cut_off;
     }
 
-    /// Sets how far the clock of a member is ahead; zero sets it right.
+    /// Sets a member's wall clock ahead of the true time. A duration of zero corrects the clock.
     pub fn skew(&mut self, member: usize, ahead: Duration) {
         self.members[member].clock = Skew::Ahead(ahead);
     }
 
-    /// Sets how far the clock of a member is behind.
+    /// Sets a member's wall clock behind the true time.
     pub fn skew_back(&mut self, member: usize, behind: Duration) {
         self.members[member].clock = Skew::Behind(behind);
     }
 
-    /// Counts the keys that a member keeps in all states, those among them whose removal it
-    /// remembers.
+    /// Returns the number of keys in all states on the given member, including tombstones.
     #[must_use]
     pub fn kept(&self, member: usize) -> usize {
         self.members[member].exchange.table().len()
     }
 
-    /// Returns whether all members that are not cut off have the same.
+    /// Returns whether all members that are not partitioned have identical tables.
     #[must_use]
     pub fn agree(&self) -> bool {
         let mut sums =
@@ -200,19 +203,19 @@ impl Spread {
         sums.all(|sum| Some(sum) == first)
     }
 
-    /// Returns the time since the beginning.
+    /// Returns the virtual time since the start of the simulation.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.now - self.begun
     }
 
-    /// Returns the bytes of all messages so far.
+    /// Returns the total size of all messages sent so far, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Lets the time go on.
+    /// Advances the virtual time, and processes the events that become due.
     pub fn run_for(&mut self, time: Duration) {
         let until = self.now + time;
         while let Some(entry) = self.due.first_entry().filter(|next| next.key().0 <= until) {
@@ -257,7 +260,7 @@ impl Spread {
 
     fn send(&mut self, from: usize, to: usize, pdu: StatePdu) {
         let mut bytes = Vec::new();
-        // The machine sends what can be encoded.
+        // Encoding cannot fail for the messages that the state machine produces.
         drop(encode(&pdu, &mut bytes));
         self.bytes += bytes.len() as u64;
         let delay = Duration::from_micros(self.random.u64(200..2_000));
@@ -287,5 +290,5 @@ impl Spread {
 
 debug_by!(Spread, |it| members: it.members.len(), elapsed: it.elapsed());
 
-/// The wall clock at the beginning.
+/// The wall clock time at the start of the simulation.
 const SINCE_1970: Duration = Duration::from_secs(1_700_000_000);

@@ -1,8 +1,11 @@
-//! The table that a node keeps of all states, and what it takes to make two such tables alike.
+//! Shared state table: a node's replica of all states, with the checksums used for anti-entropy.
 //!
-//! No IO and no clock: the time is given. Two nodes compare their tables by sums of hashes, one for
-//! each entry: first the sum of all, then that of each of [`PARTS`] parts, and only then the hashes
-//! in the parts that differ. So nothing new costs one number, and one missed write some kilobytes.
+//! The table performs no I/O and reads no clock; the caller passes in the time.
+//!
+//! Each entry has a hash, and a checksum is a sum of such hashes. Two nodes first compare the
+//! checksums of their whole tables, then the checksums of [`PARTS`] buckets, and finally the entry
+//! hashes in the buckets that differ. Comparing identical tables therefore costs a single number,
+//! and finding a missed write costs a few kilobytes.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -15,35 +18,38 @@ use crate::hash::fnv1a;
 use crate::node::clock::Moment;
 use crate::settings::StateSettings;
 
-/// The entries of all states on one node.
+/// The entries of all states on a node.
 #[derive(Debug)]
 pub(super) struct Table {
     states: HashMap<String, BTreeMap<String, Arc<Entry>>>,
     by_hash: BTreeMap<u64, Arc<Entry>>,
-    /// The sum of the hashes in each part, wrapping around.
+    /// The checksum of each bucket: the wrapping sum of its entry hashes.
     sums: Vec<u64>,
-    /// The hashes of removals, in the order in which this node has heard of them, and when. Some
-    /// may have been replaced since.
+    /// The arrival time and hash of each tombstone, oldest first. Some of these tombstones may have
+    /// been overwritten since.
     removals: VecDeque<(Instant, u64)>,
     past: Past,
-    /// The latest version that was given or seen, but for those far ahead of the clock.
+    /// The highest version written or seen, excluding versions far ahead of the clock.
     latest: u64,
     bytes: usize,
     limits: StateSettings,
 }
 
-/// What has become of an entry of another member.
+/// The result of merging an entry from another member.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Merged {
-    /// It is the one that is here from now on.
+    /// The entry was stored, and replaces any previous entry for the key.
     New,
-    /// The one that is here is as late.
+    /// No entry was stored, because the local entry is at least as recent or the merged entry is an
+    /// expiry notice.
     Known,
-    /// It was removed so long ago that only its member still has it, and should be told this.
+    /// A tombstone that has expired locally covers the entry. The contained correction should be
+    /// sent to the member.
     Over(Entry),
 }
 
-/// What one table lacks, and what the other one does, by hash.
+/// The hashes of the entries that the remote table lacks (`there`) and that the local table lacks
+/// (`here`).
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Difference {
     pub(super) there: Vec<u64>,
@@ -68,19 +74,19 @@ impl Table {
         self.states.get(state)?.get(key)
     }
 
-    /// Returns the entries of a state in the order of their keys, removals among them.
+    /// Returns the entries of a state in key order, including tombstones.
     pub(super) fn of_state(&self, state: &str) -> impl Iterator<Item = &Arc<Entry>> {
         self.states.get(state).into_iter().flat_map(BTreeMap::values)
     }
 
-    /// Returns the entries of all states whose names begin so.
+    /// Returns the entries of all states whose names start with `prefix`.
     pub(super) fn of_prefix(&self, prefix: &str) -> impl Iterator<Item = &Arc<Entry>> {
         let states = self.states.iter().filter(move |(name, _)| name.starts_with(prefix));
         states.flat_map(|(_, entries)| entries.values())
     }
 
-    /// Writes at a version of the caller's, or at one that is later than all that this node has
-    /// seen.
+    /// Writes an entry at the caller's `version`, or by default at a version higher than the
+    /// versions that this node has seen.
     pub(super) fn write(
         &mut self,
         now: Moment,
@@ -91,7 +97,7 @@ impl Table {
         check_names(state, key)?;
         let there = self.get(state, key).map_or(0, |entry| entry.version);
         let there = there.max(self.past.removes(state, key));
-        // What was seen while this clock was wrong does not count.
+        // Ignore a version that was recorded while the local clock was far ahead.
         let latest = Some(self.latest).filter(|latest| *latest <= version_at(now, FAR_AHEAD));
         let present = version_at(now, Duration::ZERO).max(latest.unwrap_or(0) + 1);
         let next = || Some(present.max(there.checked_add(1)?));
@@ -107,8 +113,8 @@ impl Table {
         Ok(entry)
     }
 
-    /// Takes an entry of another node, if it is later than the one here; of two with the same
-    /// version, all nodes take the same.
+    /// Stores an entry from another node if the entry is newer than the local entry. All nodes
+    /// break ties between equal versions in the same way.
     pub(super) fn merge(&mut self, now: Moment, entry: Arc<Entry>) -> Result<Merged, StateError> {
         check_names(&entry.state, &entry.key)?;
         let there = self.get(&entry.state, &entry.key).cloned();
@@ -155,7 +161,8 @@ impl Table {
         Ok(())
     }
 
-    /// Makes room for an entry by sharing the oldest removals no more.
+    /// Evicts the oldest tombstones until `entry` fits. Returns `StateError::Full` if no tombstone
+    /// is left to evict.
     fn make_room(&mut self, now: Moment, entry: &Entry) -> Result<(), StateError> {
         let (max_entries, max_bytes) = (self.limits.max_entries, self.limits.max_bytes);
         if self.by_hash.len() < max_entries && self.bytes + entry.size() <= max_bytes {
@@ -190,8 +197,10 @@ impl Table {
         }
     }
 
-    /// Shares no removal any more that this node has known for long enough, whatever its date:
-    /// clocks may have been wrong when it was made, and may be wrong now.
+    /// Expires the tombstones that this node has known for `remember_removals`.
+    ///
+    /// The timestamp of a tombstone is ignored, because wall clocks may have been wrong at the time
+    /// of the removal or may be wrong now.
     pub(super) fn forget(&mut self, now: Moment) {
         let age = self.limits.remember_removals;
         let is_old = |heard: Instant| now.instant.saturating_duration_since(heard) >= age;
@@ -202,7 +211,7 @@ impl Table {
         self.past.forget(now.instant);
     }
 
-    /// Shares the oldest removal no more; returns whether there was one.
+    /// Evicts the oldest tombstone. Returns `false` if the table has no tombstones.
     fn retire_first(&mut self, now: Moment) -> bool {
         while let Some((_, hash)) = self.removals.pop_front() {
             if let Some(removal) = self.by_hash.get(&hash).cloned() {
@@ -218,29 +227,31 @@ impl Table {
         self.past.note(now.instant, removal, version_at(now, AHEAD));
     }
 
-    /// Returns the number of entries, removals among them.
+    /// Returns the number of entries, including tombstones.
     pub(super) fn len(&self) -> usize {
         self.by_hash.len()
     }
 
-    /// Returns the sum of all hashes.
+    /// Returns the checksum of the whole table.
     pub(super) fn sum(&self) -> u64 {
         self.sums.iter().fold(0, |sum, part| sum.wrapping_add(*part))
     }
 
-    /// Returns the sum of the hashes in each part.
+    /// Returns the checksum of each bucket.
     pub(super) fn sums(&self) -> &[u64] {
         &self.sums
     }
 
-    /// Returns the hashes in the parts whose sums are others there.
+    /// Returns the entry hashes of each bucket whose checksum differs from the remote checksum in
+    /// `there`.
     pub(super) fn unlike(&self, there: &[u64]) -> Vec<(u8, Vec<u64>)> {
         let parts = (0..=u8::MAX).zip(self.sums.iter().zip(there));
         let unlike = parts.filter(|(_, (here, there))| here != there);
         unlike.map(|(part, _)| (part, self.hashes(part).collect())).collect()
     }
 
-    /// Compares a part with the hashes that another node has in it.
+    /// Compares a bucket with another node's hashes for the same bucket, and adds the result to
+    /// `difference`.
     pub(super) fn compare(&self, part: u8, there: &[u64], difference: &mut Difference) {
         let known: HashSet<u64> = there.iter().copied().collect();
         difference.there.extend(self.hashes(part).filter(|hash| !known.contains(hash)));
@@ -248,7 +259,8 @@ impl Table {
         difference.here.extend(there.iter().filter(is_unknown));
     }
 
-    /// Takes entries from the end of a list of hashes, for one message.
+    /// Pops hashes from the end of `hashes`, and returns their entries, up to the size of one
+    /// message.
     pub(super) fn batch(&self, hashes: &mut Vec<u64>) -> Vec<Arc<Entry>> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while bytes < BATCH {
@@ -268,12 +280,12 @@ impl Table {
 }
 
 impl Entry {
-    /// The order in which entries of one key replace each other.
+    /// Returns the sort key that decides which of two entries for the same key wins.
     fn rank(&self) -> (u64, &Content) {
         (self.version, &self.content)
     }
 
-    /// Hashes all that the entry says, with all bits spread.
+    /// Hashes all fields of the entry. The final mixing step distributes the hash over all bits.
     fn hash(&self) -> u64 {
         let texts = [self.state.as_bytes(), &[0], self.key.as_bytes(), &[0]];
         let (by, bytes, at) = match &self.content {
@@ -291,7 +303,7 @@ impl Entry {
         matches!(self.content, Content::Removed { .. })
     }
 
-    /// The bytes that count for the bounds.
+    /// Returns the size in bytes that counts against the table's limits.
     pub(super) fn size(&self) -> usize {
         self.state.len() + self.key.len() + self.content.size()
     }
@@ -312,7 +324,7 @@ fn check_names(state: &str, key: &str) -> Result<(), StateError> {
     wrong.map_or(Ok(()), |(what, text)| Err(StateError::Name { what, length: text.len() }))
 }
 
-/// Returns the first version of a moment, so much later than now by the wall clock.
+/// Returns the lowest version for the wall clock time `now + later`.
 fn version_at(now: Moment, later: Duration) -> u64 {
     let ms = u64::try_from((now.since_1970 + later).as_millis()).unwrap_or(u64::MAX);
     ms.min(u64::MAX >> COUNTER_BITS) << COUNTER_BITS
@@ -322,20 +334,21 @@ fn part_of(hash: u64) -> usize {
     (hash >> PART_SHIFT) as usize
 }
 
-/// Parts of a table that are compared apart; goes over the wire.
+/// The number of buckets that are compared separately. This number is part of the wire protocol.
 pub(super) const PARTS: usize = 256;
 const PART_SHIFT: u32 = 56;
-/// How far a version may be ahead of the clock and still move it: one node whose clock is wrong by
-/// years does not take all others along.
+/// How far a version may be ahead of the local clock and still advance `latest`. The limit prevents
+/// a node whose clock is wrong by years from advancing the versions of all other nodes.
 const FAR_AHEAD: Duration = Duration::from_secs(24 * 60 * 60);
-/// How far the clock of a member may be ahead whose removals hold for values too when they are
-/// shared no more.
+/// How far the version of a tombstone may be ahead of the local clock for the tombstone to keep
+/// suppressing values after expiry.
 const AHEAD: Duration = Duration::from_secs(60 * 60);
-/// Removals that were replaced and may still be listed.
+/// The number of extra records tolerated in `removals` before the overwritten tombstones are
+/// pruned.
 const FEW: usize = 64;
-/// The bytes after which no entry is added to a message.
+/// The size in bytes after which no further entry is added to a batch.
 const BATCH: usize = 64 * 1024;
-/// Most bytes of the name of a state, and of a key.
+/// The maximum length of a state name or key, in bytes.
 const MAX_NAME: usize = 1024;
 
 #[cfg(test)]
@@ -351,7 +364,8 @@ mod tests {
         Content::Value { by: "a:b".to_owned(), bytes: text.as_bytes().to_vec() }
     }
 
-    /// Returns the moment so many milliseconds after 1970, and as many after the first one.
+    /// Returns the moment `ms` milliseconds after the Unix epoch, with the monotonic clock advanced
+    /// by the same amount.
     fn at(ms: u64) -> Moment {
         static BEGUN: LazyLock<Instant> = LazyLock::new(Instant::now);
         let since_1970 = Duration::from_millis(ms);
@@ -366,7 +380,8 @@ mod tests {
         table.write(at(now), ("s", key), content, None).unwrap()
     }
 
-    /// Gives an entry to another table, and its answer back; returns whether it is new there.
+    /// Merges an entry into `to`, and merges any correction back into `from`. Returns whether the
+    /// entry was new to `to`.
     fn hand_over(entry: Arc<Entry>, from: &mut Table, to: &mut Table) -> bool {
         let merged = to.merge(at(0), entry).unwrap();
         if let Merged::Over(answer) = &merged {
@@ -375,7 +390,7 @@ mod tests {
         merged == Merged::New
     }
 
-    /// Brings two tables together as two nodes do; returns how many entries went over.
+    /// Reconciles two tables as two nodes would. Returns the number of entries transferred.
     fn exchange(one: &mut Table, other: &mut Table) -> usize {
         let (mut moved, mut rounds) = (0, 0);
         while one.sum() != other.sum() {
@@ -426,7 +441,8 @@ mod tests {
     #[test]
     fn a_write_is_later_than_all_that_was_seen() {
         let (mut one, mut other) = (table(), table());
-        // The clock there goes ahead by an hour; one entry is from the far future.
+        // The clock of `one` is an hour ahead, and the second entry has a version in the far
+        // future.
         let ahead = write(&mut one, 3_600_000, "a", value("ahead"));
         let far = one.write(at(0), ("s", "b"), value("far"), Some(u64::MAX - 5)).unwrap();
         assert!(hand_over(ahead, &mut one, &mut other) && hand_over(far, &mut one, &mut other));
@@ -471,11 +487,13 @@ mod tests {
         assert!(
             one.by_hash.is_empty() && one.sum() == 0 && one.bytes == 0 && one.states.is_empty()
         );
-        // The first that forgets it tells the others, and who was away that the value is removed.
+        // The first table to expire the tombstone makes the other tables drop the tombstone and the
+        // stale value.
         exchange(&mut other, &mut one);
         exchange(&mut away, &mut one);
         assert!(other.by_hash.is_empty() && away.by_hash.is_empty());
-        // Later nobody knows of it, and who was away still brings the value back.
+        // Once the expired tombstone is forgotten too, a disconnected member can bring the value
+        // back.
         one.forget(at(DAY + HOUR));
         assert!(hand_over(entry, &mut away, &mut one));
     }
@@ -488,7 +506,7 @@ mod tests {
         let usual = write(&mut one, 5, "l", value("v"));
         assert!(usual.version < removal.version / 2, "a clock that is right again counts");
         exchange(&mut one, &mut other);
-        // This one has heard of it while its clock was ahead.
+        // This table recorded the tombstone while its clock was ahead.
         one.forget(Moment { since_1970: Duration::from_millis(DAY), ..at(3_651 * DAY) });
         assert_eq!(one.get("s", "k"), None);
         let written = write(&mut new, DAY + 1, "k", value("w"));
