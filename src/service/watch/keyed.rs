@@ -1,5 +1,7 @@
-//! Entities, which watch and are watched as other actors are. They stand on a floor above: here is
-//! what watches need of them.
+//! Death watch for entities, which can watch and be watched like other actors.
+//!
+//! The entity service is in a higher layer, so this module defines the traits through which death
+//! watch calls that service.
 
 use std::fmt;
 use std::future::Future;
@@ -18,34 +20,34 @@ use crate::node::Context;
 use crate::node::core::Core;
 use crate::path::ActorPath;
 
-/// A future that gives the end of what is watched.
+/// A future that completes when the watched actor or entity terminates.
 pub(in crate::service) type Ending =
     Pin<Box<dyn Future<Output = Result<Terminated, WatchError>> + Send>>;
 
 /// An entity that can be watched.
 pub(in crate::service) trait Lasts: fmt::Debug + Send + Sync {
-    /// Returns the node that watches.
+    /// Returns the watching node.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
     fn node(&self) -> &Arc<Core>;
-    /// Returns its kind and its key.
+    /// Returns the entity's kind and key.
     fn name(&self) -> (&str, &str);
-    /// Waits for its end.
+    /// Returns a future that completes when the entity terminates.
     fn end(&self) -> Ending;
 }
 
-/// What keeps the watches in which an entity takes part: as the one that watches, or the one that
-/// an actor watches.
+/// A registry of the watches that involve an entity, either as the watcher or as the target of an
+/// actor's watch.
 pub(in crate::service) trait Watchers: Send + Sync {
-    /// Begins a watch, unless there is one already.
+    /// Starts a watch, unless the same watch already exists.
     fn watch_for(&self, watcher: &Context, watch: Watch) -> Result<(), WatchError>;
-    /// Ends a watch.
+    /// Cancels a watch.
     fn unwatch_for(&self, watcher: &Context, watch: Watch);
 }
 
-/// The one of a node, in its slot.
+/// The node's `Watchers` implementation, stored in the node's slots.
 pub(in crate::service) struct Keyed(pub(in crate::service) Arc<dyn Watchers>);
 
-/// What is watched, by its name.
+/// The name of a watched actor or entity.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(in crate::service) enum Watched {
     Actor(ActorPath),
@@ -64,7 +66,7 @@ impl Watch {
         Self { target: Target::Entity(Arc::new(entity)), patience: None }
     }
 
-    /// Returns what is watched, and how long its node may be away.
+    /// Returns the name of the watch's target, and the unreachability timeout if one was set.
     pub(in crate::service) fn watched(&self) -> (Watched, Option<Duration>) {
         let watched = match &self.target {
             Target::Actor(actor) => Watched::Actor(actor.path().clone()),
@@ -76,7 +78,8 @@ impl Watch {
         (watched, self.patience)
     }
 
-    /// Begins the watch. The end of an actor comes behind all that it has told to a local path.
+    /// Starts the watch. If the target is an actor, its termination is reported after all messages
+    /// that the actor sent to the local `path`.
     pub(in crate::service) fn begin_at(self, path: &str) -> Result<Ending, WatchError> {
         let actor = match self.target {
             Target::Actor(actor) => actor,

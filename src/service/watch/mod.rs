@@ -1,4 +1,4 @@
-//! Death watch: who watches an actor learns of its end, wherever the two are.
+//! Death watch: notifies watchers when an actor terminates, on the same node or on another node.
 //!
 //! ```text
 //! watcher's node                                watched actor's node
@@ -8,10 +8,13 @@
 //!      │ ◄── its last message to the watcher ──── │
 //!      │ ◄── Ended 7 ──────────────────────────── │  to the watcher's path, so behind that
 //! ```
-//! The watched side forgets everything when the link ends, and the watching side says it again on
-//! the next one, with the number of the registration that it watches: so the end of a former actor
-//! is told although another one is there. What no actor can say, the watching side concludes from
-//! its own links and its cluster: that the node is gone.
+//!
+//! The watched node drops all watches when the link closes, and the watching node resends its
+//! watches on the next link. A resent watch carries the registration number of the watched actor,
+//! so the termination is reported even if another actor has taken over the path.
+//!
+//! A failed node cannot report terminations. The watching node detects such failures from its own
+//! links and from cluster membership.
 
 #[cfg(feature = "entities")]
 pub(super) mod keyed;
@@ -40,71 +43,74 @@ use crate::node::door::ServicePlan;
 use crate::node::{Context, Peers, RemoteRef};
 use crate::path::ActorPath;
 
-/// The end of an actor that was watched: a message like any other, which an actor that watches
-/// accepts.
+/// The notification that a watched actor has terminated.
+///
+/// This is an ordinary message, which a watching actor must accept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "End", try_from = "End")]
 #[non_exhaustive]
 pub struct Terminated {
-    /// The whole path of the actor; of an entity, that of its kind.
+    /// The full path of the actor. For an entity, this is the path of the entity's kind.
     pub path: ActorPath,
-    /// The key, if it was an entity.
+    /// The key of the entity, or `None` for an ordinary actor.
     pub key: Option<Arc<str>>,
-    /// What has ended it.
+    /// The cause of the termination.
     pub cause: Cause,
 }
 
-/// What has ended an actor that was watched.
+/// The reason why a watched actor is reported as terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Cause {
-    /// It has stopped, its path was unregistered, or nobody reads its mailbox any more.
+    /// The actor stopped, its path was unregistered, or the receiver of its mailbox was dropped.
     Stopped,
-    /// Its node was shut down, or has left the cluster.
+    /// The actor's node shut down or left the cluster.
     NodeLeft,
-    /// The cluster has declared its node dead, or this node never talks to it again.
+    /// The actor's node was downed by the cluster or quarantined by this node.
     NodeDowned,
-    /// Its node has restarted, or begins anew after its cluster had declared it dead: then its
-    /// actors are there again.
+    /// The actor's node restarted, or rejoined its cluster after being downed. After a rejoin, the
+    /// node's actors are reachable again.
     NodeRestarted,
-    /// Its node is in no cluster with this one, and was away for as long as the watcher allows.
+    /// The actor's node is not in this node's cluster, and was unreachable for longer than the
+    /// watcher's timeout.
     Unreachable,
-    /// There is no such actor.
+    /// The actor does not exist.
     Unknown,
-    /// Its node is of the first version and tells nobody, or has too many watchers. The actor may
-    /// be alive.
+    /// The actor's node runs the first release, which does not support death watch, or has reached
+    /// its limit of watches. The actor may still be alive.
     Unwatchable,
-    /// It has panicked; some frameworks do not tell that from a [stop](Self::Stopped).
+    /// The actor panicked. Some actor frameworks report a panic as a normal [stop](Self::Stopped).
     Panicked,
 }
 
-/// Why an actor is not watched.
+/// The error returned when a watch cannot be started or continued.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WatchError {
-    /// The node there is of the first version and tells nobody, or has too many watchers.
+    /// The actor's node runs the first release, which does not support death watch, or has reached
+    /// its limit of watches.
     #[error("{node} does not tell who ends there")]
     Unwatchable {
-        /// The node.
+        /// The address of the actor's node.
         node: Address,
     },
-    /// This node watches as many actors there as it may (`outbox.max_watches`).
+    /// This node has reached its limit of watches on the actor's node (`outbox.max_watches`).
     #[error("{limit} actors there are watched, as many as may be (`outbox.max_watches`)")]
     TooMany {
-        /// The bound.
+        /// The value of `outbox.max_watches`.
         limit: usize,
     },
-    /// The actor that wants to watch does not accept [`Terminated`]; the caller's fault.
+    /// The watching actor does not accept [`Terminated`]. This is a programming error.
     #[error("{path} does not accept `Terminated`, by which it would be told")]
     NotAccepted {
-        /// The actor that wants to watch.
+        /// The path of the watching actor.
         path: ActorPath,
     },
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
-    /// It is of an entity that is reached [via](crate::service::entity::EntityRef::via) a host; the
-    /// caller's fault.
+    /// The target is an entity that is reached [via](crate::service::entity::EntityRef::via) a
+    /// host, and such entities cannot be watched. This is a programming error.
     #[cfg(feature = "entities")]
     #[error("members alone watch entities, and not `via` a host")]
     Via,
@@ -112,7 +118,8 @@ pub enum WatchError {
 
 debug_in_words!(WatchError);
 
-/// A watch that begins when it is awaited, or given to [`Context::watch`].
+/// A death watch that has not started yet. The watch starts when awaited or passed to
+/// [`Context::watch`].
 #[derive(Debug, Clone)]
 #[must_use = "it begins when it is awaited"]
 pub struct Watch {
@@ -120,7 +127,7 @@ pub struct Watch {
     pub(super) patience: Option<Duration>,
 }
 
-/// What is watched.
+/// The target of a watch.
 #[derive(Debug, Clone)]
 pub(super) enum Target {
     Actor(RemoteRef),
@@ -129,7 +136,7 @@ pub(super) enum Target {
 }
 
 impl Watch {
-    /// Returns the node that watches.
+    /// Returns the watching node.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
     pub(crate) fn node(&self) -> &Arc<crate::node::core::Core> {
         match &self.target {
@@ -139,12 +146,13 @@ impl Watch {
         }
     }
 
-    /// Sets how long the actor's node may be away, if it is in no cluster with this one: then the
-    /// actor counts as [`Unreachable`](Cause::Unreachable). Default: `association.give_up_after`;
-    /// at least 1 s.
+    /// Sets how long the actor's node may be unreachable before the actor is reported as
+    /// [`Unreachable`](Cause::Unreachable). The default is `association.give_up_after`, and the
+    /// minimum is 1 s.
     ///
-    /// It counts from when the link is found to be broken, which heartbeats tell within seconds. In
-    /// a cluster, downing decides about a node that is away.
+    /// The timeout starts when the link is found to be broken, which heartbeats detect within
+    /// seconds. The timeout does not apply if both nodes are in the same cluster, where downing
+    /// decides about unreachable nodes.
     pub fn unreachable_after(self, time: Duration) -> Self {
         Self { patience: Some(time), ..self }
     }
@@ -160,8 +168,8 @@ impl IntoFuture for Watch {
     type Output = Result<Terminated, WatchError>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    /// Begins the watch at once. Dropping the future ends it; the end of this node does with
-    /// [`WatchError::Stopped`].
+    /// Starts the watch immediately. Dropping the future cancels the watch. If this node stops, the
+    /// future returns [`WatchError::Stopped`].
     fn into_future(self) -> Self::IntoFuture {
         #[cfg_attr(
             not(feature = "entities"),
@@ -179,7 +187,7 @@ impl IntoFuture for Watch {
 }
 
 impl RemoteRef {
-    /// Waits for the end of the actor, and tells what it was.
+    /// Waits for the actor to terminate, and returns the cause.
     ///
     /// ```no_run
     /// # async fn wait(cart: tellwire::RemoteRef) -> Result<(), Box<dyn std::error::Error>> {
@@ -188,23 +196,28 @@ impl RemoteRef {
     /// # Ok(()) }
     /// ```
     ///
-    /// An actor that is gone already is reported at once. Dropping the future ends the watch, and
-    /// so does the end of this node, with [`WatchError::Stopped`]: the actor may live on.
+    /// An actor that has already terminated is reported immediately. Dropping the future cancels
+    /// the watch. If this node stops, the future returns [`WatchError::Stopped`], and the actor may
+    /// still be alive.
     ///
-    /// The watch stands once the other node has heard of it, so with the reply to any later ask. If
-    /// another actor takes the place of this one before, that one is watched.
+    /// The watch takes effect when the actor's node has received the request, at the latest by the
+    /// reply to any later ask. If another actor takes over the path before then, the new actor is
+    /// watched.
     pub fn watch(&self) -> Watch {
         Watch::from(self)
     }
 }
 
 impl Context {
-    /// Has this actor told when another one ends: by the message [`Terminated`], once, behind all
-    /// that the other one has told it. Watching twice is watching once.
+    /// Subscribes this actor to the termination of another actor. Watching is idempotent.
+    ///
+    /// This actor receives a single [`Terminated`] message, after all messages that the watched
+    /// actor sent to this actor.
     ///
     /// # Errors
-    /// [`WatchError`]: it is not told. A node that turns out later to tell nobody is reported with
-    /// [`Cause::Unwatchable`].
+    /// Returns [`WatchError`] if the watch cannot be started, in which case no notification
+    /// follows. If the other node is only later found not to support the watch, a notification with
+    /// [`Cause::Unwatchable`] is sent instead.
     pub fn watch(&self, actor: impl Into<Watch>) -> Result<(), WatchError> {
         let watch = actor.into();
         let watches = Watches::of(self.core())?;
@@ -220,8 +233,8 @@ impl Context {
         }
     }
 
-    /// Ends a watch. No [`Terminated`] comes for it from here on, unless it is in the mailbox
-    /// already.
+    /// Cancels a watch. This actor receives no [`Terminated`] for the watch afterwards, unless the
+    /// message is already in the mailbox.
     pub fn unwatch(&self, actor: &RemoteRef) {
         #[cfg(feature = "entities")]
         if let Some((_, keyed)) = self.entity().zip(Keyed::of(self.core()).ok()) {
@@ -253,7 +266,8 @@ impl RemoteMessage for Terminated {
     type Codec = Bincode;
 }
 
-/// The service, as nodes start it. Each actor says who may know of it: whoever may send to it.
+/// The plan from which a node starts the death watch service. The service accepts any peer, but a
+/// peer may watch only the actors to which the peer may send messages.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(watching::SERVICE_PATH),
     codecs: codecs![WatchPdu],
@@ -261,8 +275,8 @@ pub(super) const SERVICE: ServicePlan = ServicePlan {
     start: service::start,
 };
 
-/// What watchers are told, by the service of their own node: another one could say that an actor
-/// has ended which is alive.
+/// The plan that registers the `Terminated` message. Only the watcher's own node may send this
+/// message, because a peer could otherwise report a live actor as terminated.
 pub(super) const ENDS: ServicePlan = ServicePlan {
     path: None,
     codecs: codecs![Terminated],

@@ -1,5 +1,7 @@
-//! What two nodes tell each other about watches. All of it goes to `/system/watch`, but for the end
-//! of an actor: that goes to the path of its watcher.
+//! Wire messages of the death watch protocol.
+//!
+//! All messages are sent to `/system/watch`, except for `Ended`, which is sent to the watcher's
+//! path.
 
 use std::sync::Arc;
 
@@ -9,21 +11,22 @@ use super::{Cause, Terminated};
 use crate::codec::{Bincode, RemoteMessage};
 use crate::path::PathError;
 
-/// A message about one watch, which its number stands for between the two nodes.
+/// A message about a single watch. `number` identifies the watch between the two nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum WatchPdu {
-    /// Wants to be told when the actor at a local path ends: that of this registration, if it is
-    /// known.
+    /// Requests a notification when the actor at the receiver's local `path` terminates.
+    /// `registration` identifies the actor, if already known.
     Watch { number: u64, path: String, registration: Option<u64> },
-    /// Says which registration is watched.
+    /// Confirms a watch, and names the registration being watched.
     Watching { number: u64, registration: u64 },
-    /// Tells of the end.
+    /// Reports that the watched actor has terminated.
     Ended { number: u64, cause: Cause },
-    /// Does not want to be told any more.
+    /// Cancels a watch.
     Unwatch { number: u64 },
 }
 
-/// A [`Terminated`] as it is sent. A path has no `#`, so the key of an entity stands behind one.
+/// The wire form of a [`Terminated`]. An entity's key is appended to the path after a `#`, which
+/// cannot occur in a path.
 #[derive(Serialize, Deserialize)]
 pub(super) struct End {
     path: String,

@@ -1,4 +1,9 @@
-//! What nodes still have for an actor of this one.
+//! Flush barrier: detects when the messages that other nodes have queued for a local actor have all
+//! arrived.
+//!
+//! The barrier watches a nonexistent actor on each node, on behalf of the local actor. The `Ended`
+//! reply is sent to the local actor's path, and therefore arrives after all messages already queued
+//! for that path.
 //!
 //! ```text
 //! actor's node                                  other node
@@ -20,10 +25,11 @@ use crate::node::RemoteRef;
 use crate::node::core::Core;
 use crate::node::peer::Peer;
 
-/// All that some nodes had for an actor when they were asked for it.
+/// A barrier that completes when a set of nodes have delivered all messages that were queued for an
+/// actor when the request arrived.
 pub(in crate::service) struct Rest(Vec<Part>);
 
-/// What one of them had.
+/// The pending barrier of a single node.
 struct Part {
     from: Arc<Peer>,
     _watch: OpenWatch,
@@ -31,7 +37,8 @@ struct Part {
 }
 
 impl Rest {
-    /// Asks those of some nodes that can be asked for what they have for the actor at a local path.
+    /// Starts a barrier for the local path `actor`. Nodes that have no link or cannot be watched
+    /// are skipped.
     pub(in crate::service) fn of(core: &Arc<Core>, nodes: Vec<Arc<Peer>>, actor: &str) -> Self {
         let ask = |from: Arc<Peer>| {
             let (end, last) = oneshot::channel();
@@ -43,19 +50,19 @@ impl Rest {
         Self(nodes.into_iter().filter(|it| is_up(it)).filter_map(ask).collect())
     }
 
-    /// Returns the longest time that a message takes to one of those that are waited for, and back.
+    /// Returns the longest round-trip time among the nodes that are still pending.
     pub(in crate::service) fn round_trip(&self) -> Duration {
         self.0.iter().filter_map(|part| part.from.view().round_trip).max().unwrap_or_default()
     }
 
-    /// Returns whether all of it is here, or nobody can tell any more.
+    /// Returns whether the barrier is complete: every node has replied, or can no longer reply.
     pub(in crate::service) fn has_come(&mut self) -> bool {
         self.0.retain_mut(|it| is_up(&it.from) && it.last.try_recv() == Err(TryRecvError::Empty));
         self.0.is_empty()
     }
 }
 
-/// Returns whether a peer can send something; this node always can.
+/// Returns whether a peer can currently send to this node. Always true for this node itself.
 fn is_up(peer: &Peer) -> bool {
     peer.inputs.is_none() || peer.view().up_since.is_some()
 }

@@ -1,5 +1,7 @@
-//! The service of one node: it keeps both tables, tells what they say, and looks at the links and
-//! the cluster once somebody watches.
+//! Death watch service: owns a node's tables of outgoing and incoming watches, and sends the
+//! resulting messages.
+//!
+//! From the first watch on, a background task monitors links and cluster membership.
 
 use std::future::Future;
 use std::mem;
@@ -30,13 +32,13 @@ use crate::node::{Context, EventStream, Observed, RemoteRef, TellError};
 use crate::path::ActorPath;
 use crate::service::pause::PauseDetector;
 
-/// The watch service of one node.
+/// The death watch service of a node.
 #[derive(Debug)]
 pub(super) struct Watches {
     core: Weak<Core>,
     cluster: Cluster,
     tables: Mutex<Tables>,
-    /// Whether the task runs that looks at links and cluster: from the first watch on.
+    /// Whether the monitor task is running. The task starts with the first watch.
     is_awake: AtomicBool,
 }
 
@@ -44,20 +46,20 @@ pub(super) struct Watches {
 struct Tables {
     watching: Watching,
     watched: Watched,
-    /// Whether the node has ended: then nobody tells of ends any more.
+    /// Whether the node has stopped. No terminations are reported after that point.
     is_over: bool,
 }
 
-/// Ends the watches of tasks with the node.
+/// A guard owned by the monitor task, which fails all awaited watches when the node stops.
 struct Awake(Arc<Watches>);
 
-/// Ends a watch when its task gives up.
+/// A guard that cancels a watch when dropped.
 pub(super) struct OpenWatch {
     watches: Arc<Watches>,
     number: u64,
 }
 
-/// Starts the service with its node.
+/// Starts the death watch service while the node starts.
 pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Acceptor>> {
     let watches = Arc::new(Watches {
         core: Arc::downgrade(core),
@@ -71,12 +73,12 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
 }
 
 impl Watches {
-    /// Returns the service of a node.
+    /// Returns the node's death watch service, or `WatchError::Stopped` if the node has none.
     pub(super) fn of(core: &Core) -> Result<Arc<Self>, WatchError> {
         core.slots.get().ok_or(WatchError::Stopped)
     }
 
-    /// Begins a watch for a task, which ends with the returned future.
+    /// Starts a watch for a task. Dropping the returned future cancels the watch.
     pub(super) fn watch(
         self: &Arc<Self>,
         actor: &RemoteRef,
@@ -96,7 +98,7 @@ impl Watches {
         }
     }
 
-    /// Returns an error if an actor of this node could not be told of an end.
+    /// Returns an error if the local actor `watcher` does not accept `Terminated`.
     pub(super) fn check_accepts(&self, watcher: &Context) -> Result<(), WatchError> {
         let (core, path) = (watcher.core(), watcher.path());
         let codec = core.registry.find(TERMINATED);
@@ -106,7 +108,7 @@ impl Watches {
         }
     }
 
-    /// Begins a watch for an actor of this node.
+    /// Starts a watch for a local actor, unless the same watch already exists.
     pub(super) fn watch_for(
         self: &Arc<Self>,
         watcher: &Context,
@@ -125,13 +127,13 @@ impl Watches {
         Ok(())
     }
 
-    /// Ends a watch of an actor of this node.
+    /// Cancels a watch held by a local actor.
     pub(super) fn unwatch_for(&self, watcher: &Context, actor: &RemoteRef) {
         let number = self.tables.lock().watching.find(watcher.number(), actor.path());
         number.into_iter().for_each(|number| self.close(number));
     }
 
-    /// Begins a watch that ends with what is returned.
+    /// Starts a watch that lasts until the returned guard is dropped.
     pub(super) fn begin_open(
         self: &Arc<Self>,
         actor: &RemoteRef,
@@ -153,7 +155,7 @@ impl Watches {
             return Err(WatchError::Stopped);
         }
         self.wake(core);
-        // A dial has a moment in any case.
+        // Enforce a minimum timeout, so that a dial has time to succeed.
         let patience =
             patience.unwrap_or(core.settings.association.give_up_after).max(TICK_INTERVAL);
         let limit = core.settings.outbox.max_watches;
@@ -166,7 +168,8 @@ impl Watches {
             }
             let opened = tables.watching.open(actor.path().clone(), watcher, patience, limit);
             let number = opened.ok_or(WatchError::TooMany { limit })?;
-            // Looked at after the watch is there: what changes from here on, the task sees.
+            // Read the peer's state after inserting the watch, so that the monitor task handles any
+            // later change.
             let peer = self.view(core, node);
             tables.watching.settle_one(now(), number, &peer, &mut steps);
             number
@@ -183,7 +186,8 @@ impl Watches {
         }
     }
 
-    /// Takes what a node says of a watch; `from` is the whole path that it says it for.
+    /// Handles a watch message from a node. `from` is the full path on whose behalf the message was
+    /// sent.
     fn take(self: &Arc<Self>, pdu: WatchPdu, from: &ActorPath) {
         let Some((core, node)) = self.core.upgrade().zip(from.address()) else { return };
         match pdu {
@@ -212,8 +216,10 @@ impl Watches {
         }
     }
 
-    /// Notes who is to be told of the end of what is registered at a path; returns its
-    /// registration, or why there is nothing to wait for.
+    /// Registers an incoming watch on the actor at `path`.
+    ///
+    /// Returns the actor's registration number, or the cause to report immediately if the watch
+    /// cannot be registered.
     fn begin(
         &self,
         core: &Core,
@@ -221,7 +227,8 @@ impl Watches {
         (number, path, wanted): (u64, &str, Option<u64>),
     ) -> Result<u64, Cause> {
         let node = from.address().ok_or(Cause::Unknown)?;
-        // Locked first: a registration that is there now ends after this.
+        // Lock before the lookup, so that the termination of a registration found here is handled
+        // after the watch is added.
         let mut tables = self.tables.lock();
         let there = core.directory.living(path).filter(|there| may_know(core, there, node));
         let registered = match (there, wanted) {
@@ -239,7 +246,8 @@ impl Watches {
         }
     }
 
-    /// Tells all who watch a registration that it has ended, and ends what it has watched itself.
+    /// Notifies all watchers that a registration has ended, and cancels the watches held by the
+    /// terminated actor.
     fn registration_ended(self: &Arc<Self>, registration: u64, has_panicked: bool) {
         let Some(core) = self.core.upgrade() else { return };
         let mut steps = Vec::new();
@@ -251,16 +259,17 @@ impl Watches {
         let cause = end_of(&core, has_panicked);
         for (number, RemoteWatcher { registered, path, .. }) in watchers {
             let may_know = |node| cause == Cause::NodeLeft || may_know(&core, &registered, node);
-            // Who may not know of it any more hears what it would if it asked.
+            // A watcher that has lost access to the actor gets the same answer as for a new watch.
             let is_known = path.address().is_some_and(may_know);
             let cause = if is_known { cause } else { Cause::Unknown };
-            // To the watcher's own path, so behind what the actor has told it.
+            // Send to the watcher's own path, so that the notification follows the actor's earlier
+            // messages.
             self.answer(&core, path, WatchPdu::Ended { number, cause });
         }
         self.carry_out(&core, steps);
     }
 
-    /// Starts the task that looks at links and cluster, if it does not run yet.
+    /// Starts the monitor task, unless the task is already running.
     fn wake(self: &Arc<Self>, core: &Core) {
         if !self.is_awake.swap(true, Ordering::AcqRel) {
             let streams = (core.observers.events(), self.cluster.subscribe());
@@ -269,14 +278,15 @@ impl Watches {
         }
     }
 
-    /// Looks at links and cluster until the node ends.
+    /// Monitors links and cluster membership until the node stops.
     async fn look(self: &Arc<Self>, (mut events, mut updates): (EventStream, ClusterUpdates)) {
         let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_cluster = true;
         let mut pauses = PauseDetector::start();
         loop {
-            // Biased: the end of a node is in the events before the cluster speaks of it.
+            // The select is biased because node events report the loss of a node before cluster
+            // updates do.
             let changed = tokio::select! { biased;
                 event = events.next() => match event {
                     Some(Observed::Item(event)) => self.note_event(event),
@@ -311,7 +321,7 @@ impl Watches {
         }
     }
 
-    /// Looks for watched mailboxes that nobody reads any more, which nobody tells of.
+    /// Polls for watched mailboxes whose receiver was dropped, because no event reports this case.
     fn look_after_mailboxes(self: &Arc<Self>, core: &Core) {
         let watched = self.tables.lock().watched.registrations();
         let is_gone = |watched: &Arc<Registered>| {
@@ -352,10 +362,12 @@ impl Watches {
         Changed::Node(member.node().address().clone())
     }
 
-    /// Does what the present state of a node asks for.
+    /// Updates all incoming and outgoing watches that involve `node`, according to the current
+    /// state of that node.
     fn settle(self: &Arc<Self>, core: &Arc<Core>, node: &Address) {
         let mut steps = Vec::new();
-        // If it is this node that goes, its watchers learn that from their cluster.
+        // If this node is the one leaving the cluster, the watchers learn of the departure through
+        // their own membership.
         let stays = self.cluster.phase() == Phase::Member;
         let refused = {
             let mut tables = self.tables.lock();
@@ -364,7 +376,8 @@ impl Watches {
             tables.watching.settle(now(), &peer, &mut steps);
             tables.watched.remove_if(node, &|it| stays && !may_know(core, &it.registered, node))
         };
-        // A watch that lasted would tell who has lost its right when the actor ends.
+        // End these watches now. Otherwise a peer that has lost access would learn when the actor
+        // terminates.
         for (number, RemoteWatcher { path, .. }) in refused {
             self.answer(core, path, WatchPdu::Ended { number, cause: Cause::Unknown });
         }
@@ -384,7 +397,7 @@ impl Watches {
             peer.is_quarantined = view.state == AssociationState::Quarantined;
             peer.tells = known.negotiation.lists::<WatchPdu>();
         });
-        // Asked for nodes alone that are away.
+        // Membership matters only for nodes without a link, so skip the lookup for other nodes.
         let is_there = |member: &Member| member.node().address() == node;
         peer.is_member = peer.link.is_none()
             && matches!(self.cluster.phase(), Phase::Member | Phase::Exiting)
@@ -402,7 +415,8 @@ impl Watches {
                 Step::Call(node) => {
                     core.peer(&node).into_iter().for_each(|peer| peer.call());
                 }
-                // A task that waits no more has closed its watch, or is about to.
+                // Sending fails only if the task has stopped waiting, in which case the task
+                // cancels its watch.
                 Step::End(Watcher::Task(end) | Watcher::Place { end, .. }, terminated) => {
                     drop(end.send(terminated));
                 }
@@ -413,7 +427,8 @@ impl Watches {
         }
     }
 
-    /// Tells a node what it has asked for, at once or as soon as there is room.
+    /// Sends a reply to a watching node. If the outbox is full, a task waits for capacity, for at
+    /// most `outbox.max_watches` replies per node.
     fn answer(self: &Arc<Self>, core: &Arc<Core>, to: ActorPath, pdu: WatchPdu) {
         let Ok((path, peer)) = core.locate(to) else { return };
         let to = RemoteRef::new(Arc::clone(core), peer, path);
@@ -433,19 +448,19 @@ impl Watches {
     }
 }
 
-/// What may be another way than before.
+/// The set of nodes whose state may have changed.
 enum Changed {
     Nothing,
     Node(Address),
     All,
 }
 
-/// Returns whether a node may know of an actor: whoever may send to it.
+/// Returns whether a node may watch an actor, which requires permission to send to the actor.
 fn may_know(core: &Core, registered: &Registered, node: &Address) -> bool {
     registered.from().is_none_or(|peers| core.is_among(peers, node))
 }
 
-/// Returns what ends the actors of a node at the moment.
+/// Returns the cause to report for a local actor that terminates now.
 fn end_of(core: &Core, has_panicked: bool) -> Cause {
     match core.directory.is_closing() || core.tasks.closing.is_cancelled() {
         _ if has_panicked => Cause::Panicked,
@@ -454,7 +469,7 @@ fn end_of(core: &Core, has_panicked: bool) -> Cause {
     }
 }
 
-/// Tells an actor of this node, if it is there, that another one has ended.
+/// Delivers `Terminated` to a local watcher, if the watcher is still registered.
 pub(in crate::service) fn tell_end(
     core: &Arc<Core>,
     (path, registration): (&str, u64),
@@ -467,7 +482,7 @@ pub(in crate::service) fn tell_end(
     to.into_iter().for_each(|to| tell(core, to, &from, terminated.clone()));
 }
 
-/// Tells something in the name of a path, at once or as soon as there is room.
+/// Sends a message on behalf of the path `from`. If the queue is full, a task waits for capacity.
 fn tell<M: RemoteMessage + Sync>(core: &Arc<Core>, to: ActorPath, from: &str, message: M) {
     let Ok((path, peer)) = core.locate(to) else { return };
     let to = RemoteRef::new(Arc::clone(core), peer, path);
@@ -494,7 +509,7 @@ impl Drop for Awake {
             tables.is_over = true;
             mem::take(&mut tables.watching)
         };
-        // Not under the lock: it wakes the tasks.
+        // Drop the watches outside the lock, because dropping them wakes the waiting tasks.
         drop(ended);
     }
 }

@@ -1,4 +1,4 @@
-//! The watched side: who is to be told of the end of which registration here.
+//! Incoming watches: tracks which watchers to notify when a local actor terminates.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -7,29 +7,29 @@ use crate::address::Address;
 use crate::node::mailbox::directory::Registered;
 use crate::path::ActorPath;
 
-/// The watchers of this node's registrations, as long as there is a link to them.
+/// The watches on this node's actors. A watch lasts only as long as the link to the watcher's node.
 #[derive(Debug, Default)]
 pub(super) struct Watched {
     by_node: HashMap<Address, HashMap<u64, RemoteWatcher>>,
     by_registration: HashMap<u64, HashSet<(Address, u64)>>,
-    /// How many answers wait for room, by the node that has asked.
+    /// The number of replies waiting for outbox capacity, by watching node.
     late: HashMap<Address, usize>,
 }
 
-/// Who is told.
+/// An incoming watch.
 #[derive(Debug, Clone)]
 pub(super) struct RemoteWatcher {
-    /// What is watched.
+    /// The registration of the watched actor.
     pub(super) registered: Arc<Registered>,
-    /// The whole path that the end is told to.
+    /// The full path to which the termination is reported.
     pub(super) path: ActorPath,
-    /// The activation of the association that brought the watch.
+    /// The activation of the association on which the watch arrived.
     pub(super) activation: u64,
 }
 
 impl Watched {
-    /// Adds a watch, in place of one with the same number. Returns false if the node has as many as
-    /// it may.
+    /// Adds a watch, replacing any watch with the same number. Returns `false` if the node already
+    /// has `most` watches.
     pub(super) fn add(
         &mut self,
         node: &Address,
@@ -48,7 +48,6 @@ impl Watched {
         true
     }
 
-    /// Removes a watch.
     pub(super) fn remove(&mut self, node: &Address, number: u64) -> Option<RemoteWatcher> {
         let of_node = self.by_node.get_mut(node)?;
         let watcher = of_node.remove(&number)?;
@@ -75,13 +74,14 @@ impl Watched {
         removed
     }
 
-    /// Forgets the watches of a node that came over earlier links than the present one, if there is
-    /// one.
+    /// Removes the watches of a node that did not arrive on the current link. If `present` is
+    /// `None`, the node has no link and all its watches are removed.
     pub(super) fn forget_earlier(&mut self, node: &Address, present: Option<u64>) {
         self.remove_if(node, &|watcher| Some(watcher.activation) != present);
     }
 
-    /// Removes and returns some watches of a node, with their numbers.
+    /// Removes and returns the watches of a node that match the predicate `goes`, with their
+    /// numbers.
     pub(super) fn remove_if(
         &mut self,
         node: &Address,
@@ -102,8 +102,8 @@ impl Watched {
         removed
     }
 
-    /// Notes that an answer waits for room. Returns false if as many do as may: the node asks, and
-    /// does not read.
+    /// Counts a reply that has to wait for outbox capacity. Returns `false` if `most` replies are
+    /// already waiting, which means that the node sends requests without reading the replies.
     pub(super) fn begin_late(&mut self, node: &Address, most: usize) -> bool {
         let late = self.late.entry(node.clone()).or_default();
         let has_room = *late < most;
@@ -111,7 +111,7 @@ impl Watched {
         has_room
     }
 
-    /// Notes that one waits no more.
+    /// Records that a reply counted by `begin_late` is no longer waiting.
     pub(super) fn end_late(&mut self, node: &Address) {
         let Some(late) = self.late.get_mut(node) else { return };
         *late -= 1;
@@ -120,7 +120,7 @@ impl Watched {
         }
     }
 
-    /// Returns the registrations that are watched.
+    /// Returns the registrations that have at least one watcher.
     pub(super) fn registrations(&self) -> Vec<Arc<Registered>> {
         let any = |watchers: &HashSet<(Address, u64)>| {
             let (node, number) = watchers.iter().next()?;
@@ -129,7 +129,7 @@ impl Watched {
         self.by_registration.values().filter_map(any).collect()
     }
 
-    /// Returns the nodes that watch something.
+    /// Returns the nodes that watch at least one local actor.
     pub(super) fn nodes(&self) -> Vec<Address> {
         self.by_node.keys().cloned().collect()
     }

@@ -1,5 +1,5 @@
-//! The watching side: what this node is still to learn, and what its links and its cluster say
-//! about that.
+//! Outgoing watches: tracks the actors that this node watches, and derives terminations from link
+//! state and cluster membership.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -11,75 +11,78 @@ use super::{Cause, Terminated};
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::path::ActorPath;
 
-/// The watches of this node.
+/// The outgoing watches of this node.
 #[derive(Debug, Default)]
 pub(super) struct Watching {
     open: HashMap<u64, OpenWatch>,
     by_node: HashMap<Address, BTreeSet<u64>>,
-    /// The watches of each actor here, by its registration and the path that it watches.
+    /// The watch numbers of local actors, by the watcher's registration and the watched path.
     by_actor: HashMap<u64, HashMap<ActorPath, u64>>,
-    /// Why incarnations are gone whose actors are watched.
+    /// The cause for each lost incarnation of a node with watched actors.
     gone: HashMap<UniqueAddress, Cause>,
     last: u64,
 }
 
-/// One watch.
+/// An outgoing watch.
 #[derive(Debug)]
 struct OpenWatch {
-    /// The whole path.
+    /// The full path of the watched actor.
     target: ActorPath,
     watcher: Watcher,
-    /// How long the node may be away if it is in no cluster with this one.
+    /// How long the watched node may be unreachable, if the node is not in this node's cluster.
     patience: Duration,
-    /// The registration there, once the node has said which one it is.
+    /// The registration number of the watched actor, once its node has confirmed the watch.
     registration: Option<u64>,
-    /// The incarnation that was told of the watch.
+    /// The incarnation to which the watch was sent.
     node: Option<Uid>,
-    /// The activation of the association on which it was told.
+    /// The activation of the association on which the watch was sent.
     told_on: Option<u64>,
-    /// Since when the node has been away: a link that comes and goes before it has confirmed the
-    /// watch changes nothing.
+    /// The time since which the watched node has been unreachable. A new link resets this time only
+    /// by confirming the watch, so a flapping link does not extend the timeout.
     away_since: Option<Instant>,
 }
 
-/// Who learns of the end.
+/// The recipient of a termination notice.
 #[derive(Debug)]
 pub(super) enum Watcher {
-    /// A task that waits.
+    /// A task that awaits the watch.
     Task(oneshot::Sender<Terminated>),
-    /// The actor here with this local path and registration.
+    /// The local actor with this path and registration.
     Actor { path: String, registration: u64 },
-    /// A task that waits for what comes to this local path before.
+    /// A task that is notified through this local path, and therefore after the messages sent to
+    /// the path earlier.
     Place { path: String, end: oneshot::Sender<Terminated> },
 }
 
-/// A node that is watched, at one moment.
+/// A snapshot of the state of a watched node.
 #[derive(Debug, Clone)]
 pub(super) struct PeerView {
     pub(super) address: Address,
-    /// The activation of the association, if it is up.
+    /// The activation of the association, if a link is up.
     pub(super) link: Option<u64>,
-    /// The incarnation that was there last; none for this node itself, which is never another one.
+    /// The last known incarnation of the node. `None` for the local node, which never appears to
+    /// itself as restarted.
     pub(super) node: Option<Uid>,
-    /// Whether it tells of ends, once that is known.
+    /// Whether the node supports death watch, once known.
     pub(super) tells: Option<bool>,
     pub(super) is_quarantined: bool,
-    /// Whether it is a member of this node's cluster, which then decides about it.
+    /// Whether the node is a member of this node's cluster, in which case downing replaces the
+    /// timeout.
     pub(super) is_member: bool,
 }
 
-/// What is to be done.
+/// An action for the service to perform.
 #[derive(Debug)]
 pub(super) enum Step {
-    /// Tells the watch service of a node something, in the name of a local path.
+    /// Send a message to the watch service of a node, on behalf of the local path `from`.
     Tell { node: Address, from: String, pdu: WatchPdu },
-    /// Has a node dialled.
+    /// Dial a node.
     Call(Address),
-    /// Tells a watcher of the end.
+    /// Notify a watcher of a termination.
     End(Watcher, Terminated),
 }
 
-/// What one watch needs.
+/// The next action that a watch requires.
 enum Need {
     Nothing,
     Tell,
@@ -88,8 +91,8 @@ enum Need {
 }
 
 impl Watching {
-    /// Begins a watch and returns its number; none if this node watches `most` actors there
-    /// already.
+    /// Adds a watch and returns its number. Returns `None` if this node already has `most` watches
+    /// on the target's node.
     pub(super) fn open(
         &mut self,
         target: ActorPath,
@@ -115,25 +118,25 @@ impl Watching {
         Some(self.last)
     }
 
-    /// Returns the number of the watch that an actor here has on another one.
+    /// Returns the number of the watch that the local actor `registration` holds on `target`.
     pub(super) fn find(&self, registration: u64, target: &ActorPath) -> Option<u64> {
         self.by_actor.get(&registration)?.get(target).copied()
     }
 
-    /// Ends a watch that nobody wants any more.
+    /// Cancels a watch, and informs the watched node if the watch was already sent.
     pub(super) fn close(&mut self, number: u64, steps: &mut Vec<Step>) {
         let Some(watch) = self.remove(number) else { return };
         let Some(node) = watch.target.address().filter(|_| watch.told_on.is_some()) else { return };
         steps.push(Step::tell(node, watch.watcher.path(), WatchPdu::Unwatch { number }));
     }
 
-    /// Ends the watches of an actor here that has ended itself.
+    /// Cancels all watches held by a local actor that has terminated.
     pub(super) fn close_of(&mut self, registration: u64, steps: &mut Vec<Step>) {
         let Some(watches) = self.by_actor.remove(&registration) else { return };
         watches.into_values().for_each(|number| self.close(number, steps));
     }
 
-    /// Notes which registration the node there watches.
+    /// Records the watched node's confirmation, which names the registration being watched.
     pub(super) fn confirm(&mut self, node: &Address, number: u64, registration: u64) {
         let watch = self.open.get_mut(&number);
         if let Some(watch) = watch.filter(|watch| watch.target.address() == Some(node)) {
@@ -141,7 +144,8 @@ impl Watching {
         }
     }
 
-    /// Notes what the node there says of the end.
+    /// Handles a termination reported by `node`. The report is ignored unless the watched actor is
+    /// on that node.
     pub(super) fn ended(
         &mut self,
         node: &Address,
@@ -155,20 +159,21 @@ impl Watching {
         }
     }
 
-    /// Notes that an incarnation is gone, or soon will be: what its link still brings comes first.
+    /// Records that an incarnation is gone, or soon will be. Its watches end only after the link
+    /// has closed, so that messages in flight are delivered first.
     pub(super) fn note_gone(&mut self, node: &UniqueAddress, cause: Cause) {
         if self.by_node.contains_key(node.address()) {
             self.gone.entry(node.clone()).or_insert(cause);
         }
     }
 
-    /// Does what the present state of a node asks for.
+    /// Updates all watches on a node according to the current state of that node.
     pub(super) fn settle(&mut self, now: Instant, peer: &PeerView, steps: &mut Vec<Step>) {
         let numbers = self.by_node.get(&peer.address).cloned().unwrap_or_default();
         numbers.into_iter().for_each(|number| self.settle_one(now, number, peer, steps));
     }
 
-    /// The same for one watch.
+    /// Updates a single watch according to the current state of its node.
     pub(super) fn settle_one(
         &mut self,
         now: Instant,
@@ -180,14 +185,14 @@ impl Watching {
         match watch.look(now, peer, &self.gone) {
             Need::Nothing => {}
             Need::Tell => steps.push(watch.told(number, peer)),
-            // Once is enough for all that wait for the node.
+            // A single dial serves all watches on the node.
             Need::Call if matches!(steps.last(), Some(Step::Call(_))) => {}
             Need::Call => steps.push(Step::Call(peer.address.clone())),
             Need::End(cause) => self.end(number, cause, steps),
         }
     }
 
-    /// Counts anew how long nodes are away: this node itself has stood still.
+    /// Restarts all unreachability timeouts after a local process pause.
     pub(super) fn note_pause(&mut self) {
         self.open.values_mut().for_each(|watch| watch.away_since = None);
     }
@@ -263,7 +268,7 @@ impl OpenWatch {
 }
 
 impl PeerView {
-    /// Returns the view of a node that nothing is known of.
+    /// Returns the view of a node that has no link and no known state.
     pub(super) fn away(address: Address) -> Self {
         let (link, node, tells) = (None, None, None);
         Self { address, link, node, tells, is_quarantined: false, is_member: false }
@@ -277,7 +282,7 @@ impl Step {
 }
 
 impl Watcher {
-    /// Returns the local path that the end is told to.
+    /// Returns the local path to which the termination is reported.
     fn path(&self) -> &str {
         match self {
             Self::Task(_) => SERVICE_PATH,
@@ -295,7 +300,7 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(10);
 
-    /// A table with one watch of an actor at a node, and the clock.
+    /// A test fixture: a table with one watch on a remote actor, and a virtual clock.
     struct World {
         watching: Watching,
         peer: PeerView,
@@ -314,7 +319,7 @@ mod tests {
             Self { watching, peer: PeerView::away(address), now: Instant::now() }
         }
 
-        /// Lets a time pass, and returns what is done then, in words.
+        /// Advances the clock, and returns the resulting steps as strings.
         fn after(&mut self, seconds: u64) -> Vec<String> {
             self.now += Duration::from_secs(seconds);
             let mut steps = Vec::new();
