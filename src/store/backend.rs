@@ -1,8 +1,8 @@
-//! The storage traits that a backend implements.
+//! Storage backend traits, implemented by the file store and the PostgreSQL store.
 //!
 //! The traits only read. Changes go to the backend's writer thread as [`Write`](super::Write)s.
 //!
-//! The methods of [`JournalCache`], and those documented as cached, read from memory and never
+//! The methods of [`JournalCache`], and methods documented as cached, read from memory and never
 //! block. All other methods may perform I/O and must run on a blocking thread.
 
 use std::collections::HashMap;
@@ -33,18 +33,18 @@ pub(crate) struct Behind {
 /// The cached metadata of a journal.
 #[derive(Debug, Default)]
 pub(crate) struct JournalInfo {
-    /// The first record that retention has not removed, or 0 if it is unknown.
+    /// The first record that retention has not removed, or 0 if unknown.
     pub(super) first: u64,
     pub(super) last: u64,
     /// The time of the last record, by which the file backend detects a replaced file.
     pub(super) time: u64,
-    /// The format of the first record, if it is known.
+    /// The format of the first record, if known.
     pub(super) format: Option<Arc<str>>,
     /// The last record that each follower has confirmed.
     pub(super) confirmed: HashMap<Arc<str>, u64>,
 }
 
-/// A complete backend.
+/// A complete storage backend.
 pub(crate) trait Backend:
     LogStorage + OffsetStorage + SyncStorage + fmt::Display + Send + Sync + 'static
 {
@@ -55,7 +55,7 @@ pub(crate) trait Backend:
     fn health(&self) -> &Health;
     /// Creates an error that names this store.
     fn error_of(&self, why: &str) -> StoreError;
-    /// Copies the store into a new file. Gives up as soon as `is_wanted` returns `false`.
+    /// Copies the store into a new file. Aborts as soon as `is_wanted` returns `false`.
     fn back_up(&self, to: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(), StoreError>;
 
     /// Returns the additional operations of a store that several nodes share.
@@ -70,9 +70,10 @@ pub(crate) trait Backend:
     }
 }
 
-/// The metadata of journals, in memory. In a shared store, the server may have newer values.
+/// The in-memory cache of journal metadata. In a shared store, the server may have newer values.
 pub(crate) trait JournalCache {
-    /// Returns the metadata of a journal. The guard blocks the writer, so drop it promptly.
+    /// Returns the metadata of a journal. Drop the guard promptly, because the guard blocks the
+    /// writer.
     fn journal(&self, name: &str) -> Option<MappedRwLockReadGuard<'_, JournalInfo>>;
 
     /// Returns the number of the last record, or 0 if there is none.
@@ -111,10 +112,10 @@ impl<T: JournalCache> JournalCache for Arc<T> {
     }
 }
 
-/// The records of journals, and the snapshots that were folded from them.
+/// Read access to journal records, and to the snapshots of folds.
 pub(crate) trait LogStorage: JournalCache {
-    /// Reads the records after `after`. `most` limits their count and their total bytes, but the
-    /// first record is always returned.
+    /// Reads the records after the record number `after`. `most` limits the number of records and
+    /// their total bytes, but the first record is always returned.
     fn read(
         &self,
         journal: &str,
@@ -123,7 +124,7 @@ pub(crate) trait LogStorage: JournalCache {
     ) -> Result<Vec<Stored>, StoreError>;
     /// Returns the number of the first retained record, or 1 if there is none.
     fn first(&self, journal: &str) -> Result<u64, StoreError>;
-    /// Returns a [format](crate::format) with its hashes. Cached once a record in that format has
+    /// Returns a [format](crate::format) with its hashes. Cached once a record in the format has
     /// been read.
     fn format(&self, number: u16) -> Result<Arc<str>, StoreError>;
     /// Returns the snapshot of a fold, if one was written.
@@ -132,20 +133,21 @@ pub(crate) trait LogStorage: JournalCache {
     fn term(&self, journal: &str, number: u64) -> Result<Term, StoreError>;
 }
 
-/// The offsets and parked records of followers, and the positions of local actors.
+/// Read access to the offsets and parked records of followers, and to the positions of local
+/// actors.
 pub(crate) trait OffsetStorage {
     /// Returns the positions of local actors in the journals that they follow, by key. Cached.
     fn handled(&self) -> HashMap<Arc<str>, Position>;
-    /// Returns the last handled record of each position that is known to be exact, by its [key
-    /// without the term](super::of_any_term). Cached.
+    /// Returns the last handled record of each exact position, by its [key without the
+    /// term](super::of_any_term). Cached.
     fn exact(&self) -> HashMap<String, u64>;
     /// Returns a counter that increases whenever a retry of parked records is requested. Cached.
     fn asked_times(&self) -> u64;
     /// Describes a follower's latest run of consecutive parked records: returns the last record
     /// handled before the run and the last record of the run, or zeros if there is none.
     fn skipped(&self, journal: &str, follower: &str) -> Result<(u64, u64), StoreError>;
-    /// Returns the first parked records of one follower, or of all followers. `most` limits their
-    /// count and their total bytes, but the first record is always returned.
+    /// Returns the first parked records of one follower, or of all followers. `most` limits the
+    /// number of records and their total bytes, but the first record is always returned.
     fn aside(
         &self,
         journal: &str,
@@ -164,20 +166,22 @@ pub(crate) trait OffsetStorage {
     ) -> Result<Option<Record>, StoreError>;
     /// Counts the parked records of a follower whose retry was requested.
     fn count_asked(&self, journal: &str, follower: &str) -> Result<u64, StoreError>;
-    /// Returns the lagging followers of some journals, except for those that another process
-    /// serves. Blocks only in a shared store.
+    /// Returns the lagging followers of the given journals, except for followers that another
+    /// process serves. Blocks only in a shared store.
     fn behind(&self, journals: &[Arc<str>]) -> Result<Vec<Behind>, StoreError>;
-    /// Returns the record that a receiver has reached, and the earlier records that it still lacks.
+    /// Returns the last record that a receiver has reached, and the earlier records that the
+    /// receiver still lacks.
     fn done(&self, journal: &str, receiver: &str) -> Result<(u64, Vec<u64>), StoreError>;
 }
 
-/// The reads that synchronize a journal with another store.
+/// The reads needed to synchronize a journal with another store.
 pub(crate) trait SyncStorage {
     /// Returns the version vector of a journal.
     fn progress(&self, journal: &str) -> Result<Vec<Progress>, StoreError>;
     /// Returns the number of parts of a journal.
     fn writers(&self, journal: &str) -> Result<usize, StoreError>;
-    /// Returns the time of a record by its number within its part, or 0 if it does not exist.
+    /// Returns the time of a record, given its number within its part. Returns 0 if the record does
+    /// not exist.
     fn time_of(&self, journal: &str, part: u128, number: u64) -> Result<u64, StoreError>;
     /// Returns the records of each part after `behind` and up to `until`, in the order of this
     /// journal. Returns at most `most` bytes, but at least one record.
@@ -194,10 +198,10 @@ pub(crate) trait SyncStorage {
 }
 
 /// The additional operations of a database that several nodes share. All methods may block, except
-/// `leases` and the async ones.
+/// for `leases` and the async methods.
 #[async_trait]
 pub(crate) trait SharedBackend: Send + Sync {
-    /// Returns the stored state of an entity, if it has one.
+    /// Returns the stored state of an entity, if any.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
     async fn entity(&self, kind: Arc<str>, key: Arc<str>) -> Result<Option<KeptState>, StoreError>;
     /// Lists entity keys as `Store::keys` does.
@@ -211,16 +215,17 @@ pub(crate) trait SharedBackend: Send + Sync {
     ) -> Result<Vec<Arc<str>>, StoreError>;
     /// Returns the leases that all users of the store share.
     fn leases(&self) -> Arc<dyn Lease>;
-    /// Like [`JournalCache::first_format`], but asks the server.
+    /// Like [`JournalCache::first_format`], but queries the server.
     fn read_first_format(&self, journal: &str) -> Result<Option<Arc<str>>, StoreError>;
-    /// Like [`JournalCache::last`], but asks the server.
+    /// Like [`JournalCache::last`], but queries the server.
     fn read_last(&self, journal: &str) -> Result<u64, StoreError>;
-    /// Registers a follower, and returns the last record that it has confirmed.
+    /// Registers a follower, and returns the last record that the follower has confirmed.
     fn begin(&self, journal: &str, follower: &str) -> Result<u64, StoreError>;
-    /// Returns the last record that a follower has confirmed, or `None` if it was forgotten.
+    /// Returns the last record that a follower has confirmed, or `None` if the follower was
+    /// forgotten.
     fn read_confirmed(&self, journal: &str, follower: &str) -> Result<Option<u64>, StoreError>;
-    /// Returns the last record that has survived a failover and is not after the number and the
-    /// time in `at`, or 0 if there is none. A time of 0 matches every record.
+    /// Returns the last record that survived a failover, among the records up to the number and the
+    /// time in `at`. Returns 0 if there is no such record. A time of 0 matches every record.
     fn read_left(&self, journal: &str, at: (u64, u64)) -> Result<u64, StoreError>;
     /// Like [`LogStorage::read`], but returns `None` if a failover has lost the record with the
     /// number and the time in `after`. A time of 0 matches every record.
@@ -230,7 +235,9 @@ pub(crate) trait SharedBackend: Send + Sync {
         after: (u64, u64),
         most: (usize, usize),
     ) -> Result<Option<Vec<Stored>>, StoreError>;
-    /// Returns the time and the number of the last record that an actor has handled under `key`,
-    /// and the number of the last one in any term if that position is exact.
+    /// Returns the time and the number of the last record that an actor has handled under `key`.
+    ///
+    /// The second value is the number of the last record handled in any term, if that position is
+    /// exact.
     fn position(&self, key: &str) -> Result<((u64, u64), Option<u64>), StoreError>;
 }

@@ -1,7 +1,7 @@
-//! The boundary between async tasks and the threads that block on a store.
+//! Blocking I/O: the boundary between async tasks and the threads that block on a store.
 //!
-//! The blocking pool belongs to the application. A store that does not answer must not fill it, so
-//! each read needs a [`ReadPermit`].
+//! The blocking pool belongs to the application. An unresponsive store must not exhaust the pool,
+//! so each read needs a [`ReadPermit`].
 
 use std::hint::spin_loop;
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use tokio::task::spawn_blocking;
 
 use super::Store;
 
-/// The right to occupy one blocking thread with a read.
+/// A permit to occupy one blocking thread with a read.
 pub(crate) struct ReadPermit {
     requested: Instant,
     _permit: OwnedSemaphorePermit,
 }
 
 tokio::task_local! {
-    /// When the read on this thread was requested.
+    /// The time at which the read on this thread was requested.
     static REQUESTED: Instant;
 }
 
@@ -44,7 +44,8 @@ impl Store {
         let store = self.clone();
         thread::Builder::new().name(name.to_owned()).spawn(move || {
             let output = work(&store, &|| !done.is_closed());
-            // The caller may close the store and open it again as soon as it has the result.
+            // Drop the store first, because the caller may close and reopen the store as soon as
+            // the result arrives.
             drop(store);
             drop(done.send(output));
         })?;
@@ -59,8 +60,8 @@ impl ReadPermit {
     }
 }
 
-/// Returns when the current read was requested, so that its wait for a thread counts towards its
-/// timeout.
+/// Returns the time at which the current read was requested, so that the wait for a thread counts
+/// towards the read's timeout.
 #[cfg(feature = "postgres")]
 pub(super) fn requested() -> Instant {
     REQUESTED.try_with(|requested| *requested).unwrap_or_else(|_| Instant::now())
@@ -68,8 +69,8 @@ pub(super) fn requested() -> Instant {
 
 /// Waits for a value from a thread outside the runtime. Returns `None` if the sender is dropped.
 ///
-/// When tokio's clock is paused, it jumps to the next timer as soon as the runtime is idle. A
-/// blocking task prevents that jump, so in that case the wait runs in one.
+/// A paused tokio clock jumps to the next timer as soon as the runtime is idle. A blocking task
+/// prevents that jump, so the wait runs in a blocking task if the clock is paused.
 pub(super) async fn from_thread<T: Send + 'static>(sent: oneshot::Receiver<T>) -> Option<T> {
     if !is_paused() {
         return sent.await.ok();
@@ -92,5 +93,6 @@ fn is_paused() -> bool {
     tokio::time::Instant::now() == before
 }
 
-/// Enough to keep a disk busy, and a small part of tokio's default of 512.
+/// The maximum number of concurrent blocking reads per store. This is enough to keep a disk busy,
+/// and is a small part of tokio's default pool of 512 threads.
 pub(super) const MAX_THREADS: usize = 16;

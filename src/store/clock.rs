@@ -1,11 +1,11 @@
-//! The clocks that the thread that writes goes by: the time of day, which may be wrong for a while,
-//! and one that only goes on.
+//! Clocks of the writer thread: the wall clock, which may be temporarily wrong, and monotonic
+//! clocks.
 
 use std::fs;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime};
 
-/// Returns the microseconds since 1970, as far as anybody knows.
+/// Returns the wall clock time in microseconds since the Unix epoch.
 pub(super) fn present() -> u64 {
     let present = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, micros);
     #[cfg(test)]
@@ -13,7 +13,7 @@ pub(super) fn present() -> u64 {
     present
 }
 
-/// Returns the present time for pauses.
+/// Returns the monotonic time, for scheduling delays.
 pub(super) fn now() -> Instant {
     let now = Instant::now();
     #[cfg(test)]
@@ -21,8 +21,10 @@ pub(super) fn now() -> Instant {
     now
 }
 
-/// Returns the time since some begin, of which a machine that sleeps misses nothing if the system
-/// keeps count of it; none if the system does not say it for once.
+/// Returns the time since an arbitrary origin: the system uptime, which includes time spent
+/// suspended, or a process-local clock on systems that do not report their uptime.
+///
+/// Returns `None` if the system normally reports its uptime but this read fails.
 pub(super) fn uptime() -> Option<Duration> {
     static OWN: LazyLock<Option<Instant>> =
         LazyLock::new(|| of_machine().is_none().then(Instant::now));
@@ -32,7 +34,8 @@ pub(super) fn uptime() -> Option<Duration> {
     uptime
 }
 
-/// Returns which run of the machine [`uptime`] belongs to; none if only this process counts it.
+/// Returns the ID of the boot to which [`uptime`] refers, or `None` if the uptime is local to this
+/// process.
 pub(super) fn boot() -> Option<u128> {
     static BOOT: LazyLock<Option<u128>> = LazyLock::new(|| {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
@@ -45,7 +48,7 @@ pub(super) fn boot() -> Option<u128> {
     *BOOT
 }
 
-/// Returns for how long Linux has run, which counts its sleep too.
+/// Returns the Linux system uptime, including time spent suspended.
 fn of_machine() -> Option<Duration> {
     let uptime = fs::read_to_string("/proc/uptime").ok()?;
     Duration::try_from_secs_f64(uptime.split(' ').next()?.parse().ok()?).ok()
@@ -55,7 +58,7 @@ pub(super) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Clocks that a test sets, each for its own thread.
+/// Thread-local clock overrides for tests.
 #[cfg(test)]
 pub(super) mod testing {
     use std::cell::Cell;
@@ -67,17 +70,17 @@ pub(super) mod testing {
         static BOOTS: Cell<u128> = const { Cell::new(0) };
     }
 
-    /// Lets time pass.
+    /// Advances all clocks.
     pub(crate) fn pass(time: Duration) {
         PASSED.set(PASSED.get() + time);
     }
 
-    /// Sets the time of day so many seconds ahead of the right one.
+    /// Sets the wall clock `seconds` ahead of the true time.
     pub(crate) fn set_ahead(seconds: i64) {
         WRONG.set(seconds * 1_000_000);
     }
 
-    /// Starts the machine again.
+    /// Simulates a reboot by changing the boot ID.
     pub(crate) fn reboot() {
         BOOTS.set(BOOTS.get() + 1);
     }

@@ -1,19 +1,19 @@
-//! Version vectors and deltas: the values that two stores exchange to synchronize a journal.
+//! Version vectors and deltas: the values exchanged between two stores to synchronize a journal.
 //!
 //! Each store appends to its own *part* of a journal. A record has the same number within its part
-//! in every store. These types are part of the wire format.
+//! in every store. These types belong to the wire format.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::codec::Bytes;
 
-/// An entry of a version vector: the last record that a store has of one writer's part.
+/// An entry of a version vector: the last record that a store holds of a writer's part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {
     pub(crate) part: u128,
     pub(crate) last: u64,
-    /// The time of the last record. It differs between copies of a store that have diverged.
+    /// The time of the last record, which differs between diverged copies of a store.
     pub(crate) time: u64,
 }
 
@@ -21,23 +21,24 @@ pub(crate) struct Progress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct RecordId {
     pub(crate) number: u64,
-    /// 0 if the record is gone.
+    /// The time of the record, or 0 if the record was removed.
     pub(crate) time: u64,
 }
 
-/// Consecutive records of one writer, as they are sent to another store.
+/// Consecutive records of one writer, in the form sent to another store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Passed {
     pub(crate) part: u128,
-    /// The record before the first one.
+    /// The ID of the record that precedes `records`.
     pub(crate) before: RecordId,
     pub(crate) records: Vec<PassedRecord>,
 }
 
-/// A record, encoded relative to the previous one.
+/// A record, delta-encoded against the previous record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PassedRecord {
-    /// The number of records between the two that retention has removed.
+    /// The number of records that retention has removed between the previous record and this
+    /// record.
     pub(crate) skipped: u64,
     pub(crate) later: u64,
     pub(crate) format: u16,
@@ -71,5 +72,6 @@ pub(crate) fn begin_of(part: u128) -> u64 {
     u64::try_from(part & u128::from(u64::MAX)).unwrap_or(0)
 }
 
-/// The bound on record numbers from other stores. It leaves room for later appends.
+/// The upper bound on record numbers from other stores. The bound leaves headroom for later
+/// appends.
 pub(super) const MOST_NUMBER: u64 = 1 << 62;

@@ -18,10 +18,10 @@ pub(crate) type KeptState = (String, Vec<u8>);
 
 /// Identifies the stored state of an entity, for a compare-and-set.
 ///
-/// The version is a digest of the stored format and bytes instead of a counter, so it also reflects
-/// writes by released nodes and by operators, and a failover cannot reuse it for another state. A
-/// state that returns to the same bytes has the same version, and a write based on it loses
-/// nothing.
+/// The version is a digest of the stored format and bytes instead of a counter. The version
+/// therefore also reflects writes by older releases and by operators, and a failover cannot reuse a
+/// version for a different state. A state that returns to the same bytes has the same version,
+/// which is harmless because a write based on that version loses nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Version(pub(super) u64);
 
@@ -35,7 +35,7 @@ impl Version {
         let digest = Sha256::new().chain_update(wire_name).chain_update([0]).chain_update(state);
         let prefix = digest.finalize().into_iter().take(8);
         let prefix = prefix.fold(0, |prefix, byte| prefix << 8 | u64::from(byte));
-        // Fits a signed `bigint`, and is never `NONE`.
+        // The result fits a signed `bigint`, and is never `NONE`.
         Self(prefix & (u64::MAX >> 1) | 1)
     }
 }
@@ -90,7 +90,7 @@ impl Store {
         Ok((self.write(vec![step]).await? != Outcome::Stale).then_some(version))
     }
 
-    /// Returns whether a file holds states of this kind. May block on the disk.
+    /// Returns whether this is a local store that holds states of this kind. May block on the disk.
     pub(crate) fn has_local_states(&self, kind: &str) -> bool {
         let first = |tables: &Tables| tables.keys(kind, (&(0..=u16::MAX), ""), 1).ok();
         self.tables().local().and_then(first).is_some_and(|keys| !keys.is_empty())
@@ -99,7 +99,7 @@ impl Store {
     /// Checks that entity states can be read and written, within [`PROBE_TIMEOUT`].
     ///
     /// A database is probed through the queues and connections that entities use. A file is not
-    /// touched: its writer retries a failure by itself and keeps the health current.
+    /// accessed, because its writer retries after a failure and keeps the health status current.
     pub(crate) async fn probe_entities(&self) -> Result<(), StoreError> {
         let tables = self.tables();
         let Some(shared) = tables.shared() else {

@@ -1,4 +1,6 @@
-//! The write status of a store. A store can be used without a node, so it logs its own status.
+//! Store health: the status of the most recent write.
+//!
+//! A store can be used without a node, so the store logs its own status changes.
 
 use std::time::Duration;
 
@@ -28,12 +30,12 @@ impl Default for Health {
 }
 
 impl Health {
-    /// Returns why the store cannot be written, if it cannot.
+    /// Returns the error that currently prevents writes, if any.
     pub(crate) fn trouble(&self) -> Option<StoreError> {
         self.status.lock().error.clone()
     }
 
-    /// Records the error of a write, or its success, and logs a change.
+    /// Records the outcome of a write (`None` for success), and logs any change of status.
     pub(super) fn note(&self, error: Option<StoreError>) {
         // The error names the store.
         let problem = |error| Diagnostic::new(Code::StoreWriteFailed, Subject::cluster(), error);
@@ -53,7 +55,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// The levels of the lines in the log.
+    /// A tracing layer that collects the level of each log event.
     #[derive(Clone, Default)]
     pub(crate) struct Levels(pub(crate) Arc<Mutex<Vec<tracing::Level>>>);
 
@@ -79,7 +81,7 @@ pub(super) mod tests {
         assert_eq!([lines(&gone), lines(&gone)], [warning.clone(), vec![]]);
         assert_eq!([lines(&None), lines(&None)], [news.clone(), vec![]]);
         tokio::time::advance(Duration::from_secs(120)).await;
-        // A problem that comes and goes, as on a disk that others fill, ends with a warning.
+        // A flapping problem, such as a disk that other programs keep filling, ends with a warning.
         for end in [&news, &news, &warning] {
             assert_eq!([&lines(&full), &lines(&None)], [&warning, end]);
         }

@@ -1,7 +1,7 @@
-//! The journals of a store that are open in this process: their message types and followers.
+//! Registry of the journals that are open in this process, with their message types and followers.
 //!
-//! Every entry belongs to a guard and is removed with it, so the tables do not grow with the number
-//! of journals that were ever opened.
+//! Every entry belongs to a guard and is removed when the guard is dropped, so the tables do not
+//! grow with the number of journals that were ever opened.
 
 use std::any::TypeId;
 use std::collections::HashMap;
@@ -20,28 +20,28 @@ pub(crate) struct Journals {
 struct Used {
     /// The message type of each open journal, and the guard that its handles share.
     open: HashMap<Arc<str>, (TypeId, Weak<OpenJournal>)>,
-    /// The latest task of each follower.
+    /// The latest delivery task of each follower.
     followers: HashMap<(Arc<str>, String), Arc<Feeding>>,
-    /// The names of the holds of each journal.
+    /// The names of the followers that have a `Hold`, by journal.
     holds: HashMap<Arc<str>, Vec<Arc<str>>>,
 }
 
-/// Keeps a journal open until it is dropped.
+/// A guard that keeps a journal open.
 pub(crate) struct OpenJournal {
     used: Arc<Mutex<Used>>,
     pub(crate) name: Arc<str>,
 }
 
-/// The task that feeds a follower.
+/// A handle to the task that delivers records to a follower.
 #[derive(Default)]
 pub(crate) struct Feeding {
     pub(crate) stop: CancellationToken,
-    /// Cancelled when it writes nothing more.
+    /// Cancelled when the task has ended and will make no further writes.
     pub(crate) ended: CancellationToken,
 }
 
-/// Has a follower count for what is kept, also while the tables do not know it, until this is
-/// dropped: to write it there takes time, and may fail.
+/// A guard that makes retention take a follower into account, even if the follower is not stored
+/// yet. Storing the follower takes time and may fail.
 pub(crate) struct Hold {
     used: Arc<Mutex<Used>>,
     journal: Arc<str>,
@@ -49,10 +49,10 @@ pub(crate) struct Hold {
 }
 
 impl Journals {
-    /// Opens a journal. Returns `None` if it is already open with another message type.
+    /// Opens a journal. Returns `None` if the journal is already open with another message type.
     pub(crate) fn open(&self, journal: &Arc<str>, message: TypeId) -> Option<Arc<OpenJournal>> {
         let mut used = self.used.lock();
-        // No guard may be dropped here: its destructor takes the lock.
+        // No guard may be dropped here, because its destructor takes the lock.
         match used.open.get(journal) {
             Some((other, guard)) if *other != message && guard.strong_count() > 0 => return None,
             Some((same, guard)) if *same == message => {
@@ -68,8 +68,11 @@ impl Journals {
         Some(guard)
     }
 
-    /// Notes that a task feeds a follower, unless another one does. Returns it with the one before,
-    /// if that was told to stop and has yet to end.
+    /// Registers a delivery task for a follower. Returns `None` if the follower already has an
+    /// active task.
+    ///
+    /// Otherwise returns the new handle, together with the previous task's handle if that task is
+    /// still stopping.
     pub(crate) fn begin(
         &self,
         journal: &Arc<str>,
@@ -103,7 +106,7 @@ impl Journals {
         self.used.lock().holds.get(journal).cloned().unwrap_or_default()
     }
 
-    /// Ends the holds of a follower.
+    /// Releases all holds of a follower.
     pub(super) fn release(&self, journal: &str, follower: &str) {
         self.used.lock().remove_holds(journal, |name| **name == *follower);
     }
@@ -118,7 +121,7 @@ impl Journals {
         self.used.lock().open.contains_key(journal)
     }
 
-    /// Returns the journals that somebody follows here.
+    /// Returns the journals that have a delivery task in this process.
     #[cfg(feature = "postgres")]
     pub(super) fn followed(&self) -> Vec<Arc<str>> {
         let used = self.used.lock();
@@ -129,18 +132,20 @@ impl Journals {
         followed
     }
 
-    /// Returns whether this process feeds a follower, or waits for its turn to.
+    /// Returns whether this process delivers records to a follower, or is waiting to take over the
+    /// delivery.
     pub(crate) fn is_fed(&self, journal: &Arc<str>, follower: &str) -> bool {
         self.used.lock().followers.contains_key(&(Arc::clone(journal), follower.to_owned()))
     }
 
-    /// Returns who follows which journal at present.
+    /// Returns the journal and follower name of each current delivery task.
     #[cfg(feature = "admin")]
     pub(super) fn followers(&self) -> Vec<(Arc<str>, String)> {
         self.used.lock().followers.keys().cloned().collect()
     }
 
-    /// Ends a follower, and waits until it writes nothing more; returns whether there was one.
+    /// Stops the delivery task of a follower, and waits until the task makes no further writes.
+    /// Returns whether the follower had a task.
     pub(crate) async fn stop(&self, journal: &Arc<str>, follower: &str) -> bool {
         let (key, mut was_there) = ((Arc::clone(journal), follower.to_owned()), false);
         loop {
@@ -165,8 +170,8 @@ impl Used {
 }
 
 impl OpenJournal {
-    /// Closes the journal, so that it can be opened with another message type. Has no effect on a
-    /// later opening of the same name.
+    /// Closes the journal, so that the journal can be reopened with another message type. Has no
+    /// effect on a later opening of the same name.
     pub(crate) fn close(&self) {
         let mut used = self.used.lock();
         if used.open.get(&self.name).is_some_and(|(_, guard)| std::ptr::eq(guard.as_ptr(), self)) {

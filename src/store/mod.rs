@@ -3,6 +3,7 @@
 //! ```text
 //! tasks ── Write ──▶ writer thread ── one commit for all waiting writes ──▶ backend
 //! ```
+//!
 //! A [`Store`] is a handle to one of two [backends](backend): a file or memory (`redb`), or a
 //! PostgreSQL database (`postgres`). An acknowledged write is durable. If the disk is full or
 //! fails, the write is refused, earlier writes are unaffected, and the next write tries again.
@@ -53,80 +54,87 @@ pub(crate) use self::simulated::SimulatedLink;
 use crate::files::shown;
 use crate::lease::{Lease, LeaseError, Taken};
 
-/// A file that holds journals, opened by one process at a time; or memory.
+/// A handle to the storage for journals and entity states: a file, a PostgreSQL database, or
+/// memory.
 ///
-/// Cheap to clone. The last clone closes it, and waits for that.
+/// A file can be open in only one process at a time.
+///
+/// Cloning a `Store` is cheap. Dropping the last clone closes the store, and blocks until the store
+/// is closed.
 #[derive(Clone)]
 pub struct Store(Arc<Inner>);
 
-/// A store that others may close.
+/// A weak handle, which does not keep the store open.
 pub(crate) struct WeakStore(Weak<Inner>);
 
 struct Inner {
     tables: Arc<dyn Backend>,
-    /// None once it is being closed.
+    /// The queue of the writer thread, or `None` while the store is closing.
     writes: Option<mpsc::Sender<Write>>,
     writer: Option<JoinHandle<()>>,
-    /// Counts the commits.
+    /// A counter that increases with each commit.
     committed: watch::Receiver<u64>,
-    /// What runs or is open, so that nothing is twice.
+    /// The open journals and running followers, tracked to prevent duplicates.
     journals: Arc<Journals>,
-    /// Limits the threads that reads may occupy.
+    /// Limits the number of threads that reads may occupy.
     readers: Arc<Semaphore>,
     #[cfg(feature = "testkit")]
     simulation: Option<simulated::Simulation>,
 }
 
-/// Why a store could not be opened, read or written. What was acknowledged before stands.
+/// The error returned when a store cannot be opened, read or written. Previously acknowledged
+/// writes are not undone.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// Another process has it open, or this one by another call; clone the [`Store`] instead.
+    /// The file is already open, in this process or in another process. Within a process, clone the
+    /// [`Store`] instead of opening the file again.
     #[error("{} is open already, in this process or another one", path.display())]
     InUse {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
     },
-    /// A later version of the library has written it.
+    /// The store was written by a newer version of this library.
     #[error("{} has the format {version}, which only later versions know", path.display())]
     Newer {
-        /// The file, or the database.
+        /// The path of the file, or the name of the database.
         path: PathBuf,
-        /// The version of its format.
+        /// The format version of the store.
         version: u32,
     },
-    /// The file is no store, or a part of it is missing or garbled.
+    /// The file is not a store, or the store is truncated or corrupt.
     #[error("{} is no store, or is damaged: {why}", path.display())]
     Damaged {
-        /// The file.
+        /// The path of the file, or the name of the database.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the damage.
         why: String,
     },
-    /// There is no room on the disk.
+    /// The disk is full.
     #[error("there is no room for {} on its disk", path.display())]
     Full {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
     },
-    /// The system refuses to open, read or write the file.
+    /// The operating system failed to open, read or write the file.
     #[error("{}: {why}", shown(path))]
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// The words of the system.
+        /// The error message, usually from the operating system.
         why: String,
     },
-    /// The database that has it does not answer, or refuses to do what it is asked. What was to be
-    /// written may be written all the same.
+    /// The database is unreachable or rejected the request. A write that fails with this error may
+    /// still have been committed.
     #[error("the store {store}: {why}")]
     Away {
-        /// The database.
+        /// The name of the database.
         store: String,
-        /// What it says, or what keeps it from that.
+        /// The error message of the server, or the reason why the server could not be reached.
         why: String,
     },
-    /// The next record has another number than the one that was asked for. Nothing was written.
+    /// A conditional write was refused, because the next record would not have had the expected
+    /// number. Nothing was written.
     #[error("the last record is {highest}, so the next one has another number")]
     Refused {
         /// The number of the last record.
@@ -137,23 +145,26 @@ pub enum StoreError {
 debug_in_words!(StoreError);
 
 impl Store {
-    /// Opens the file, or makes it. All that it has is read and checked; after a crash, that takes
-    /// some seconds for each GB.
+    /// Opens a store in a file, and creates the file if necessary.
+    ///
+    /// All data in the file is read and verified. After a crash, opening takes a few seconds per
+    /// GB.
     ///
     /// # Errors
-    /// [`StoreError`]; the file stays as it is.
+    /// Returns [`StoreError`] if the file is already open, is corrupt, was written by a newer
+    /// version, or cannot be accessed. The file is left unchanged.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let path = path.as_ref();
         if ["postgres://", "postgresql://"].iter().any(|it| path.to_string_lossy().starts_with(it))
         {
-            // Without the rest, which may have a password.
+            // Omit the rest of the URL, which may contain a password.
             let why = "that is no file: `Store::connect` opens a database".to_owned();
             return Err(StoreError::File { path: "postgres://…".into(), why });
         }
         Ok(Self::new(Tables::open(path)?))
     }
 
-    /// Makes a store that ends with the process.
+    /// Creates a store in memory. The data is lost when the store is closed or the process exits.
     #[must_use]
     pub fn in_memory() -> Self {
         Self::new(Tables::in_memory())
@@ -168,19 +179,22 @@ impl Store {
         let writer = thread::Builder::new()
             .name("tellwire-store".to_owned())
             .spawn(move || self::redb::run_writer(&at, used, gathered, commits));
-        // Without a thread, each write is refused like one to a closed store.
+        // If the thread cannot be spawned, every write fails as if the store were closed.
         Self(Arc::new(Inner::new(tables, Some(writes), writer.ok(), committed, journals)))
     }
 
-    /// Writes a copy of the store into a new file, while the store is in use: a backup.
+    /// Writes a backup of the store to a new file, while the store remains in use.
     ///
-    /// It has all that was acknowledged before the call, and is a store like any other. Only its
-    /// owner can read it. The name is there as soon as all of the copy is on its disk. If the
-    /// future is dropped before, there is none.
+    /// The backup is an ordinary store that contains all writes acknowledged before the call. Only
+    /// the file's owner can read the backup.
+    ///
+    /// The file appears under the name `to` only when the whole backup is on disk. If the future is
+    /// dropped before then, no backup is created.
     ///
     /// # Errors
-    /// [`StoreError`] says why there is no copy: [`Damaged`](StoreError::Damaged) if the store is,
-    /// which is checked first. A file that is there already stays as it is.
+    /// Returns [`Damaged`](StoreError::Damaged) if the store is corrupt, which is checked first.
+    /// Returns another [`StoreError`] if the backup cannot be written. An existing file is never
+    /// overwritten.
     #[doc(alias = "backup")]
     #[doc(alias = "copy")]
     pub async fn back_up(&self, to: impl AsRef<Path>) -> Result<(), StoreError> {
@@ -194,15 +208,17 @@ impl Store {
         copied.unwrap_or_else(|| Err(failed("the thread that writes it has ended")))
     }
 
-    /// Returns leases that all nodes can ask for which use the same database, for
-    /// [`NodeBuilder::lease`](crate::NodeBuilder::lease). A store in a file has none: asking for
-    /// one is an error.
+    /// Returns the leases shared by all nodes that use the same database, for use with
+    /// [`NodeBuilder::lease`](crate::NodeBuilder::lease).
+    ///
+    /// A store in a file has no leases, so every attempt to acquire a lease from such a store
+    /// fails.
     pub fn leases(&self) -> impl Lease + use<> {
         Leases(self.clone())
     }
 
-    /// Returns the format of the first record of a journal as `codec:manifest`, if there is one.
-    /// It may block where nodes share the store.
+    /// Returns the format of a journal's first record as `codec:manifest`, if there is a record.
+    /// May block in a shared store.
     pub(crate) fn first_format(&self, journal: &str) -> Result<Option<Arc<str>>, StoreError> {
         match (self.tables().first_format(journal), self.tables().shared()) {
             (None, Some(shared)) => shared.read_first_format(journal),
@@ -210,21 +226,21 @@ impl Store {
         }
     }
 
-    /// Returns the number of the last record, whoever has appended it; 0 if there is none. It may
-    /// block where nodes share the store.
+    /// Returns the number of the last record appended by any node, or 0 if there is no record. May
+    /// block in a shared store.
     pub(crate) fn newest(&self, journal: &str) -> Result<u64, StoreError> {
         let shared = self.tables().shared();
         shared.map_or_else(|| Ok(self.tables().last(journal)), |it| it.read_last(journal))
     }
 
-    /// Writes, all or nothing, and waits until that is durable.
+    /// Applies the steps atomically, and waits until the write is durable.
     pub(crate) async fn write(&self, steps: Vec<Step>) -> Result<Outcome, StoreError> {
         #[cfg(feature = "testkit")]
         self.cross_simulated_link().await?;
         let (done, written) = oneshot::channel();
         let write = Write { steps, done: Some(done) };
         if let Some(writes) = &self.0.writes {
-            // An error is the writer's end, which `written` shows too.
+            // Sending fails only if the writer has ended, which `written` also reports.
             drop(writes.send(write).await);
         }
         let ended = || self.0.tables.error_of("the thread that writes has ended");
@@ -237,21 +253,21 @@ impl Store {
         }
     }
 
-    /// Writes some time soon, for what can be found out again; returns false if there is too much
-    /// else to write.
+    /// Queues a best-effort write, for data that can be reconstructed if lost. Returns `false` if
+    /// the write queue is full.
     pub(crate) fn write_later(&self, step: Step) -> bool {
         let write = Write { steps: vec![step], done: None };
         self.0.writes.as_ref().is_some_and(|writes| writes.try_send(write).is_ok())
     }
 
-    /// Returns who follows a journal, or has.
+    /// Returns the names of a journal's running and stored followers.
     #[cfg(feature = "admin")]
     pub(crate) fn followers_of(&self, journal: &str) -> BTreeSet<String> {
         let present = self.journals().followers().into_iter().filter(|(of, _)| **of == *journal);
         present.map(|(_, follower)| follower).chain(self.tables().followers(journal)).collect()
     }
 
-    /// Returns the same for each journal that this process has opened.
+    /// Returns the running and stored followers of all journals that are open in this process.
     #[cfg(feature = "admin")]
     pub(crate) fn followers(&self) -> BTreeSet<(Arc<str>, String)> {
         let mut all = BTreeSet::from_iter(self.journals().followers());
@@ -262,7 +278,7 @@ impl Store {
         all
     }
 
-    /// Ends a follower, and forgets how far it has come; returns whether the journal knew it.
+    /// Stops a follower and deletes its offset. Returns whether the follower existed.
     pub(crate) async fn forget(
         &self,
         journal: &Arc<str>,
@@ -273,7 +289,7 @@ impl Store {
         let is_known = self.tables().confirmed(journal, follower).is_some();
         let (journal, follower) = (Arc::clone(journal), follower.into());
         let forgotten = self.write(vec![Step::Forget { journal, follower }]).await?;
-        // Where nodes share the store, only the server knows.
+        // In a shared store, the follower may be known only to the server.
         Ok(has_followed || is_known || matches!(forgotten, Outcome::Written(1..)))
     }
 
@@ -281,7 +297,7 @@ impl Store {
         WeakStore(Arc::downgrade(&self.0))
     }
 
-    /// Returns whether both are the same store.
+    /// Returns whether both handles refer to the same store.
     pub(crate) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
@@ -294,13 +310,13 @@ impl Store {
         &self.0.journals
     }
 
-    /// Changes with each commit.
+    /// Returns a watch channel that is notified after each commit.
     pub(crate) fn committed(&self) -> watch::Receiver<u64> {
         self.0.committed.clone()
     }
 }
 
-/// The leases of a store.
+/// The `Lease` implementation returned by `Store::leases`.
 struct Leases(Store);
 
 impl Leases {
@@ -333,12 +349,12 @@ impl Lease for Leases {
 debug_by!(Leases, |it| it.0);
 
 impl WeakStore {
-    /// Returns the store, unless it is closed.
+    /// Returns a strong handle, unless the store is closed.
     pub(crate) fn upgrade(&self) -> Option<Store> {
         self.0.upgrade().map(Store)
     }
 
-    /// Returns whether it is open, and another one.
+    /// Returns whether this handle refers to an open store other than `store`.
     pub(crate) fn is_other(&self, store: &Store) -> bool {
         self.0.strong_count() > 0 && !self.0.ptr_eq(&Arc::downgrade(&store.0))
     }
@@ -376,5 +392,5 @@ impl Drop for Inner {
 
 debug_by!(Store, |it| it.0.tables.to_string());
 
-/// Writes that may wait for the writer, beyond which their callers do.
+/// The capacity of the write queue. Further callers wait for capacity.
 const MOST_WAITING: usize = 4_096;

@@ -1,4 +1,4 @@
-//! What is written to a store, and what becomes of it.
+//! Write operations of a store, and their outcomes.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -12,55 +12,65 @@ use super::Record;
 use super::StoreError;
 use super::{KeptState, Version};
 
-/// Steps of which all are done, or none.
+/// A group of steps that is applied atomically.
 pub(crate) struct Write {
     pub(crate) steps: Vec<Step>,
-    /// Who waits for it; none if nobody does.
+    /// The channel for the outcome, or `None` for a best-effort write that no caller awaits.
     pub(crate) done: Option<oneshot::Sender<Result<Outcome, StoreError>>>,
 }
 
-/// A part of a write.
+/// A single operation within a write.
 #[cfg_attr(
     not(all(feature = "entities", feature = "postgres")),
     allow(dead_code, reason = "only entities have states, and only a shared store compares times")
 )]
 pub(crate) enum Step {
-    /// Appends a message in a [format](crate::format), which is split at its first colon.
+    /// Appends a message. The [format](crate::format) is given as two parts, split at its first
+    /// colon.
     Append { journal: Arc<str>, format: (&'static str, &'static str), message: Vec<u8> },
-    /// Has nothing of the write done unless the next record has this number.
+    /// Refuses the whole write unless the next record would have this number.
     Expect { journal: Arc<str>, number: u64 },
-    /// Notes that a follower has handled a record, and all before it. Where nodes share the store,
-    /// nothing is noted if the record has another `time` by now: a failover has lost the one that
-    /// was handled. 0 is any.
+    /// Advances a follower's offset: the follower has handled record `number` and all earlier
+    /// records.
+    ///
+    /// A shared store ignores the step if the record now has a different `time`, which means that a
+    /// failover has lost the handled record. A `time` of 0 matches every record.
     Confirm { journal: Arc<str>, follower: Arc<str>, number: u64, time: u64 },
-    /// Notes that a follower has lost what it has handled behind a record, and gets that again.
+    /// Rewinds a follower's offset to record `number`, so that later records are delivered again.
+    /// Used when the follower's work on those records was lost.
     GoBack { journal: Arc<str>, follower: Arc<str>, number: u64 },
-    /// Forgets a follower.
+    /// Deletes a follower.
     Forget { journal: Arc<str>, follower: Arc<str> },
-    /// Notes what an actor here has handled; with `is_first`, nothing of the write is done if that
-    /// was noted before. Nor is it in a shared store that has lost that the record `behind` was.
+    /// Stores the position of a local actor. With `is_first`, the whole write is refused if the
+    /// record was already marked as handled.
+    ///
+    /// A shared store also refuses the write if the stored position is before record `behind`,
+    /// which means that a failover has lost earlier transactions.
     Handled {
         key: Arc<str>,
         time: u64,
         number: u64,
-        /// Records that it is not known to have handled. A shared store does not keep these.
+        /// The earlier records that the actor is not known to have handled. A shared store does not
+        /// store gaps.
         gaps: Gaps,
         is_first: bool,
         #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "a file loses nothing"))]
         behind: u64,
     },
-    /// Forgets the [positions](super::position) for which their actors have no room.
+    /// Evicts the [positions](super::position) of actors that exceed their size limit.
     Trim,
-    /// Sets which records are kept from now on.
+    /// Sets the retention policy of a journal.
     Keep { journal: Arc<str>, keep: Keep },
-    /// Appends records of other stores, which refer to the formats by their place here. Not to be
-    /// written together with other steps.
+    /// Appends records from other stores. Each record refers to its format by an index into
+    /// `formats`. This step must be the only step of its write.
     Merge { journal: Arc<str>, formats: Vec<String>, passed: Vec<Passed> },
-    /// Gives the records of a part behind one to another part, if the id of that follows from the
-    /// first.
+    /// Moves the records of `part` that follow record `after` to the part `new`. Has no effect
+    /// unless `new` is the ID derived from the first of those records.
     Split { journal: Arc<str>, part: u128, after: u64, new: u128 },
-    /// Keeps a record that a follower has failed with too often. With `after`, it goes on with the
-    /// next one, and this is how far it was.
+    /// Parks a record that a follower has failed to handle too many times.
+    ///
+    /// If `after` is set, the follower continues with the next record, and `after` is the
+    /// follower's previous offset.
     SetAside {
         journal: Arc<str>,
         follower: Arc<str>,
@@ -68,19 +78,23 @@ pub(crate) enum Step {
         why: String,
         after: Option<u64>,
     },
-    /// Has a follower get records again that were set aside.
+    /// Requests a retry of a follower's parked records.
     TryAgain { journal: Arc<str>, follower: Arc<str>, numbers: RangeInclusive<u64> },
-    /// Removes records that were set aside.
+    /// Deletes parked records.
     Discard { journal: Arc<str>, follower: Arc<str>, numbers: RangeInclusive<u64> },
-    /// Notes the record up to which somebody has all, and those that it lacks all the same; none if
-    /// how far it has come says that too. The time is as in `Confirm`.
+    /// Stores out-of-order progress: the last record that a receiver has reached, and the earlier
+    /// records that the receiver still lacks.
+    ///
+    /// `done` is `None` if the receiver's offset alone describes the progress. `time` has the same
+    /// meaning as in `Confirm`.
     Done { journal: Arc<str>, receiver: Arc<str>, done: Option<(u64, Vec<u64>)>, time: u64 },
-    /// Keeps a state that was folded from the records up to one.
+    /// Stores the snapshot of a fold over the records up to `number`.
     Snapshot { journal: Arc<str>, name: Arc<str>, number: u64, format: String, state: Vec<u8> },
-    /// Notes that a shard of entities has begun another stay; refused if it has begun a later one.
+    /// Starts the epoch `number` of an entity shard. Refused if the shard already has a later
+    /// epoch.
     Stay { kind: Arc<str>, shard: u16, number: u64 },
-    /// Writes or removes the state of an entity. Nothing of the write is applied unless `number` is
-    /// the shard's current epoch and the stored state is at the version `base`.
+    /// Writes or removes the state of an entity. The whole write is refused unless `number` is the
+    /// shard's current epoch and the stored state is at the version `base`.
     Entity {
         kind: Arc<str>,
         shard: u16,
@@ -89,30 +103,31 @@ pub(crate) enum Step {
         base: Version,
         state: Option<KeptState>,
     },
-    /// Tests whether a commit succeeds. Yields the number of privileges that are missing to write
+    /// Tests whether a commit succeeds. The outcome is the number of missing privileges for writing
     /// entity states.
     Probe,
 }
 
-/// What has become of a write.
+/// The outcome of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// It is durable; with the number of the last record that it appended, 0 if none, or the number
-    /// of those that were set aside and which it is about.
+    /// The write is durable. The value is the number of the last appended record, or 0 if no record
+    /// was appended. For steps on parked records, the value is the number of records affected.
     Written(u64),
-    /// Nothing was written, since the record at hand was handled before.
+    /// Nothing was written, because the record had already been handled.
     WasHandled,
-    /// Nothing was written, since the next record would have had another number than it should.
+    /// Nothing was written, because the next record would not have had the expected number, or the
+    /// shard has a different epoch. `highest` is the last record or the current epoch.
     Refused { highest: u64 },
     /// Nothing was written, because the state of an entity changed since it was read.
     Stale,
-    /// So many records of other stores are new here. Some were left out, if they differ from what
-    /// is here.
+    /// A merge added `new` records from other stores. `differs` is set if records were skipped
+    /// because they conflict with local records.
     Merged { new: u64, differs: bool },
 }
 
 impl Write {
-    /// Returns whether it adds to what the file has.
+    /// Returns whether this write adds data to the file.
     pub(super) fn grows(&self) -> bool {
         self.steps.iter().any(|step| match step {
             Step::Append { .. }
@@ -137,8 +152,10 @@ impl Write {
         })
     }
 
-    /// Returns whether it changes what has to last, and is no record: nothing but a
-    /// count of changes shows that a copy of the file lacks that.
+    /// Returns whether this write changes durable data other than records.
+    ///
+    /// Such writes increment a change counter, which is the only way to detect that a copy of the
+    /// file lacks the change.
     pub(super) fn is_counted(&self) -> bool {
         self.steps.iter().any(|step| match step {
             Step::SetAside { .. }
@@ -148,7 +165,7 @@ impl Write {
             | Step::Forget { .. }
             | Step::Stay { .. }
             | Step::Entity { .. } => true,
-            // These are records, or are written again.
+            // These steps either concern records, or store data that is written again if lost.
             Step::Append { .. }
             | Step::Expect { .. }
             | Step::Merge { .. }
@@ -163,28 +180,28 @@ impl Write {
         })
     }
 
-    /// Returns whether a sync writes it, which does so alone.
+    /// Returns whether this write belongs to a sync. Such a write is not batched with other writes.
     #[cfg(feature = "postgres")]
     pub(super) fn is_sync(&self) -> bool {
         let is_sync = |step: &Step| matches!(step, Step::Merge { .. } | Step::Split { .. });
         self.steps.iter().any(is_sync)
     }
 
-    /// Returns whether it keeps records that followers have failed with, and appends nothing.
-    /// Without room for these, followers would be held up.
+    /// Returns whether this write only parks records. Such a write may use reserved disk space,
+    /// because followers would otherwise stall on a full disk.
     pub(super) fn sets_aside(&self) -> bool {
         let is_aside = |step: &Step| matches!(step, Step::SetAside { .. });
         !self.steps.is_empty() && self.steps.iter().all(is_aside)
     }
 
-    /// Returns whether it says only what is to be kept, which is not written.
+    /// Returns whether this write only sets retention policies, which are not persisted.
     pub(super) fn is_to_keep(&self) -> bool {
         self.steps.iter().all(|step| matches!(step, Step::Keep { .. }))
     }
 }
 
 impl Step {
-    /// Returns the bytes that it brings, roughly.
+    /// Returns the approximate payload size of this step in bytes.
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Append { message, .. } => message.len(),
@@ -200,7 +217,8 @@ impl Step {
         }
     }
 
-    /// Returns what it says something about, where only the last word counts.
+    /// Returns the key under which this step can be coalesced, if only the latest step for that key
+    /// matters.
     pub(super) fn about(&self) -> Option<(Arc<str>, Option<Arc<str>>)> {
         match self {
             Self::Confirm { journal, follower, .. } => {
@@ -218,12 +236,12 @@ pub(crate) fn done_by_new() -> (u64, Vec<u64>) {
     (0, vec![0])
 }
 
-/// Returns the follower by whose name a state is known that was folded from the records.
+/// Returns the follower name under which the fold `name` is registered.
 pub(crate) fn snapshot_follower(name: &str) -> String {
     format!("fold {name}")
 }
 
-/// Returns whether a name is such a one.
+/// Returns whether a follower name belongs to a fold.
 pub(crate) fn is_snapshot_follower(follower: &str) -> bool {
     follower.starts_with("fold ")
 }

@@ -1,30 +1,33 @@
-//! What an actor has handled of one term of a journal: all up to a record, but for gaps.
+//! Consumer positions: the records that an actor has handled within one term of a journal,
+//! represented as the last handled record and a list of gaps.
 //!
 //! ```text
 //! 1 2 3 ╎ 4 5 ╎ 6 7 ╎ 8 9      handled up to 7, without 4 and 5: these were set aside
 //! ```
-//! The journal knows what it has set aside, but not after it went back to a backup, or has
-//! forgotten the actor. Then these records come again, and must not count as handled.
+//!
+//! The journal tracks its parked records, but loses that information when restored from a backup or
+//! when the actor is forgotten. The parked records are then delivered again, and the gaps prevent
+//! them from counting as handled.
 
-/// How far an actor has come.
+/// The progress of an actor within a term.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Position {
-    /// Time and number of the last record that is handled.
+    /// The time and the number of the last handled record.
     pub(crate) last: (u64, u64),
-    /// The records before it that the actor is not known to have handled.
+    /// The earlier records that the actor is not known to have handled.
     pub(crate) gaps: Gaps,
 }
 
-/// The first and the last number of each row of records, in their order.
+/// Inclusive ranges of record numbers, in ascending order.
 pub(crate) type Gaps = Vec<(u64, u64)>;
 
 impl Position {
-    /// Makes one without gaps.
+    /// Creates a position without gaps.
     pub(crate) fn at(last: (u64, u64)) -> Self {
         Self { last, gaps: Gaps::new() }
     }
 
-    /// Notes that a record is handled, by its time and its number.
+    /// Marks a record as handled. `record` is a pair of time and number.
     pub(crate) fn note(&mut self, record: (u64, u64)) {
         if self.last.1.checked_add(1) == Some(record.1) {
             self.last = record;
@@ -34,7 +37,8 @@ impl Position {
         self.join(&Self { last: record, gaps: before.into_iter().collect() });
     }
 
-    /// Adds what another one knows to be handled.
+    /// Merges `other` into this position, so that a record counts as handled if either position has
+    /// handled the record.
     pub(crate) fn join(&mut self, other: &Self) {
         let last = if was_handled(self.last, other.last) { self.last } else { other.last };
         let mut gaps = Gaps::new();
@@ -53,12 +57,12 @@ impl Position {
         *self = Self { last, gaps };
     }
 
-    /// Returns whether a record is handled.
+    /// Returns whether a record has been handled.
     pub(crate) fn has(&self, record: (u64, u64)) -> bool {
         was_handled(self.last, record) && !self.has_gap_at(record.1)
     }
 
-    /// Returns whether the actor has gone past a record without handling it.
+    /// Returns whether the actor has skipped a record without handling the record.
     pub(crate) fn has_passed(&self, record: (u64, u64)) -> bool {
         was_handled(self.last, record) && self.has_gap_at(record.1)
     }
@@ -68,7 +72,7 @@ impl Position {
         self.gaps.get(next).is_some_and(|(first, _)| *first <= number)
     }
 
-    /// Returns the gaps, and all behind the last record as one more.
+    /// Returns all unhandled ranges: the gaps, followed by the range after the last record.
     fn lacking(&self) -> impl Iterator<Item = (u64, u64)> {
         let last = self.last.1;
         let before = self.gaps.iter().copied().take_while(move |gap| gap.1 < last);
@@ -79,9 +83,9 @@ impl Position {
 /// Returns whether `record` was handled, given that `last` is the last handled record. Both are
 /// pairs of time and number.
 ///
-/// Within a term, both values increase with each record. If only one of them does, the record comes
-/// from an older release without terms, and was appended after its journal was restored from a
-/// backup.
+/// Within a term, both values increase with each record. If only one value increases, the record
+/// comes from an older release without terms, and was appended after its journal was restored from
+/// a backup.
 pub(crate) fn was_handled(last: (u64, u64), record: (u64, u64)) -> bool {
     record == last || record.0 < last.0 && record.1 < last.1
 }
@@ -108,12 +112,13 @@ pub(super) fn warn_of_forgotten(count: u64) {
     }
 }
 
-/// Bytes that the positions of one actor may take: some 130 000 with the usual names, and 15 000
-/// with the longest.
+/// The maximum size of an actor's positions, in bytes. The limit allows about 130,000 positions
+/// with typical names, and 15,000 with the longest names.
 pub(super) const ROOM_OF_ACTOR: usize = 16 << 20;
-/// Bytes that a position counts for beside its key.
+/// The bytes that a position counts for, in addition to its key.
 pub(super) const BESIDE_KEY: usize = 64;
-/// Gaps that are remembered, the last ones: each transaction reads them all.
+/// The maximum number of gaps in a position; the oldest gaps are dropped first. The limit exists
+/// because each transaction reads all gaps.
 const MOST_GAPS: usize = 1_024;
 
 #[cfg(test)]
