@@ -1,4 +1,7 @@
-//! Writes that go to the server together: one call, one transaction. What a sync writes goes alone.
+//! Write batching (group commit): combines writes into a single call, which runs as a single
+//! transaction.
+//!
+//! A write that belongs to a sync is always sent alone.
 
 use std::collections::{HashSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -12,32 +15,34 @@ use super::syncing::{merged, name_of};
 use crate::codec::Bytes;
 use crate::store::{Outcome, Record, Step, StoreError, Write, slot_of};
 
-/// A write that waits, since when.
+/// A queued write, and the time at which the write was queued.
 pub(super) type Waiting = (Write, Instant);
 type Answer = oneshot::Sender<Result<Outcome, StoreError>>;
 
-/// What goes to the server at a time, as `write_2` in `safe_writes.sql` takes it.
+/// A batch of writes, in the array layout that `write_2` in `safe_writes.sql` expects.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// Who waits for each write, since when; none once they have their answer.
+    /// The reply channel and queueing time of each write. The channel is `None` if the caller has
+    /// been answered or does not wait.
     pub(super) askers: Vec<(Option<Answer>, Instant)>,
-    /// The journals, and the format that their first record here has.
+    /// The journals in this batch, each with the format of its first record in the batch.
     pub(super) journals: Vec<(Arc<str>, Option<String>)>,
     formats: Vec<String>,
     appends: Appends,
-    /// Write and journal of each record that is appended, by their places.
+    /// The 1-based indexes of the write and the journal of each appended record.
     appended: Vec<(i32, i32)>,
     numbers: Numbers,
     positions: Positions,
     steps: Steps,
-    /// What nobody waits for, to be written later if it cannot be now.
+    /// The best-effort steps, which are retried later if this batch fails.
     pub(super) later: Vec<Step>,
-    /// What a sync writes, in place of all else.
+    /// The step of a sync. If set, the batch contains nothing else.
     sync: Option<Step>,
-    /// Whether the outcome is that of a merge.
+    /// Whether the server's result encodes the outcome of a merge.
     is_merge: bool,
     pub(super) bytes: usize,
-    /// What a condition depends on, or may: one write alone may change it.
+    /// The position keys in this batch. A write's condition may depend on a position, so only one
+    /// write per batch may change each key.
     keys: HashSet<Arc<str>>,
     /// The kinds and keys of the written entities. Versions are checked before any state changes.
     entities: HashSet<(Arc<str>, Arc<str>)>,
@@ -83,7 +88,8 @@ struct Steps {
     bases: Vec<Option<u64>>,
 }
 
-/// A step that is none of the frequent ones.
+/// The parameters of a step other than `Append`, `Expect` and `Handled`, which have their own
+/// arrays.
 #[derive(Default)]
 struct Other {
     number: u64,
@@ -95,7 +101,8 @@ struct Other {
     base: Option<u64>,
 }
 
-/// Returns what the server calls a step, its journal, whom it is about, and the rest.
+/// Converts a step into its name on the server, its journal or entity kind, its subject (such as a
+/// follower or key), and its other parameters.
 fn other(step: Step) -> Option<(&'static str, Arc<str>, Arc<str>, Other)> {
     let numbered = |number: u64| Other { number, ..Other::default() };
     let range = |numbers: &RangeInclusive<u64>| Other {
@@ -177,13 +184,13 @@ impl Steps {
 }
 
 impl Batch {
-    /// Takes the first writes that fit.
+    /// Removes from the front of the queue as many writes as can share a batch.
     pub(super) fn take(waiting: &mut VecDeque<Waiting>) -> Self {
         let mut batch = Self::default();
         while batch.askers.len() < MOST_TOGETHER && batch.bytes < MOST_BYTES {
             let Some((write, _)) = waiting.front() else { break };
-            // The number that is asked for depends on the writes before, and so may whether a
-            // record is handled.
+            // An expected record number depends on the preceding writes, and so can the check
+            // whether a record was handled. Such a write starts a new batch.
             let is_first = batch.askers.is_empty();
             if !batch.admits(write) || write.is_sync() && !is_first {
                 break;
@@ -270,13 +277,13 @@ impl Batch {
         if let Step::Entity { kind, key, .. } = &step {
             self.entities.insert((Arc::clone(kind), Arc::clone(key)));
         }
-        // The rest is not written here: `Writer::take` has taken it out.
+        // `Writer::take` has already removed the steps that `other` does not convert.
         let Some((name, journal, whose, other)) = other(step) else { return };
         let journal = self.journal(&journal, None);
         self.steps.push((write, name, journal, text(&whose)), other);
     }
 
-    /// Returns the place of a journal, which is counted from 1.
+    /// Returns the 1-based index of a journal, and adds the journal to the batch if necessary.
     fn journal(&mut self, name: &Arc<str>, format: Option<&str>) -> i32 {
         let known = self.journals.iter().position(|(other, _)| other == name);
         let index = known.unwrap_or_else(|| {
@@ -298,15 +305,16 @@ impl Batch {
         place(index + 1)
     }
 
-    /// Returns the journals that it appends to with the formats of their first records here, and
-    /// all formats.
+    /// Returns the names that must exist on the server: the journals to which this batch appends,
+    /// each with its first format in the batch, and all formats.
     pub(super) fn names(&self) -> (Vec<(String, String)>, &[String]) {
         let named =
             |(name, format): &(Arc<str>, Option<String>)| Some((text(name), format.clone()?));
         (self.journals.iter().filter_map(named).collect(), &self.formats)
     }
 
-    /// Turns it into a call with its parameters.
+    /// Returns the SQL statement and the parameters for this batch, moving the payloads out of the
+    /// batch.
     pub(super) fn call(&mut self, store: &str, number: u64) -> (&'static str, Vec<Arg>) {
         match self.sync.take() {
             Some(Step::Merge { journal, formats, passed }) => {
@@ -369,8 +377,11 @@ impl Batch {
         ]
     }
 
-    /// Returns what has become of each write, with the number of the last record that it has
-    /// appended, and the last record of each journal: the server says behind which ones it did so.
+    /// Computes record numbers from the server's result, which contains the last record of each
+    /// journal before the batch.
+    ///
+    /// Returns the outcome of each write, including the number of its last appended record, and the
+    /// new last record of each journal.
     pub(super) fn number(&self, outcomes: &[i64]) -> (Vec<i64>, Vec<i64>) {
         let (of_writes, lasts) = outcomes.split_at(self.askers.len().min(outcomes.len()));
         let (mut of_writes, mut lasts) = (of_writes.to_vec(), lasts.to_vec());
@@ -385,7 +396,7 @@ impl Batch {
         (of_writes, lasts)
     }
 
-    /// Answers each write with what has become of it.
+    /// Decodes the outcome of each write and sends the outcome to the caller.
     pub(super) fn answer(self, outcomes: &[i64]) {
         for ((asker, _), outcome) in self.askers.into_iter().zip(outcomes) {
             let outcome = match *outcome {
@@ -398,12 +409,13 @@ impl Batch {
                 refused @ ..-1 => Ok(Outcome::Refused { highest: refused.abs_diff(-2) }),
                 number => Ok(Outcome::Written(number.unsigned_abs())),
             };
-            // Who has given up needs no answer.
+            // The caller may have stopped waiting.
             asker.into_iter().for_each(|asker| drop(asker.send(outcome.clone())));
         }
     }
 
-    /// Answers all that wait since before a time; returns whether anybody still waits.
+    /// Fails the writes that were queued at or before `before`, and drops callers that have stopped
+    /// waiting. Returns whether any caller is still waiting.
     pub(super) fn give_up(&mut self, before: Instant, error: &StoreError) -> bool {
         for (asker, since) in &mut self.askers {
             if asker.as_ref().is_some_and(|it| *since <= before || it.is_closed()) {
@@ -419,7 +431,7 @@ impl Batch {
 }
 
 impl Step {
-    /// Returns the same step, if it can be written later as well.
+    /// Returns a copy of this step, if the step can safely be retried later.
     fn again(&self) -> Option<Self> {
         match self {
             Self::Confirm { journal, follower, number, time } => Some(Self::Confirm {
@@ -441,7 +453,7 @@ impl Step {
     }
 }
 
-/// The server takes no text with a zero in it.
+/// Escapes backslashes and NUL characters, because PostgreSQL does not accept NUL in text.
 pub(super) fn text(text: &str) -> String {
     text.replace('\\', "\\\\").replace('\0', "\\0")
 }
@@ -452,8 +464,11 @@ pub(super) fn place(index: usize) -> i32 {
 
 const WRITE: &str = "SELECT tellwire.write_2($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, \
     $13, $14, $15, $16, $17, $18, $19, $20, $21, $22, $23, $24, $25, $26, $27, $28)";
-/// A position before the one that the node has written last comes as 0, which counts as handled:
-/// so nothing of its write is done.
+/// Like `WRITE`, but first checks that each stored position has reached the record in `$29`, which
+/// this node committed last.
+///
+/// If a stored position is lower, the new position is passed as 0. Position 0 counts as already
+/// handled, so the whole write is refused.
 const WRITE_BEHIND: &str = "SELECT tellwire.write_2($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, \
     $12, $13, $14, h.times, h.numbers, $17, $18, $19, $20, $21, $22, $23, $24, $25, $26, $27, \
     $28) FROM (SELECT array_agg(time * is_whole ORDER BY place) AS times, \
@@ -462,7 +477,7 @@ const WRITE_BEHIND: &str = "SELECT tellwire.write_2($1, $2, $3, $4, $5, $6, $7, 
     FROM unnest($14, $15, $16, $29) WITH ORDINALITY h (key, time, number, behind, place)) h) h";
 const MERGE: &str = "SELECT tellwire.merge_2($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 const SPLIT: &str = "SELECT tellwire.split_2($1, $2, $3, $4)";
-/// Writes that share one call at most.
+/// The maximum number of writes in a batch.
 const MOST_TOGETHER: usize = 4_096;
-/// Bytes of messages after which a call has no more writes.
+/// The payload size in bytes after which no further write is added to a batch.
 const MOST_BYTES: usize = 16 << 20;

@@ -1,4 +1,4 @@
-//! What this node has seen of the journals that it uses. The server may know more.
+//! Metadata cache for the journals that this node uses. The server may have newer values.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 use super::Shared;
 use crate::store::backend::{JournalCache, JournalInfo};
 
-/// What the server has said last.
+/// The metadata most recently received from the server.
 #[derive(Default)]
 pub(super) struct Known(RwLock<Contents>);
 
@@ -16,7 +16,7 @@ pub(super) struct Known(RwLock<Contents>);
 struct Contents {
     journals: HashMap<Arc<str>, JournalInfo>,
     formats: HashMap<u16, Arc<str>>,
-    /// When something was to be tried again last, as the server counts that, for all journals.
+    /// The server's timestamp of the latest request to retry parked records, across all journals.
     asked: u64,
 }
 
@@ -39,14 +39,15 @@ impl Known {
         self.0.write().formats.insert(number, Arc::clone(name));
     }
 
-    /// Notes the last records of journals to which something was written.
+    /// Updates the last record of each journal after a write.
     pub(super) fn note_lasts(&self, names: &[(Arc<str>, Option<String>)], lasts: &[i64]) {
         for ((journal, _), last) in names.iter().zip(lasts) {
             self.note_last(journal, u64::try_from(*last).unwrap_or(0));
         }
     }
 
-    /// Notes the last record of a journal; returns whether it is a new one.
+    /// Advances the last record of a journal. Returns whether `last` is higher than the cached
+    /// value.
     pub(super) fn note_last(&self, journal: &str, last: u64) -> bool {
         self.change(journal, |journal| {
             let is_new = last > journal.last;
@@ -55,8 +56,8 @@ impl Known {
         })
     }
 
-    /// Notes the last record after a failover that has lost some. It may have lost the first one
-    /// too, and so the type of the journal.
+    /// Rewinds the last record after a failover has lost records. Also clears the cached format,
+    /// because the first record, which determines the journal's type, may have been lost too.
     pub(super) fn go_back(&self, journal: &str, last: u64) {
         self.change(journal, |journal| (journal.last, journal.format) = (last, None));
     }
@@ -73,7 +74,8 @@ impl Known {
         self.change(journal, |journal| journal.confirmed = confirmed);
     }
 
-    /// Notes that something was to be tried again at some time; returns whether that is new.
+    /// Records the timestamp of a request to retry parked records. Returns whether the request is
+    /// newer than the cached request.
     pub(super) fn note_asked(&self, at: u64) -> bool {
         let mut contents = self.0.write();
         let is_new = at > contents.asked;
@@ -81,8 +83,8 @@ impl Known {
         is_new
     }
 
-    /// Bounds what is cached about closed journals. Some stay, so that a program that opens a
-    /// journal for each request does not query its type each time.
+    /// Evicts closed journals beyond `MAX_CLOSED`. Some closed journals stay cached, so that a
+    /// program that opens a journal for each request does not query the journal's type each time.
     pub(super) fn evict_closed(&self, is_open: impl Fn(&str) -> bool) {
         let mut closed = 0;
         self.0.write().journals.retain(|name, journal| {
@@ -105,5 +107,5 @@ impl Known {
     }
 }
 
-/// Closed journals that stay cached: about 200 kB.
+/// The maximum number of closed journals in the cache, about 200 kB.
 const MAX_CLOSED: usize = 1_024;

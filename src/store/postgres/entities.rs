@@ -1,7 +1,7 @@
 //! Batched reads of entity states and keys.
 //!
-//! Requests that arrive while a query is running share the next one. Their callers wait
-//! asynchronously and hold no thread.
+//! Requests that arrive while a query is running share the next query. Callers wait asynchronously
+//! and hold no thread.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -20,10 +20,11 @@ use super::target::TO_ANSWER;
 use super::{OUTAGE_TIMEOUT, Shared};
 use crate::store::{KeptState, MOST_WAITING, StoreError, from_thread, slot_of};
 
-/// A read of which many fit into one query.
+/// A type of read request that can be batched into a single query.
 pub(super) trait Request: Sized + Send + 'static {
     type Answer: Send + 'static;
-    /// Returns one row per request, in order. It may omit the rows of all but the first request.
+    /// The query, which returns one row per request, in order. The query may omit trailing rows,
+    /// but always answers the first request.
     const SQL: &str;
     const MAX_BATCH: usize;
 
@@ -35,7 +36,7 @@ pub(super) trait Request: Sized + Send + 'static {
 /// The requests of one type that wait for the next query.
 pub(super) struct Queue<R: Request> {
     waiting: Mutex<VecDeque<Pending<R>>>,
-    /// Bounds the callers that wait in the queue.
+    /// Limits the number of callers that wait in the queue.
     capacity: Semaphore,
     pushed: Notify,
 }
@@ -45,13 +46,14 @@ struct Pending<R: Request> {
     reply: oneshot::Sender<Result<R::Answer, StoreError>>,
 }
 
-/// Reads the state of one entity.
+/// A request for the state of an entity.
 pub(super) struct ReadState {
     pub(super) kind: Arc<str>,
     pub(super) key: Arc<str>,
 }
 
-/// Lists up to `limit` keys in a range of slots, starting after the key `after` in the first slot.
+/// A request for up to `limit` keys in a range of slots, starting after the key `after` in the
+/// first slot.
 pub(super) struct ListKeys {
     pub(super) kind: Arc<str>,
     pub(super) slots: RangeInclusive<u16>,
@@ -79,7 +81,7 @@ impl Shared {
     }
 }
 
-/// Answers requests of one type until the store's runtime ends.
+/// Serves requests of one type until the store's runtime shuts down.
 pub(super) async fn run<R: Request>(shared: Arc<Shared>) {
     let queue = R::queue(&shared);
     let mut limit = R::MAX_BATCH;
@@ -95,10 +97,10 @@ pub(super) async fn run<R: Request>(shared: Arc<Shared>) {
                 }
                 limit = (2 * limit).min(R::MAX_BATCH);
             }
-            // Each caller has its own timeout.
+            // Retry the batch. Each caller has its own timeout.
             Err(failure) if failure.is_transient() => {}
-            // The server may object to a single request, such as a key that its encoding cannot
-            // represent. Halve the batch until that request fails alone.
+            // The server may reject a single request, such as a key that its encoding cannot
+            // represent. Halve the batch until the offending request fails alone.
             Err(_) if batch.len() > 1 => limit = batch.len() / 2,
             Err(failure) => {
                 for pending in batch.drain(..) {
@@ -130,7 +132,8 @@ impl<R: Request> Queue<R> {
         answered.await.ok()
     }
 
-    /// Waits for requests whose callers still wait, and takes the first `limit` of them.
+    /// Waits for pending requests and takes the first `limit` requests, skipping requests whose
+    /// callers have stopped waiting.
     async fn take(&self, limit: usize) -> Vec<Pending<R>> {
         loop {
             let batch: Vec<_> = {
@@ -210,6 +213,6 @@ impl Request for ListKeys {
     }
 }
 
-/// The bytes of states after which a query returns no more. At 1 Mbit/s they still arrive within
-/// the timeout of a query.
+/// The total size of states, in bytes, after which a query returns no further rows. At 1 Mbit/s,
+/// this amount still arrives within the query timeout.
 const MAX_STATE_BYTES: usize = 1 << 20;

@@ -1,4 +1,4 @@
-//! Leases, by the clock of the server.
+//! Leases stored in PostgreSQL. Expiry is based on the server's clock.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -18,17 +18,17 @@ use super::reading::plain;
 use crate::lease::{Lease, LeaseError, Taken};
 use crate::store::{StoreError, from_thread};
 
-/// How leases are asked for: those of all who have come while the last ones were under way go
-/// together, so that thousands of them can be renewed.
+/// The queue of lease requests. Requests that arrive while a query is running share the next query,
+/// so that thousands of leases can be renewed.
 #[derive(Default)]
 pub(super) struct Leasing {
     link: Mutex<Option<Connection>>,
     waiting: Mutex<Vec<Asking>>,
-    /// Held while some are under way.
+    /// Held while a batch of requests is in flight.
     turn: tokio::sync::Mutex<()>,
 }
 
-/// One who asks for a lease, and for how many milliseconds.
+/// A request to acquire or renew a lease for `ms` milliseconds.
 struct Asking {
     name: String,
     holder: String,
@@ -36,11 +36,12 @@ struct Asking {
     answer: oneshot::Sender<Result<Answer, StoreError>>,
 }
 
-/// Who has a lease, and its number; none if two were the first at once.
+/// The holder and the fencing token of a lease. `None` if two nodes raced to create the lease, in
+/// which case the request is retried.
 type Answer = Option<(String, u64)>;
 
 impl Shared {
-    /// Asks for what has gathered.
+    /// Sends all queued lease requests in a single query, and answers the callers.
     async fn take_gathered(&self) {
         let _turn = self.leasing.turn.lock().await;
         let asking = std::mem::take(&mut *self.leasing.waiting.lock());
@@ -61,7 +62,7 @@ impl Shared {
         });
         for (place, Asking { answer, .. }) in (1..).zip(asking) {
             let of_it = answers.as_mut().map(|all| all.remove(&place).flatten());
-            // Who has given up needs no answer.
+            // The caller may have stopped waiting.
             drop(answer.send(of_it.map_err(|failure| self.target.away(failure.why()))));
         }
     }
@@ -77,7 +78,7 @@ impl Shared {
         rows.inspect_err(|_| *self.leasing.link.lock() = None)
     }
 
-    /// Waits for what the thread of the store says.
+    /// Waits for a result from the store's thread.
     async fn leased<T: Send + 'static>(
         &self,
         answer: oneshot::Receiver<Result<T, StoreError>>,
@@ -128,11 +129,12 @@ impl fmt::Debug for Shared {
     }
 }
 
-/// In the order of their names, so that two nodes never wait for each other.
+/// Acquires a batch of leases. Rows are locked in name order, so that two nodes cannot deadlock.
 const TAKE: &str = "SELECT it.place, taken.holder, taken.number FROM (SELECT * FROM \
     unnest($1, $2, $3) WITH ORDINALITY it (name, holder, ms, place) ORDER BY name COLLATE \"C\") it \
     LEFT JOIN LATERAL tellwire.take_2(it.name, it.holder, it.ms) taken ON true";
 const GIVE_BACK: &str = "SELECT tellwire.release_2($1, $2)";
 const MOST_TRIES: usize = 5;
-/// Milliseconds, so that no time overflows: a thousand years.
+/// The maximum lease duration in milliseconds (a thousand years), which prevents timestamp
+/// overflow.
 const LONGEST: u64 = 1_000 * 366 * 86_400_000;

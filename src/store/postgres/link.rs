@@ -1,4 +1,4 @@
-//! One connection to the server, and what can be wrong with it.
+//! A single PostgreSQL connection, and the classification of its errors.
 
 use std::time::Duration;
 
@@ -12,21 +12,22 @@ use tokio_postgres::{Client, Config, Error, Row, SimpleQueryMessage};
 use super::notices::Notices;
 use super::target::{Connector, TO_ANSWER, Target};
 
-/// A connection. Nothing of it lasts longer than one call, so it may lead through a pooler.
+/// A connection to the server. No session state outlives a call, so the connection may go through a
+/// pooler.
 pub(super) struct Link {
     client: Client,
     task: AbortHandle,
     notices: Notices,
-    /// Secures the separate connection that cancels a query.
+    /// The TLS connector for the separate connection that cancels a query.
     tls: Connector,
 }
 
-/// Why a call has failed. The strings are displayed, and never inspected.
+/// The reason why a call failed. The strings are only displayed, never inspected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// The call may have taken effect anyway, and a retry may succeed.
+    /// A transient failure. The call may have taken effect anyway, and a retry may succeed.
     Lost(String),
-    /// Like [`Self::Lost`], because the answer was not complete within this time.
+    /// Like [`Self::Lost`], because the response was not complete within this time.
     TimedOut(Duration),
     /// The server has rejected the call, and would reject a retry.
     Refused(String),
@@ -34,7 +35,7 @@ pub(super) enum Failure {
     Denied(String),
 }
 
-/// A parameter with its type, so that the server need not be asked for that.
+/// A query parameter with an explicit type, which saves asking the server for the type.
 pub(super) struct Arg(Box<dyn ToSql + Send + Sync>, Type);
 
 impl Target {
@@ -46,14 +47,14 @@ impl Target {
         if ends_session(error) { Failure::Lost(reason) } else { classify(error.code(), reason) }
     }
 
-    /// Classifies the failure to open a connection. No call was sent, so the code alone decides.
+    /// Classifies a failure to open a connection. No call was sent, so only the error code matters.
     pub(super) fn login_failure(&self, error: &Error) -> Failure {
         let Some(error) = error.as_db_error() else { return Failure::Lost(root_cause(error)) };
         let user = self.user();
         let message = error.message();
         let reason = match *error.code() {
             SqlState::INVALID_PASSWORD => format!("wrong password for the user `{user}`"),
-            // The message names `pg_hba.conf` if that is the cause.
+            // The server's message mentions `pg_hba.conf` if that file is the cause.
             SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
                 format!("the server rejects the user `{user}`: {message}")
             }
@@ -68,7 +69,8 @@ impl Target {
 }
 
 fn classify(code: &SqlState, reason: String) -> Failure {
-    // Connections, transaction state, conflicts, resources, locks and operator intervention.
+    // The SQLSTATE classes for connections, transaction state, conflicts, resources, locks and
+    // operator intervention.
     let transient = ["08", "25", "40", "53", "55", "57"];
     if transient.iter().any(|class| code.code().starts_with(class)) {
         Failure::Lost(reason)
@@ -82,16 +84,17 @@ fn classify(code: &SqlState, reason: String) -> Failure {
 fn ends_session(error: &DbError) -> bool {
     match error.parsed_severity() {
         Some(severity) => matches!(severity, Severity::Fatal | Severity::Panic),
-        // Poolers may send only the field that the server translates.
+        // Poolers may send only the localized severity field.
         None => matches!(error.severity(), "FATAL" | "PANIC"),
     }
 }
 
-/// Names the grant or setting that resolves an error, if that is known.
+/// Returns a message that names the grant or setting that resolves an error, if known.
 fn advice(error: &DbError, user: &str) -> Option<String> {
     let message = error.message();
     match *error.code() {
-        // Only the translated message tells which privilege is missing, so this lists all of them.
+        // Only the localized message identifies the missing privilege, so list all required
+        // privileges.
         SqlState::INSUFFICIENT_PRIVILEGE => Some(format!(
             "{message}: the user `{user}` needs `GRANT USAGE ON SCHEMA tellwire`, `GRANT SELECT, \
              INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA tellwire` and `GRANT EXECUTE ON ALL \
@@ -106,7 +109,7 @@ fn advice(error: &DbError, user: &str) -> Option<String> {
     }
 }
 
-/// Returns the message of the innermost error, which is the most specific one.
+/// Returns the message of the innermost error, which is the most specific.
 fn root_cause(mut error: &dyn std::error::Error) -> String {
     while let Some(source) = error.source() {
         error = source;
@@ -139,7 +142,7 @@ impl Link {
         self.client.is_closed()
     }
 
-    /// Asks one thing. If there is no answer in time, the link is of no use any more.
+    /// Runs a query with the default timeout. After a timeout, the connection must not be reused.
     pub(super) async fn rows(
         &self,
         target: &Target,
@@ -149,8 +152,11 @@ impl Link {
         self.rows_within(target, TO_ANSWER, (sql, args)).await
     }
 
-    /// Does the same in its own time. The server does not notice that the link ends while a query
-    /// waits for a lock, so that is cancelled: else such queries take all its connections.
+    /// Runs a query with the timeout `time`, and cancels the query on the server if the timeout
+    /// expires.
+    ///
+    /// The server does not notice a closed connection while a query waits for a lock. Without
+    /// cancellation, such queries would use up all of the server's connections.
     pub(super) async fn rows_within(
         &self,
         target: &Target,
@@ -165,8 +171,10 @@ impl Link {
         rows
     }
 
-    /// Does the same, but cancels nothing: a commit that waits for a standby would count as done
-    /// without it. Such a call has to bound its own waits for locks.
+    /// Runs a statement with the timeout `time`, but never cancels the statement.
+    ///
+    /// Cancelling a commit that waits for a synchronous standby would complete the commit without
+    /// the standby. The statement must therefore set its own lock timeout.
     pub(super) async fn commit_within(
         &self,
         target: &Target,
@@ -180,7 +188,7 @@ impl Link {
         }
     }
 
-    /// Does several statements.
+    /// Executes several SQL statements without parameters.
     pub(super) async fn run(&self, target: &Target, sql: &str) -> Result<(), Failure> {
         match timeout(TO_ANSWER, self.client.batch_execute(sql)).await {
             Ok(done) => done.map_err(|error| target.failure(&error)),
@@ -191,7 +199,7 @@ impl Link {
 
 impl Drop for Link {
     fn drop(&mut self) {
-        // Also if the server does not answer.
+        // Abort the task, so that the connection closes even if the server is unresponsive.
         self.task.abort();
     }
 }
@@ -267,15 +275,16 @@ impl Arg {
 
 const READ_ONLY: &str =
     "the database can only be read: it is a standby, or `default_transaction_read_only` is on";
-/// The time to tell a server that a query is given up.
+/// The timeout for sending a cancellation request to the server.
 const TO_CANCEL: Duration = Duration::from_secs(1);
 
-/// The server has no unsigned numbers.
+/// Converts a number to `bigint`, saturating at the maximum, because PostgreSQL has no unsigned
+/// integers.
 pub(super) fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// Reads a number that is never below 0.
+/// Reads a non-negative `bigint` column. Returns 0 if the value is null, negative or unreadable.
 pub(super) fn number(row: &Row, column: usize) -> u64 {
     let number: Option<i64> = row.try_get(column).ok().flatten();
     number.and_then(|number| u64::try_from(number).ok()).unwrap_or(0)

@@ -1,32 +1,35 @@
-//! Additive migrations of version 2 of the tables.
+//! Schema migrations: additive changes to version 2 of the tables.
 //!
-//! Released nodes refuse a database whose `version` in `tellwire.about` is higher than 2, and they
-//! must be able to restart during a rolling upgrade. So `version` stays at 2, and each migration
-//! records its revision in a row of its own.
+//! Older releases refuse a database whose `version` in `tellwire.about` is higher than 2, and their
+//! nodes must be able to restart during a rolling upgrade. Therefore `version` stays at 2, and each
+//! migration records its revision in a separate row.
 
 use super::link::{Failure, Link};
 use super::opening::ABOUT;
 use super::target::Target;
 
-/// A change to the schema that released nodes tolerate.
+/// A schema change that is compatible with older releases.
 struct Migration {
     /// The name of the row in `tellwire.about` that holds the applied revision.
     marker: &'static str,
-    /// Increase it whenever `sql` changes after a release. A higher stored revision is accepted.
+    /// The revision, which must be increased whenever `sql` changes after a release. A higher
+    /// stored revision is accepted.
     revision: u32,
-    /// PL/pgSQL statements, which run in one transaction as the owner of the schema's objects. They
-    /// must be idempotent: restoring an older dump removes the marker but not what they created.
+    /// PL/pgSQL statements, which run in one transaction as the owner of the schema's objects. The
+    /// statements must be idempotent, because restoring an older dump removes the marker but not
+    /// the created objects.
     sql: &'static str,
 }
 
-/// Applied in this order.
+/// All migrations, in the order in which they are applied.
 const MIGRATIONS: &[Migration] = &[
     Migration { marker: "schema_hashes", revision: 1, sql: include_str!("schema_hashes.sql") },
     Migration { marker: "safe_writes", revision: 1, sql: include_str!("safe_writes.sql") },
 ];
 
 impl Target {
-    /// Applies the migrations that the database lacks. Needs no privilege if it lacks none.
+    /// Applies the migrations that the database lacks. No special privilege is needed if the
+    /// database is up to date.
     pub(super) async fn migrate(&self, link: &Link) -> Result<(), Failure> {
         let about = link.rows(self, ABOUT, &[]).await?;
         for migration in MIGRATIONS {
@@ -56,8 +59,8 @@ impl Target {
 }
 
 impl Migration {
-    /// Returns a single statement, which is atomic even through a pooler. The advisory lock is the
-    /// one under which the tables are created.
+    /// Returns the migration as a single statement, which is atomic even through a pooler. The
+    /// statement takes the same advisory lock as the creation of the tables.
     fn statement(&self) -> String {
         let Self { marker, revision, sql } = self;
         format!(
@@ -85,7 +88,7 @@ impl Migration {
     }
 }
 
-/// Returns the current role and the owner, unless the current role may migrate.
+/// A query that returns the current role and the owner, unless the current role may migrate.
 const UNPRIVILEGED: &str = "SELECT quote_ident(current_user), proowner::regrole::text FROM pg_proc \
     WHERE oid = 'tellwire.careful_2'::regproc \
     AND NOT (pg_has_role(proowner, 'MEMBER') AND has_schema_privilege(proowner, 'tellwire', 'CREATE'))";

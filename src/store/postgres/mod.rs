@@ -1,14 +1,18 @@
-//! A store in a PostgreSQL database that many nodes share: what it has acknowledged outlives them.
+//! PostgreSQL backend: a store that many nodes share, and whose acknowledged writes outlive any
+//! node.
 //!
 //! ```text
 //! writes ─▶ Writer ─ one call of `write_2`, which is one transaction ─▶ safe_writes.sql
 //! reads  ─▶ two connections that read ◀──────────────────────────────────┤
 //!           Watching: has anybody else written? ◀────────────────────────┘
 //! ```
-//! All of it runs on a thread of its own, as the store of a file does. Nothing belongs to a session
-//! of the server: no named statement, no lock that outlives a call. So a pooler may stand in
-//! between, a node that is paused or cut off holds up nobody, and a call whose answer was lost is
-//! made again: the server knows it by its number.
+//!
+//! The backend runs on a dedicated thread, like the writer of a file store.
+//!
+//! The backend keeps no session state on the server: no named statements, and no locks that outlive
+//! a call. A connection pooler can therefore be used, and a paused or partitioned node blocks no
+//! other node. A call whose response was lost is retried, and the server deduplicates the retry by
+//! the call's number.
 
 mod batch;
 mod cache;
@@ -53,46 +57,49 @@ use super::{Inner, Journals, MOST_WAITING, Store, StoreError};
 use crate::backoff::Backoff;
 use crate::store::from_thread;
 
-/// A database as this process sees it.
+/// The state of a PostgreSQL store in this process, shared by the store's tasks.
 pub(super) struct Shared {
     target: Target,
     id: u128,
-    /// That of its thread.
+    /// The runtime of the store's thread.
     runtime: Handle,
-    /// Connections that read, and have nothing to do.
+    /// The idle read connections.
     idle: Mutex<Vec<Connection>>,
     pool: Pool,
     state_reads: Queue<ReadState>,
     key_reads: Queue<ListKeys>,
     leasing: Leasing,
-    /// Lets some read at a time.
+    /// Limits the number of concurrent read queries to `READERS`.
     turns: Semaphore,
     known: Known,
     health: Health,
-    /// What ends the trouble that `health` has, if it has any.
+    /// The event that clears the current error in `health`, if any.
     cure: Mutex<Cure>,
     keeping: Keeping,
-    /// Nobody can write any more.
+    /// Notified when the write queue is closed, because the last `Store` handle was dropped.
     closed: Notify,
 }
 
-/// What shows that the trouble of a database is over.
+/// The event that shows that a database error has been resolved.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cure {
-    /// Any answer: the server was away.
+    /// Any successful call, because the server was unreachable.
     Read,
-    /// What else is wrong with writing, no read shows.
+    /// A successful write, because reads do not reveal other write problems.
     Write,
-    /// That one call succeeds does not show that all rights are there.
+    /// A successful check of all privileges, because a single successful call does not prove that
+    /// all privileges are granted.
     Rights,
 }
 
-/// With what is to be said of the settings of the server.
+/// The result of opening a store, with any warnings about the server's settings.
 type Opened = Result<(Arc<Shared>, Vec<&'static str>), StoreError>;
 
 impl Store {
-    /// Opens a store in a PostgreSQL database, which many nodes may use at a time, and makes its
-    /// tables if there are none. It needs the feature `postgres`.
+    /// Opens a store in a PostgreSQL database, and creates the tables if necessary. Many nodes can
+    /// use the store concurrently.
+    ///
+    /// Requires the `postgres` feature.
     ///
     /// ```no_run
     /// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
@@ -101,9 +108,11 @@ impl Store {
     /// let store = Store::connect("postgres://shop:secret@db-1,db-2/shop").await?;
     /// # Ok(()) }
     /// ```
-    /// `url` is a [libpq connection string], either a URL or `key=value` pairs. As with `psql`, the
-    /// `PG*` environment variables, the service and password files, and the certificates in
-    /// `~/.postgresql` supply what it leaves out. An unsupported option is an error that names it.
+    ///
+    /// `url` is a [libpq connection string], either a URL or `key=value` pairs. As with `psql`,
+    /// omitted options are taken from the `PG*` environment variables, the service and password
+    /// files, and the certificates in `~/.postgresql`. An unsupported option causes an error that
+    /// names the option.
     ///
     /// The store differs from libpq in these ways:
     ///
@@ -112,18 +121,20 @@ impl Store {
     /// - A missing `sslrootcert` file that the string names is an error whenever TLS may be used.
     /// - `connect_timeout` defaults to 5 seconds per address, and `tcp_user_timeout` to 10 seconds.
     /// - The store always selects a server that accepts writes.
-    /// - A repeated `host` option adds a host instead of replacing the previous one.
+    /// - A repeated `host` option adds a host instead of replacing the previous host.
     ///
-    /// [libpq connection string]:
-    /// https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-CONNSTRING
+    /// [libpq connection string]: https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-CONNSTRING
     ///
-    /// The first node of a newer release migrates the schema in a way that running nodes tolerate.
-    /// That node must connect as the owner of the schema's objects, or as a member of that role. A
-    /// new store needs a database with the encoding `UTF8`.
+    /// The first node of a newer release migrates the schema in a way that is compatible with
+    /// running nodes. That node must connect as the owner of the schema's objects, or as a member
+    /// of that role. A new store needs a database with the encoding `UTF8`.
     ///
     /// # Errors
-    /// [`StoreError::Away`] says what is wrong with the URL, the server or its settings, and never
-    /// has the password; [`StoreError::Newer`].
+    /// Returns [`StoreError::Away`] if `url` is invalid, the server is unreachable or rejects the
+    /// connection, or the server's settings are unsuitable. The error never contains the password.
+    ///
+    /// Returns [`StoreError::Newer`] if the tables have a version that only a newer release
+    /// supports.
     pub async fn connect(url: &str) -> Result<Self, StoreError> {
         let target = Target::read(url)?;
         let (writes, gathered) = mpsc::channel(MOST_WAITING);
@@ -145,7 +156,8 @@ impl Store {
     }
 }
 
-/// Serves a store on a thread, until nobody can write any more.
+/// The main function of the store's thread. Opens the database and runs the store's tasks until the
+/// store is closed.
 fn run(
     target: Target,
     (writes, commits): (mpsc::Receiver<Write>, watch::Sender<u64>),
@@ -174,7 +186,7 @@ fn run(
             };
             tokio::select! {
                 () = Writer::new(Arc::clone(&shared), writes, (commits, link)).run() => {}
-                // What is left can be found out again.
+                // The remaining writes are best-effort, and their data can be reconstructed.
                 () = closed => {}
             }
         }
@@ -232,8 +244,8 @@ impl Shared {
         Err(failure)
     }
 
-    /// Runs a query whose result may be large. After each timeout the query is repeated with a
-    /// longer one, up to `longest`.
+    /// Runs a query whose result may be large. After each timeout, the query is retried with a
+    /// longer timeout, up to `longest`.
     async fn rows_within(
         &self,
         longest: Duration,
@@ -262,7 +274,8 @@ impl Shared {
         self.pool.connect(&self.target).await
     }
 
-    /// Notes that the server is away, also if nobody writes, and that it is back.
+    /// Updates the health status after a read, so that an outage and its end are reported even
+    /// without writes.
     fn note_read(&self, failure: Option<&Failure>) {
         match failure {
             Some(failure) if failure.is_transient() => self.note_away(failure.why()),
@@ -272,7 +285,7 @@ impl Shared {
         }
     }
 
-    /// Notes how a write has ended.
+    /// Updates the health status after a write.
     fn note(&self, failure: Option<&Failure>) {
         let Some(failure) = failure else { return self.note_cured(Cure::Write) };
         let mut cure = self.cure.lock();
@@ -280,7 +293,7 @@ impl Shared {
         self.health.note(Some(self.target.away(failure.why())));
     }
 
-    /// Looks whether a right that was lacking is there by now.
+    /// Checks whether missing privileges have been granted, and clears the error if so.
     async fn look_at_rights(&self) {
         let is_lacking = *self.cure.lock() == Cure::Rights;
         if is_lacking && self.rows(LACKING_RIGHTS, vec![]).await.is_ok_and(|it| it.is_empty()) {
@@ -288,7 +301,8 @@ impl Shared {
         }
     }
 
-    /// Notes why a read has failed, unless the writer goes on trying, and says why itself.
+    /// Records that a read could not reach the server, unless the writer is retrying and reports
+    /// its own error.
     fn note_away(&self, why: String) {
         let mut cure = self.cure.lock();
         if *cure != Cure::Write {
@@ -318,8 +332,8 @@ impl Shared {
         Ok(rows)
     }
 
-    /// Has something done on the thread of the store, and waits for that: only on threads that may
-    /// block.
+    /// Runs `work` on the store's thread and blocks until `work` completes. Must be called only on
+    /// a blocking thread.
     fn wait<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
@@ -330,8 +344,8 @@ impl Shared {
     }
 }
 
-/// The delays between attempts to reach the server. The maximum is short, so that a server that
-/// returns just before [`OUTAGE_TIMEOUT`] is still reached.
+/// The backoff between attempts to reach the server. The maximum delay is short, so that a server
+/// that returns just before [`OUTAGE_TIMEOUT`] is still reached.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 impl fmt::Display for Shared {
@@ -346,11 +360,12 @@ const LACKING_RIGHTS: &str = "SELECT 1 FROM pg_class, \
     AND NOT (has_table_privilege(oid, it) AND has_schema_privilege(relnamespace, 'USAGE')) \
     UNION ALL SELECT 1 FROM pg_proc \
     WHERE pronamespace = 'tellwire'::regnamespace AND NOT has_function_privilege(oid, 'EXECUTE')";
-/// Connections that read at a time.
+/// The maximum number of concurrent read queries, and therefore of read connections.
 const READERS: usize = 2;
-/// How long who closes the store waits for what is written then.
+/// How long closing the store waits for pending writes.
 const TO_CLOSE: Duration = Duration::from_secs(2);
-/// How long a read or a write waits for an unavailable server, counted from its request.
+/// How long a read or a write waits for an unavailable server, measured from the time of the
+/// request.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[cfg(all(test, feature = "testkit", unix))]

@@ -1,7 +1,8 @@
-//! Detects commits whose wait for the synchronous standby was cancelled.
+//! Server notices: detects commits whose wait for the synchronous standby was cancelled.
 //!
 //! The server reports such a commit as a success and only adds a warning, although a failover can
-//! still lose it. The store treats it as an unknown outcome, and its retry waits again.
+//! still lose the commit. The store treats the outcome as unknown, and the retry waits for the
+//! standby again.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -12,14 +13,15 @@ use tokio_postgres::{AsyncMessage, Connection};
 
 use super::link::Failure;
 
-/// What the server's notices have revealed about a connection.
+/// The connection state derived from the server's notices.
 #[derive(Clone, Default)]
 pub(super) struct Notices {
     is_wait_cancelled: Arc<AtomicBool>,
 }
 
 impl Notices {
-    /// Drives a connection until it ends. A notice is recorded before its call returns.
+    /// Drives a connection until the connection closes. A notice is recorded before the call that
+    /// caused the notice returns.
     pub(super) async fn watch<S, T>(self, mut connection: Connection<S, T>)
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -34,8 +36,10 @@ impl Notices {
         }
     }
 
-    /// Fails once a wait was cancelled. It keeps failing, because calls may share the connection
-    /// and the warning does not say which of them it is about.
+    /// Returns an error if a wait for the standby was cancelled on this connection.
+    ///
+    /// The error is permanent, because calls may share the connection and the warning does not
+    /// identify the affected call.
     pub(super) fn check(&self) -> Result<(), Failure> {
         if self.is_wait_cancelled.load(Ordering::Relaxed) {
             return Err(Failure::Lost("the wait for the synchronous standby was cancelled".into()));
@@ -44,5 +48,5 @@ impl Notices {
     }
 }
 
-/// The server's function that waits for the standby.
+/// The name of the PostgreSQL function that waits for the standby.
 const SYNC_WAIT: &str = "SyncRepWaitForLSN";

@@ -1,4 +1,4 @@
-//! The first look at a database: makes the tables or finds them, and says what is wrong with it.
+//! Database initialization: validates the server's settings, and creates or upgrades the tables.
 
 use tokio_postgres::Row;
 
@@ -8,8 +8,8 @@ use super::target::Target;
 use crate::store::{StoreError, slot_of};
 
 impl Target {
-    /// Connects for the first time; returns the id of the store, and what is to be said of its
-    /// settings.
+    /// Opens the first connection and prepares the schema. Returns the connection, the ID of the
+    /// store, and warnings about the server's settings.
     pub(super) async fn open(&self) -> Result<(Link, u128, Vec<&'static str>), StoreError> {
         let away = |failure: Failure| self.away(failure.why());
         let link = self.connect().await.map_err(away)?;
@@ -49,8 +49,8 @@ impl Target {
         }))
     }
 
-    /// Makes tables of version 1 into those of today, wholly or not at all: if it fails, the
-    /// transaction ends with the connection.
+    /// Upgrades the tables from version 1 to the current version in a single transaction. After a
+    /// failure, closing the connection rolls the transaction back.
     async fn renew(&self, link: &Link) -> Result<(), Failure> {
         link.run(self, BEGIN).await?;
         if !link.rows(self, ABOUT, &[]).await?.iter().any(is_first_version) {
@@ -72,8 +72,8 @@ impl Target {
         link.run(self, RENEW).await
     }
 
-    /// Refuses settings with which a store is wrong, and returns what is to be said of those with
-    /// which it is not safe.
+    /// Returns an error for server settings that would make the store incorrect, and warnings for
+    /// settings that risk data loss.
     fn check(&self, settings: &Row) -> Result<Vec<&'static str>, StoreError> {
         let text = |column: usize| settings.get::<_, &str>(column);
         let (version, isolation): (i32, _) = (settings.get(0), text(2));
@@ -95,8 +95,8 @@ impl Target {
         Ok(no_fsync.into_iter().chain(no_standby).collect())
     }
 
-    /// Refuses to create a store in a database that cannot represent every key and name. A store
-    /// that already exists must stay usable, so it gets a warning instead.
+    /// Refuses to create a store in a database that cannot represent every key and name. An
+    /// existing store must stay usable, and therefore only causes a warning.
     fn check_encoding(
         &self,
         encoding: &str,
@@ -116,7 +116,7 @@ impl Target {
         }
     }
 
-    /// Gives journals and formats their numbers.
+    /// Registers journals and formats on the server, which assigns their numeric IDs.
     pub(super) async fn name(
         &self,
         link: &Link,
@@ -137,11 +137,11 @@ const SETTINGS: &str = "SELECT current_setting('server_version_num')::int4, \
     current_setting('synchronous_standby_names'), \
     (SELECT count(*) FROM pg_stat_replication), current_setting('server_version'), \
     current_setting('server_encoding')";
-/// Whoever may not look gets an error here.
+/// Checks whether the tables exist. The query fails for a user without access to the schema.
 const ARE_THERE: &str = "SELECT to_regclass('tellwire.about') IS NOT NULL";
 pub(super) const ABOUT: &str = "SELECT name, value FROM tellwire.about";
-/// One makes the tables, if several nodes connect for the first time at once. It is one statement,
-/// so that it is done wholly or not at all.
+/// Creates the tables in a single atomic statement. The advisory lock ensures that only one node
+/// creates the tables if several nodes connect concurrently.
 const MAKE: &str = concat!(
     "DO $make$ BEGIN PERFORM pg_advisory_xact_lock(hashtextextended('tellwire tables', 0)); \
      IF NOT EXISTS (SELECT FROM pg_tables WHERE schemaname = 'tellwire' AND tablename = 'about') THEN \
@@ -151,9 +151,9 @@ const MAKE: &str = concat!(
     include_str!("functions.sql"),
     "\nEND IF; END $make$"
 );
-/// The version of the tables.
+/// The current schema version.
 const VERSION: u32 = 2;
-/// Who writes states at the moment has done that before.
+/// Starts the upgrade transaction. The table lock waits for entity writes in progress to finish.
 const BEGIN: &str = "BEGIN; \
     SELECT pg_advisory_xact_lock(hashtextextended('tellwire tables', 0)); \
     LOCK TABLE tellwire.entities IN ACCESS EXCLUSIVE MODE";
@@ -166,5 +166,5 @@ const RENEW: &str = concat!(
     include_str!("functions.sql"),
     "\nUPDATE tellwire.about SET value = '2' WHERE name = 'version'; COMMIT"
 );
-/// As the server writes it.
+/// The oldest supported server version (13), in the format of `server_version_num`.
 const OLDEST: i32 = 130_000;

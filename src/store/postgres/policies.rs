@@ -1,7 +1,7 @@
-//! Retention policies of this process, and which journals to check in each round.
+//! Retention policies of this process, and the selection of journals to check in each round.
 //!
 //! A policy outlives the handles of its journal, and other nodes may still append to that journal.
-//! Each check costs a query, so closed journals take turns: a round checks a fixed number of them.
+//! Each check costs a query, so closed journals are checked round-robin, a fixed number per round.
 
 use std::collections::{BTreeMap, HashSet};
 use std::mem;
@@ -18,7 +18,7 @@ pub(super) struct Policies {
     changed: HashSet<Arc<str>>,
     /// Journals that were in use since the previous round began.
     recent: HashSet<Arc<str>>,
-    /// The last closed journal that had its turn.
+    /// The round-robin cursor: the closed journal that was checked last.
     cursor: Arc<str>,
 }
 
@@ -39,8 +39,8 @@ impl Policies {
         self.select(changed)
     }
 
-    /// Returns the policies of the journals that are open or have just closed, and of the next
-    /// closed ones.
+    /// Returns the policies to apply in the next round: the policies of open and recently closed
+    /// journals, and of the next `CLOSED_PER_ROUND` closed journals.
     pub(super) fn next_round(&mut self, open: Vec<Arc<str>>) -> Vec<(Arc<str>, Keep)> {
         let open: HashSet<_> = open.into_iter().collect();
         let mut due = mem::replace(&mut self.recent, open.clone());
@@ -66,7 +66,7 @@ impl Policies {
     }
 }
 
-/// Closed journals that a round checks: about 20 kB of queries.
+/// The number of closed journals that a round checks, which costs about 20 kB of queries.
 const CLOSED_PER_ROUND: usize = 16;
 
 #[cfg(test)]

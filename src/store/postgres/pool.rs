@@ -1,8 +1,10 @@
-//! Opens connections, and shares the open ones when the server grants no more.
+//! Connection pool: opens connections, and shares the open connections when the server refuses
+//! more.
 //!
-//! The writer, the leases and the two readers each own a connection. A task that cannot open its
-//! own borrows another task's for one call, so a store stays fully usable on a single connection.
-//! Sharing is safe because every call is one statement, and the server runs them in order.
+//! The writer, the leases and the two readers each own a connection. A task that cannot open a
+//! connection borrows another task's connection for one call, so a store stays fully usable on a
+//! single connection. Sharing is safe because every call is one statement, and the server runs the
+//! statements in order.
 
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
@@ -18,7 +20,7 @@ use super::target::Target;
 #[derive(Default)]
 pub(super) struct Pool {
     owned: Mutex<Vec<Weak<Ownership>>>,
-    /// Until when tasks borrow without trying to connect first.
+    /// The time until which tasks borrow without trying to connect first.
     sharing_until: Mutex<Option<Instant>>,
 }
 
@@ -26,15 +28,16 @@ pub(super) struct Pool {
 #[derive(Clone)]
 pub(super) struct Connection {
     link: Arc<Link>,
-    /// `None` if borrowed.
+    /// The ownership token, or `None` if the connection is borrowed.
     ownership: Option<Arc<Ownership>>,
 }
 
-/// Borrowers do not hold this, so a connection that its owner has dropped is not lent again.
+/// A token held only by the owner of a connection, so that the connection is not lent again after
+/// its owner has dropped the token.
 struct Ownership(Arc<Link>);
 
 impl Pool {
-    /// Opens a connection, or borrows one if that fails.
+    /// Opens a connection, or borrows an open connection if connecting fails.
     pub(super) async fn connect(&self, target: &Target) -> Result<Connection, Failure> {
         let is_sharing = self.sharing_until.lock().is_some_and(|until| Instant::now() < until);
         if is_sharing {
@@ -55,7 +58,7 @@ impl Pool {
         Ok(borrowed)
     }
 
-    /// Makes an open connection available to borrowers for as long as the caller holds it.
+    /// Makes an open connection available to borrowers for as long as the caller holds the result.
     pub(super) fn adopt(&self, link: Link) -> Connection {
         let link = Arc::new(link);
         let ownership = Arc::new(Ownership(Arc::clone(&link)));
@@ -69,8 +72,8 @@ impl Pool {
         let owned: Vec<_> = self.owned.lock().iter().filter_map(Weak::upgrade).collect();
         let link = owned.into_iter().map(|owner| Arc::clone(&owner.0));
         let link = fastrand::choice(link.filter(|link| !link.is_closed()).collect::<Vec<_>>())?;
-        // A connection to a server that has vanished looks open. Waiting for a call on it to time
-        // out would delay the switch to the new primary.
+        // A connection to a vanished server still appears open. Ping first, because waiting for a
+        // call to time out would delay the switch to the new primary.
         timeout(PING_TIMEOUT, link.rows(target, "SELECT 1", &[])).await.ok()?.ok()?;
         Some(Connection { link, ownership: None })
     }

@@ -1,4 +1,4 @@
-//! What is read of the tables, one call each.
+//! Read queries of the PostgreSQL backend. Each read is a single call to the server.
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -24,7 +24,7 @@ use crate::store::{
 };
 
 impl Shared {
-    /// Asks for rows on a thread that may block.
+    /// Runs a query and blocks until the rows arrive. Must be called only on a blocking thread.
     pub(super) fn ask(
         self: &Arc<Self>,
         sql: &'static str,
@@ -48,7 +48,8 @@ impl Shared {
         })
     }
 
-    /// Asks once, and briefly: for who wants to know what is wrong while the server is away, too.
+    /// Runs a query once, with a short timeout. Used for diagnostics, which must also work during
+    /// an outage.
     fn glance(self: &Arc<Self>, sql: &'static str, args: Vec<Arg>) -> Result<Vec<Row>, StoreError> {
         let shared = Arc::clone(self);
         self.wait(async move {
@@ -60,7 +61,7 @@ impl Shared {
         })
     }
 
-    /// Reads as [`LogStorage::read`] from a record on, which comes without its message.
+    /// Reads like [`LogStorage::read`], but also returns the record `from`, without its message.
     fn read_from(
         self: &Arc<Self>,
         journal: &str,
@@ -79,7 +80,7 @@ impl Shared {
         };
         let rows = self.ask_within(TO_READ, READ, args)?;
         let records: Vec<_> = rows.into_iter().map(stored).collect();
-        // Only the first ones of a journal are ever removed.
+        // Retention removes only a prefix of a journal, so a gap means corruption.
         if let Some(pair) = records.windows(2).find(|pair| pair[0].number + 1 != pair[1].number) {
             let why = format!("the record behind {} of `{journal}` is missing", pair[0].number);
             return Err(StoreError::Damaged { path: self.target.name.clone().into(), why });
@@ -92,8 +93,8 @@ impl Shared {
         Ok(records)
     }
 
-    /// Makes sure that the names of these formats are known: who gets the records asks for them,
-    /// and may not wait then.
+    /// Loads the names of these formats into the cache. The receiver of the records looks the names
+    /// up later, in a context that must not block.
     pub(super) fn know_formats(
         self: &Arc<Self>,
         formats: impl Iterator<Item = u16>,
@@ -166,14 +167,15 @@ impl LogStorage for Arc<Shared> {
     }
 
     fn term(&self, _: &str, _: u64) -> Result<Term, StoreError> {
-        // All who append do so in the same store, whose times tell records apart.
+        // All nodes append to the same store, whose timestamps distinguish records, so a single
+        // term is enough.
         Ok(Term { id: self.id, ..Term::default() })
     }
 }
 
 impl OffsetStorage for Arc<Shared> {
     fn handled(&self) -> HashMap<Arc<str>, Position> {
-        // Read one by one, when an actor gets its first records.
+        // Positions are read individually, when an actor receives its first records.
         HashMap::new()
     }
 
@@ -316,7 +318,8 @@ impl SharedBackend for Arc<Shared> {
         most: (usize, usize),
     ) -> Result<Option<Vec<Stored>>, StoreError> {
         let mut records = self.read_from(journal, after, most)?;
-        // There is no gap, and the last one is always kept.
+        // Records have no gaps, and retention always keeps the last record. An empty result
+        // therefore means that record `after` was lost.
         let is_same = match records.first() {
             Some(first) => first.number > after || time == 0 || first.time == time,
             None => after == 0,
@@ -351,7 +354,7 @@ fn record(row: &Row, column: usize) -> Record {
     Record { number, time, format, message: Bytes(row.get(column + 3)) }
 }
 
-/// Turns a name back into what it was before [`text`].
+/// Reverses the escaping of [`text`].
 pub(super) fn plain(text: &str) -> String {
     let (mut plain, mut rest) = (String::with_capacity(text.len()), text.chars());
     while let Some(next) = rest.next() {
@@ -363,13 +366,13 @@ pub(super) fn plain(text: &str) -> String {
     plain
 }
 
-/// Records that are read at a time at most, however many are asked for.
+/// The upper bound on the number of records per read, regardless of the requested number.
 const MOST_READ: usize = 1 << 30;
-/// The server bounds the bytes: no more come here than are wanted. The first row is the record
-/// behind which is read, if that is kept.
+/// Reads up to `$3` records and `$4` bytes after record `$2`. The server enforces the byte limit,
+/// so no excess data is transferred. The first row is record `$2` itself, if still retained.
 ///
-/// Finds the last record that fits first, so that no more are read than are wanted. A server that
-/// has no statistics of the table yet may look at `$3` of them, but not at all that follow.
+/// The query first finds the last record that fits, so that the server reads no excess records.
+/// Without table statistics, the server may examine `$3` records, but never all remaining records.
 const READ: &str = "WITH journal AS (SELECT id FROM tellwire.journals WHERE name = $1), \
     next AS (SELECT number, upto - octet_length(message) AS before FROM tellwire.records \
         WHERE journal = (SELECT id FROM journal) AND number > $2 ORDER BY number LIMIT 1), \
@@ -389,7 +392,8 @@ const READ_CONFIRMED: &str = "SELECT c.number FROM tellwire.confirmed c \
 const LEFT: &str = "SELECT number FROM tellwire.records WHERE journal = (SELECT id FROM \
     tellwire.journals WHERE name = $1) AND number <= $2 AND (time <= $3 OR $3 = 0) \
     ORDER BY number DESC LIMIT 1";
-/// The one of this key, and the latest of all terms: digits are before the letter.
+/// Selects the position for the key `$1`, and the latest position across all terms. Appending `'g'`
+/// bounds the key range, because hexadecimal digits sort before that letter.
 const POSITION: &str = "(SELECT true, time, number, exact FROM tellwire.handled WHERE key = $1) \
     UNION ALL (SELECT false, time, number, exact FROM tellwire.handled WHERE key >= $2 \
     AND key < $2 || 'g' AND substr(key, 33) = $3 ORDER BY time DESC LIMIT 1)";
@@ -403,7 +407,8 @@ const ASIDE: &str = "SELECT follower, at, why, number, time, format::int8, messa
     WHERE j.name = $1 AND ($2 IS NULL OR a.follower = $2) ORDER BY a.follower, a.number LIMIT $3) a \
     WINDOW w AS (ORDER BY a.follower, a.number)) a WHERE place = 1 OR bytes <= $4 \
     ORDER BY follower, number";
-/// The node that delivers to a follower holds the lease `follow/<journal>/<follower>`.
+/// Selects the lagging followers that no node serves. The node that delivers to a follower holds
+/// the lease `follow/<journal>/<follower>`.
 const BEHIND: &str = "SELECT j.name, c.follower, c.number, last.number FROM tellwire.journals j \
     JOIN tellwire.confirmed c ON c.journal = j.id, LATERAL (SELECT r.number FROM tellwire.records r \
     WHERE r.journal = j.id ORDER BY r.number DESC LIMIT 1) last \
@@ -421,5 +426,5 @@ const COUNT_ASKED: &str = "SELECT count(*) FROM tellwire.aside a \
     AND a.asked IS NOT NULL";
 const DONE: &str = "SELECT d.last, d.lacks FROM tellwire.done d \
     JOIN tellwire.journals j ON j.id = d.journal WHERE j.name = $1 AND d.receiver = $2";
-/// The longest time for a read of records: for the largest one on a line of 1 Mbit/s.
+/// The maximum timeout for reading records, which allows for the largest record at 1 Mbit/s.
 const TO_READ: Duration = Duration::from_secs(160);

@@ -1,4 +1,4 @@
-//! Removing what is no longer kept: a part at a time, each in a transaction of its own.
+//! Journal retention in PostgreSQL: deletes expired records in chunks, each in its own transaction.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -15,11 +15,11 @@ use super::policies::Policies;
 use crate::store::position::{BESIDE_KEY, ROOM_OF_ACTOR, warn_of_forgotten};
 use crate::store::{Journals, Keep, StoreError};
 
-/// Which records journals keep, as this process has said.
+/// The retention policies set by this process, and the state of the retention task.
 #[derive(Default)]
 pub(super) struct Keeping {
     policies: Mutex<Policies>,
-    /// Whether actors may have more positions than room for them.
+    /// Whether the positions of some actors may exceed their size limit.
     is_to_trim: AtomicBool,
     changed: Notify,
 }
@@ -45,7 +45,7 @@ fn pause(keeps: &[(Arc<str>, Keep)]) -> Duration {
     keeps.iter().map(pause).min().unwrap_or(PAUSE)
 }
 
-/// Removes what is no longer kept, until the store is closed.
+/// Runs the retention task until the store is closed.
 pub(super) async fn run(shared: Arc<Shared>, used: Weak<Journals>) {
     let mut next_round = Instant::now();
     loop {
@@ -53,7 +53,7 @@ pub(super) async fn run(shared: Arc<Shared>, used: Weak<Journals>) {
         let keeps = if is_round {
             let open = used.upgrade().map_or_else(Vec::new, |used| used.opened());
             let mut policies = shared.keeping.policies.lock();
-            // The round includes them.
+            // Discard the changed policies, because the round includes those journals.
             policies.take_changed();
             policies.next_round(open)
         } else {
@@ -62,7 +62,7 @@ pub(super) async fn run(shared: Arc<Shared>, used: Weak<Journals>) {
         let pause = pause(&keeps);
         for (journal, keep) in keeps {
             let holders = || used.upgrade().map_or_else(Vec::new, |used| used.holders(&journal));
-            // What is not removed now has its turn the next time.
+            // After a failure, the remaining records are deleted in a later round.
             while shared
                 .remove(&journal, keep, &holders())
                 .await
@@ -70,7 +70,7 @@ pub(super) async fn run(shared: Arc<Shared>, used: Weak<Journals>) {
             {}
         }
         if shared.keeping.is_to_trim.swap(false, Ordering::Relaxed) {
-            // If it fails, further journals ask for it again.
+            // After a failure, the positions of further journals trigger another trim.
             while shared.trim_positions().await.is_ok_and(|count| count >= AT_A_TIME) {}
         }
         if is_round {
@@ -87,7 +87,7 @@ pub(super) async fn run(shared: Arc<Shared>, used: Weak<Journals>) {
 }
 
 impl Shared {
-    /// Removes some records, and returns how many.
+    /// Deletes up to `AT_A_TIME` expired records, and returns the number deleted.
     async fn remove(
         &self,
         journal: &str,
@@ -100,7 +100,8 @@ impl Shared {
             Keep::For(time) => (FOR_TIME, u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
             Keep::Bytes(bytes) => (BYTES, bytes),
         };
-        // Those that are to go are the first ones, so no more than these have to be looked at.
+        // Expired records form a prefix of the journal, so only the first `AT_A_TIME` records need
+        // to be examined.
         let remove = format!(
             "WITH ends AS (SELECT j.id, last.number, last.upto FROM tellwire.journals j, LATERAL \
              (SELECT * FROM tellwire.records r WHERE r.journal = j.id ORDER BY number DESC LIMIT 1) \
@@ -119,16 +120,20 @@ impl Shared {
         if count > 0 {
             self.known.note_first(journal, last + 1);
             let args = vec![Arg::text(text(journal)), Arg::number(last)];
-            // Else the next ones that go take them along.
+            // If this query fails, the next deletion removes these runs too.
             drop(self.rows(FORGET_RUNS, args).await);
         }
         Ok(count)
     }
 
-    /// Removes some of the positions for which their actors have no room, and returns how many. It
-    /// waits for no row, so no write can be its victim in a deadlock.
+    /// Deletes up to `AT_A_TIME` positions of actors that exceed their size limit, and returns the
+    /// number deleted.
+    ///
+    /// The query skips locked rows, so no write can become the victim of a deadlock with this
+    /// query.
     async fn trim_positions(&self) -> Result<u64, StoreError> {
-        // A key ends with the local path and the node, each behind a zero, which is `$1` here.
+        // A key ends with the local path and the node, each preceded by a NUL. `$1` is the escaped
+        // NUL.
         let trim = format!(
             "WITH ranked AS (SELECT key, time, sum(octet_length(replace(key, $1, '0')) + {BESIDE_KEY}) OVER \
              (PARTITION BY split_part(reverse(key), reverse($1), 1), \
@@ -147,22 +152,25 @@ impl Shared {
     }
 }
 
-/// Each names both parameters, so that both have a use. All are kept if nobody follows, or one of
-/// those in `$3` is not known yet.
+/// The deletion condition for `Keep::UntilConfirmed`. All records are kept if the journal has no
+/// follower, or if a follower in `$3` is not stored yet.
+///
+/// Every condition mentions `$2`, so that the statement uses each of its parameters.
 const UNTIL_CONFIRMED: &str = "$2 = 0 AND r.number <= (SELECT min(c.number) FROM \
     tellwire.confirmed c WHERE c.journal = ends.id) AND NOT EXISTS (SELECT FROM unnest($3) \
     held (name) WHERE NOT EXISTS (SELECT FROM tellwire.confirmed c WHERE c.journal = ends.id \
     AND c.follower = held.name))";
 const FOR_TIME: &str = "r.time < tellwire.now_2() - $2";
 const BYTES: &str = "r.upto <= ends.upto - $2";
-/// Nobody asks any more whose the records were.
+/// Deletes the runs that map deleted records to their writers, since that mapping is no longer
+/// needed.
 const FORGET_RUNS: &str = "DELETE FROM tellwire.runs it USING tellwire.journals j \
     WHERE j.name = $1 AND it.journal = j.id AND it.last + it.shift <= $2";
-/// Whoever has lost an answer has asked again by then.
+/// Deletes old deduplication rows. A writer that lost a response has retried within ten minutes.
 const FORGET_BATCHES: &str = "DELETE FROM tellwire.batches WHERE time < now() - interval '10 min'";
-/// Records that are removed in one transaction.
+/// The maximum number of rows deleted in one transaction.
 const AT_A_TIME: u64 = 10_000;
-/// The time between two looks.
+/// The interval between retention rounds.
 const PAUSE: Duration = Duration::from_secs(10);
-/// The same for journals whose records are kept for less.
+/// The minimum interval between rounds, for journals whose retention time is shorter than `PAUSE`.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);

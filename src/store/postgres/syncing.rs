@@ -1,5 +1,8 @@
-//! Syncs with other stores: what is appended of theirs, and what they lack. `tables.sql` has the
-//! parts of a journal as `redb/version_vector.rs` has them for files.
+//! Journal sync in PostgreSQL: merges records from other stores, and reads the records that other
+//! stores lack.
+//!
+//! `tables.sql` represents the parts of a journal in the same way as `redb/version_vector.rs` does
+//! for files.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -75,7 +78,7 @@ impl SyncStorage for Arc<Shared> {
     }
 }
 
-/// Returns what `merge_2` takes behind the names of the journal and of the formats.
+/// Returns the parameters of `merge_2` that follow the names of the journal and the formats.
 pub(super) fn merged(formats: usize, passed: Vec<Passed>) -> Vec<Arg> {
     let mut records = Records::default();
     for Passed { part, before, records: of_part } in passed {
@@ -83,7 +86,7 @@ pub(super) fn merged(formats: usize, passed: Vec<Passed>) -> Vec<Arg> {
         records.push(&part, id, None);
         for record in of_part {
             id = id.next(&record);
-            // As for a file, the rest is left out.
+            // Skip the remaining records after an invalid record, as the file backend does.
             if usize::from(record.format) >= formats || id.number >= MOST_NUMBER {
                 break;
             }
@@ -109,7 +112,8 @@ struct Records {
 }
 
 impl Records {
-    /// Adds a record, or only says which one is before the next ones.
+    /// Adds a record. If `record` is `None`, adds only the ID of the predecessor of the following
+    /// records.
     fn push(&mut self, part: &str, id: RecordId, record: Option<PassedRecord>) {
         self.parts.push(part.to_owned());
         self.numbers.push(id.number);
@@ -121,7 +125,7 @@ impl Records {
     }
 }
 
-/// Returns the id of a part as the server has it.
+/// Returns the ID of a part in the hexadecimal form stored on the server.
 pub(super) fn name_of(part: u128) -> String {
     format!("{part:032x}")
 }
@@ -133,9 +137,12 @@ fn part_of(row: &Row) -> u128 {
 const PROGRESS: &str = "SELECT part, last, time FROM tellwire.progress_2 \
     WHERE journal = (SELECT id FROM tellwire.journals WHERE name = $1)";
 const TIME_OF: &str = "SELECT tellwire.time_2(id, $2, $3) FROM tellwire.journals WHERE name = $1";
-/// Each run of records that are wanted gives a piece, from `low` to `high` in the journal. Nothing
-/// comes behind the first record that is beyond what is wanted, since its writer may have seen that
-/// one; and of a part that was split since, nobody knows what is lacking.
+/// Selects the records that another store lacks. Each run of wanted records yields a piece, from
+/// `low` to `high` in the journal.
+///
+/// The result ends before the first record beyond the wanted range, because the writers of later
+/// records may have seen that record. The result is empty if a wanted part has been split
+/// meanwhile, because the missing records are then unknown.
 const LACKING: &str = "WITH journal AS (SELECT id FROM tellwire.journals WHERE name = $1), \
     wanted AS (SELECT * FROM unnest($2, $3, $4) it (part, behind, until)), \
     runs AS MATERIALIZED (SELECT wanted.*, run.* FROM wanted, journal, LATERAL \
@@ -165,5 +172,5 @@ const LACKING: &str = "WITH journal AS (SELECT id FROM tellwire.journals WHERE n
     WHERE (nth = 1 OR bytes <= $6) AND NOT EXISTS (SELECT FROM tellwire.progress_2 known \
         JOIN wanted USING (part) WHERE known.journal = (SELECT id FROM journal) \
         AND wanted.until > known.last) ORDER BY number";
-/// Records that are read at a time.
+/// The maximum number of records per read.
 const MOST_RECORDS: u64 = 8_192;

@@ -1,8 +1,9 @@
-//! The database that a connection string names, and how to connect to it.
+//! Connection settings: the database that a connection string names, and how to connect to that
+//! database.
 //!
-//! Strings, `PG*` variables and files mean what they mean to libpq, with safer defaults for a
-//! long-running service: a remote server must support TLS, the server must accept writes, and
-//! connecting has a timeout.
+//! Connection strings, `PG*` variables and files have the same meaning as in libpq, with safer
+//! defaults for a long-running service: a remote server must support TLS, the server must accept
+//! writes, and connecting has a timeout.
 
 mod connect;
 mod keywords;
@@ -28,11 +29,11 @@ use self::server::Server;
 use self::tls::{TlsFiles, TlsOptions};
 use crate::store::StoreError;
 
-/// A database and the user who connects to it.
+/// A database, with the user and the settings for connecting.
 #[derive(Clone)]
 pub(super) struct Target {
     settings: Arc<Settings>,
-    /// Identifies the database in errors and logs. It never contains the password.
+    /// The name of the database in errors and logs. The name never contains the password.
     pub(super) name: String,
 }
 
@@ -40,9 +41,9 @@ struct Settings {
     servers: Vec<Server>,
     /// The options that are the same for all servers.
     config: Config,
-    /// Where to look for the password, if no option provides one.
+    /// The password file, if no option provides a password.
     passfile: Option<PathBuf>,
-    /// The limit for each address.
+    /// The connection timeout for each address.
     connect_timeout: Option<Duration>,
     /// Whether servers and addresses are tried in random order.
     shuffles: bool,
@@ -53,10 +54,11 @@ struct Settings {
 }
 
 impl Target {
-    /// Reads a connection string, and the variables and files that complete it.
+    /// Parses a connection string, and reads omitted options from environment variables and files.
     ///
     /// # Errors
-    /// [`StoreError::Away`] names the option that is invalid or unsupported.
+    /// Returns [`StoreError::Away`] if an option is invalid or unsupported. The error names the
+    /// option.
     pub(super) fn read(string: &str) -> Result<Self, StoreError> {
         Self::read_in(string, &|name| std::env::var_os(name))
     }
@@ -162,14 +164,15 @@ fn configure_socket(config: &mut Config, options: &Options) -> Result<(), String
     Ok(())
 }
 
-/// In libpq, zero or a negative number turns a limit off or selects the system's default.
+/// Returns `number` if positive. In libpq, zero or a negative number disables a limit or selects
+/// the system's default.
 fn positive(number: i64) -> Option<u64> {
     u64::try_from(number).ok().filter(|number| *number > 0)
 }
 
 /// The default of `connect_timeout`. libpq has no limit, which would prevent failover.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an answer may take.
+/// The default timeout for a query.
 pub(super) const TO_ANSWER: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What other nodes write: looked for as long as somebody here waits for it.
+//! Change polling: detects writes by other nodes to the journals that are in use on this node.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -14,7 +14,8 @@ use super::reading::plain;
 use crate::store::Journals;
 use crate::store::backend::JournalCache;
 
-/// Wakes followers when others have written, until the store is closed.
+/// Polls the server and wakes local followers after writes by other nodes, until the store is
+/// closed.
 pub(super) async fn run(
     shared: Arc<Shared>,
     journals: Weak<Journals>,
@@ -44,17 +45,20 @@ pub(super) async fn run(
 }
 
 impl Shared {
-    /// Returns whether there are new records, or old ones to be tried again, or whether a failover
-    /// has lost some: others may be in their places.
+    /// Polls the given journals, and returns whether their followers should wake up.
+    ///
+    /// Followers wake up for new records, for retries of parked records, and after a failover that
+    /// has lost records, because new records may have reused the lost numbers.
     async fn look_for_records(&self, journals: &[Arc<str>]) -> bool {
         let before: HashMap<_, _> =
             journals.iter().map(|journal| (&**journal, self.last(journal))).collect();
-        // Whoever reads or writes says what is wrong.
+        // Ignore errors here, because reads and writes report them.
         let rows = self.rows(LASTS, vec![names(journals)]).await.unwrap_or_default();
         let mut is_new = false;
         for row in &rows {
             let (journal, last) = (plain(row.get(0)), number(row, 1));
-            // All that was known before it was asked is there, or gone.
+            // The result includes all records that were known before the query, unless a failover
+            // has lost them.
             if before.get(&*journal).is_some_and(|before| last < *before) {
                 self.known.go_back(&journal, last);
                 is_new = true;
@@ -65,7 +69,7 @@ impl Shared {
         is_new
     }
 
-    /// Looks who follows the journals that are used here, and how far they go back.
+    /// Refreshes the cached followers and the first retained record of each given journal.
     async fn look_at_followers(&self, journals: &[Arc<str>]) {
         let Ok(firsts) = self.rows(FIRSTS, vec![names(journals)]).await else { return };
         for row in &firsts {
@@ -97,7 +101,8 @@ const FIRSTS: &str = "SELECT j.name, (SELECT r.number FROM tellwire.records r \
     FROM tellwire.journals j WHERE j.name = ANY ($1)";
 const FOLLOWERS: &str = "SELECT j.name, c.follower, c.number FROM tellwire.journals j \
     JOIN tellwire.confirmed c ON c.journal = j.id WHERE j.name = ANY ($1) LIMIT 10000";
-/// How late a follower may learn of a record that another node has appended.
+/// The polling interval for records, which bounds the delay until a follower learns of a record
+/// appended by another node.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// The same for what only operators ask.
+/// The polling interval for metadata that only operators need.
 const LOOK_WHOLE_EVERY: Duration = Duration::from_secs(5);

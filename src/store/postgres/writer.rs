@@ -1,4 +1,5 @@
-//! The task that writes: one call for all that has gathered since the last one.
+//! Writer task: sends all writes queued since the previous call to the server in a single call
+//! (group commit).
 //!
 //! ```text
 //! Write ─▶ waiting ─▶ Batch 7 ─▶ call ─┬─ answered
@@ -6,9 +7,11 @@
 //!             │          └─────────────┤
 //!             └── next to come         └─ nobody waits any more: given up
 //! ```
-//! A call that was given up may still be on its way, as a system sends what a closed connection had
-//! when the network is back. So the server is told to do it no more before it gets the next one:
-//! else an old state of an entity could take the place of a later one.
+//!
+//! An abandoned call may still be in flight, because the operating system sends a closed
+//! connection's buffered data when the network recovers. The writer therefore revokes an abandoned
+//! call on the server before sending the next call. Otherwise an old entity state could overwrite a
+//! newer state.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::pin;
@@ -25,25 +28,26 @@ use super::target::TO_ANSWER;
 use super::{BACKOFF, OUTAGE_TIMEOUT, Shared};
 use crate::store::{MOST_WAITING, Outcome, Step, StoreError, Write};
 
-/// What the task has in hand.
+/// The state of the writer task.
 pub(super) struct Writer {
     shared: Arc<Shared>,
     writes: mpsc::Receiver<Write>,
-    /// Counts the commits.
+    /// A counter that increases with each commit.
     commits: watch::Sender<u64>,
     waiting: VecDeque<Waiting>,
-    /// How many writes will wait once those who have just been answered have come again, and until
-    /// when that is waited for.
+    /// The expected queue length once the callers of the previous batch have submitted their next
+    /// writes, and the deadline for waiting for those writes.
     expected: (usize, Instant),
-    /// Whether anybody can still write.
+    /// Whether the write queue is still open.
     is_open: bool,
     link: Option<Connection>,
-    /// Random, so that the server tells the calls of this store from all others.
+    /// A random ID, by which the server distinguishes this writer's calls from the calls of other
+    /// writers.
     name: String,
     number: u64,
-    /// The call that was given up, until the server has done it or never will.
+    /// The number of an abandoned call, until the server has either executed or revoked the call.
     given_up: Option<u64>,
-    /// What nobody waits for, and could not be written yet, by whom it is about.
+    /// Best-effort steps that could not be written yet, coalesced by `Step::about`.
     later: HashMap<(Arc<str>, Option<Arc<str>>), Step>,
 }
 
@@ -69,7 +73,7 @@ impl Writer {
         }
     }
 
-    /// Writes until nobody can write any more.
+    /// Writes batches until the write queue is closed and empty.
     pub(super) async fn run(mut self) {
         while self.gather().await {
             let later: Vec<_> = self.later.drain().map(|(_, step)| step).collect();
@@ -85,7 +89,8 @@ impl Writer {
         }
     }
 
-    /// Waits for something to write; returns false if nothing will come any more.
+    /// Waits until there is a batch to write. Returns `false` if the write queue is closed and
+    /// empty.
     async fn gather(&mut self) -> bool {
         while self.waiting.is_empty() {
             if !self.is_open {
@@ -97,8 +102,9 @@ impl Writer {
                 () = when_mended(&self.shared, &self.name, self.given_up) => self.given_up = None,
             }
         }
-        // Those whom the last call has answered are likely to come again. Without them, writers
-        // fall into two halves that take turns, and each waits for two calls.
+        // The callers of the previous batch are likely to write again, so wait briefly for them.
+        // Otherwise callers split into two groups that alternate, and each write waits for two
+        // calls.
         let (expected, until) = self.expected;
         while self.waiting.len() < expected && self.is_open && Instant::now() < until {
             let Ok(write) = timeout_at(until.into(), self.writes.recv()).await else { break };
@@ -111,7 +117,8 @@ impl Writer {
         true
     }
 
-    /// Takes the next write; what only says what is kept is done with that.
+    /// Queues a received write, or records that the write queue is closed. `Keep` and `Trim` steps
+    /// go to the retention task instead of the server.
     fn take(&mut self, write: Option<Write>) {
         let Some(mut write) = write else {
             self.is_open = false;
@@ -138,7 +145,7 @@ impl Writer {
         self.waiting.push_back((write, Instant::now()));
     }
 
-    /// Has the server do a batch, again and again as long as somebody waits for that.
+    /// Sends a batch, and retries transient failures for as long as any caller is waiting.
     async fn write(&mut self, mut batch: Batch) {
         self.number += 1;
         let (names, number) = (batch.journals.clone(), self.number);
@@ -169,7 +176,7 @@ impl Writer {
                 self.meanwhile(&mut batch, sleep(delay)).await;
             }
             if !goes_on || !batch.is_awaited() {
-                // If there is one already, this one has not left.
+                // If an earlier call is still to be revoked, this batch was never sent.
                 self.given_up.get_or_insert(number);
                 return self.keep_for_later(batch, is_refused);
             }
@@ -177,13 +184,13 @@ impl Writer {
     }
 
     fn keep_for_later(&mut self, batch: Batch, is_refused: bool) {
-        // What the server refuses now, it will refuse again.
+        // Drop the steps of a refused batch, because the server would refuse a retry too.
         for step in batch.later.into_iter().filter(|_| !is_refused && self.is_open) {
             self.later.extend(step.about().map(|about| (about, step)));
         }
     }
 
-    /// Calls the server once.
+    /// Makes a single attempt to write a batch, registering new journals and formats if necessary.
     async fn attempt(
         &mut self,
         batch: &mut Batch,
@@ -212,7 +219,8 @@ impl Writer {
         Ok(outcomes)
     }
 
-    /// Returns a connection to a server that will do no earlier call any more.
+    /// Returns a connection, after ensuring that the server can no longer execute an abandoned
+    /// call.
     async fn ready(&mut self, batch: &mut Batch) -> Result<Connection, Failure> {
         let (shared, link) = (Arc::clone(&self.shared), self.link.take());
         let given_up = self.given_up.map(|it| [Arg::text(self.name.clone()), Arg::number(it)]);
@@ -236,7 +244,7 @@ impl Writer {
         Ok(link)
     }
 
-    /// Waits for something, while others come, and some give up.
+    /// Awaits `work`, while queueing new writes and failing writes that time out.
     async fn meanwhile<T>(&mut self, batch: &mut Batch, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
@@ -251,11 +259,12 @@ impl Writer {
         }
     }
 
-    /// Answers those that have waited for too long.
+    /// Fails the writes that have waited for longer than `OUTAGE_TIMEOUT`.
     fn expire(&mut self, batch: &mut Batch) {
         let Some(before) = Instant::now().checked_sub(OUTAGE_TIMEOUT) else { return };
         let error = self.shared.timed_out();
-        // It is sent twice if the server does not know all its names yet.
+        // Allow for two transfers, because a batch is sent twice if the server does not know all
+        // its journals and formats yet.
         if let Some(before) = before.checked_sub(2 * to_send(batch)) {
             batch.give_up(before, &in_doubt(error.clone()));
         }
@@ -272,8 +281,10 @@ impl Writer {
     }
 }
 
-/// Calls off what was given up, again and again until the store can be written: so what is said of
-/// it holds though nobody writes.
+/// Revokes the abandoned call, retrying until the store is writable. The retries keep the health
+/// status current even without new writes.
+///
+/// Never completes if there is no abandoned call.
 async fn when_mended(shared: &Shared, store: &str, given_up: Option<u64>) {
     let Some(given_up) = given_up else { return std::future::pending().await };
     let (target, call) = (&shared.target, [Arg::text(store.to_owned()), Arg::number(given_up)]);
@@ -287,12 +298,12 @@ async fn when_mended(shared: &Shared, store: &str, given_up: Option<u64>) {
     }
 }
 
-/// Returns the time that a batch may take on its way.
+/// Returns the time allowed for transferring a batch.
 fn to_send(batch: &Batch) -> Duration {
     Duration::from_secs((batch.bytes / SLOWEST_LINE) as u64)
 }
 
-/// Adds to an error what its caller has to know of a call that may have reached the server.
+/// Adds a note to an error that the call may have reached the server and been committed.
 fn in_doubt(mut error: StoreError) -> StoreError {
     if let StoreError::Away { why, .. } = &mut error {
         why.push_str("; it may be done all the same");
@@ -300,21 +311,22 @@ fn in_doubt(mut error: StoreError) -> StoreError {
     error
 }
 
-/// Marks a call as done unless it is, waiting for an attempt that is still running. It always
-/// writes, so that it succeeds only if the standby has the result.
+/// Revokes a call by marking the call as done, after waiting for any attempt that is still running.
+/// The statement always writes, so that success implies that the standby has the result.
 const CALL_OFF: &str = "INSERT INTO tellwire.batches (store, number, outcome, time) \
     SELECT $1, $2, '{}', now() FROM tellwire.careful_2('5s') \
     ON CONFLICT (store, number) DO UPDATE SET time = excluded.time";
-/// The time between attempts for which no caller waits.
+/// The interval between retries for which no caller waits.
 const IDLE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Bytes a second at which a large call still arrives in its time: 1 Mbit/s.
+/// The lowest supported transfer rate, in bytes per second (1 Mbit/s). The timeout of a large call
+/// is based on this rate.
 const SLOWEST_LINE: usize = 125_000;
-/// The longest time that a call waits for those whom the one before has answered.
+/// The maximum time for which a batch waits for the callers of the previous batch to write again.
 const TO_COME_AGAIN: Duration = Duration::from_millis(1);
-/// The time between two looks who has waited for so long.
+/// The interval between checks for timed-out writes.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// What is written to a closed store is refused.
+/// Returns the error for an operation on a closed store.
 pub(super) fn ended(shared: &Shared) -> StoreError {
     shared.target.away("it is closed")
 }

@@ -1,4 +1,4 @@
-//! Opens a connection: tries each address of each server until one accepts writes.
+//! Connection establishment: tries each address of each server until a server accepts writes.
 
 use std::error::Error as _;
 use std::net::SocketAddr;
@@ -37,15 +37,16 @@ pub(super) struct Reached {
     address: Address,
 }
 
-/// What a connection attempt reads from files. As in libpq, the files are read for every
-/// connection, so that certificates and passwords can be rotated.
+/// The credentials that a connection attempt reads from files. As in libpq, the files are read for
+/// every connection, so that certificates and passwords can be rotated.
 struct Credentials {
     tls: TlsFiles,
-    /// The entry in the password file, or why that file is ignored.
+    /// The entry in the password file, or the reason why that file is ignored.
     password: io::Result<Option<Vec<u8>>>,
 }
 
-/// Starts TLS, and records that it did: tokio-postgres does not tell whether the server agreed.
+/// A TLS connector that records whether the handshake started, because tokio-postgres does not
+/// report whether the server agreed to TLS.
 #[derive(Clone)]
 pub(in super::super) struct Connector {
     inner: MakeRustlsConnect,
@@ -61,8 +62,8 @@ pub(in super::super) struct Handshake {
 impl Target {
     /// Connects to the first server that accepts writes.
     ///
-    /// The last server that worked is tried first, because waiting for a dead one takes longer
-    /// than a lease can wait.
+    /// The last working server is tried first, because waiting for a dead server takes longer than
+    /// a lease can wait.
     pub(in super::super) async fn connect(&self) -> Result<Link, Failure> {
         let last = *self.settings.reached.lock();
         let mut servers: Vec<_> = self.settings.servers.iter().enumerate().collect();
@@ -155,7 +156,7 @@ impl Target {
         spawn_blocking(read).await.map_err(lost)
     }
 
-    /// Connects to one address, with or without TLS as `sslmode` says.
+    /// Connects to one address, with or without TLS according to `sslmode`.
     async fn negotiate(
         &self,
         server: &Server,
@@ -201,7 +202,8 @@ impl Target {
         match address {
             Address::Socket => config.host(&server.host).port(server.port),
             Address::Tcp(address) => {
-                // The host is used only for SNI here, and rustls rejects one that is no DNS name.
+                // The host is used only for SNI here, and rustls rejects a host that is not a valid
+                // server name.
                 let is_name = ServerName::try_from(server.host.as_str()).is_ok();
                 config.host(if is_name { server.host.clone() } else { address.ip().to_string() });
                 config.hostaddr(address.ip()).port(address.port())
@@ -239,14 +241,14 @@ impl Target {
     }
 }
 
-/// Merges the failures of several attempts. The result is transient if any of them is.
+/// Merges the failures of several attempts. The result is transient if any failure is transient.
 fn combine(mut failures: Vec<(String, Failure)>) -> Failure {
     match failures.as_slice() {
         [] => return lost("the host has no address"),
         [(_, only)] => return only.clone(),
         _ => {}
     }
-    // A stable order keeps a repeated failure from being logged as a new one.
+    // A stable order prevents a repeated failure from being logged as a new failure.
     failures.sort_by(|one, other| one.0.cmp(&other.0));
     let reasons = failures.iter().map(|(label, failure)| format!("{label}: {}", failure.why()));
     let reason = reasons.collect::<Vec<_>>().join("; ");

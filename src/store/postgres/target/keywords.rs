@@ -5,7 +5,7 @@ pub(super) struct Keyword {
     pub(super) name: &'static str,
     /// The environment variable that supplies the default.
     pub(super) variable: Option<&'static str>,
-    /// The only values that the store supports, if it does not support all of them.
+    /// The values that the store supports, or `None` if all values are supported.
     pub(super) only: Option<&'static [&'static str]>,
 }
 
@@ -51,7 +51,7 @@ pub(super) const KEYWORDS: &[Keyword] = &[
     Keyword::new("keepalives_idle"),
     Keyword::new("keepalives_interval"),
     Keyword::new("keepalives_count"),
-    // The name that tokio-postgres has for `keepalives_count`.
+    // The tokio-postgres name for `keepalives_count`.
     Keyword::new("keepalives_retries"),
     Keyword::new("sslmode").env("PGSSLMODE"),
     Keyword::new("requiressl").env("PGREQUIRESSL"),
@@ -72,7 +72,7 @@ pub(super) const KEYWORDS: &[Keyword] = &[
     Keyword::new("krbsrvname"),
     Keyword::new("gsslib"),
     Keyword::new("gssdelegation"),
-    // An encrypted key is rejected when it is read.
+    // An encrypted key is rejected when the key file is read.
     Keyword::new("sslpassword"),
     // The store always selects a server that accepts writes.
     Keyword::new("target_session_attrs").only(&[

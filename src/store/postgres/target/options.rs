@@ -1,4 +1,5 @@
-//! Connection options, merged in libpq's order: the string, then its service, then the environment.
+//! Connection options, merged in libpq's order of precedence: the connection string, its service,
+//! and the environment.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -9,7 +10,7 @@ use std::str::FromStr;
 use super::keywords::{KEYWORDS, Keyword};
 use super::syntax::{self, Pair};
 
-/// Looks up an environment variable.
+/// A function that looks up an environment variable.
 pub(super) type Environment<'a> = &'a dyn Fn(&str) -> Option<OsString>;
 
 /// The options in effect. Errors name an option, and never show a value that may be a secret.
@@ -135,7 +136,8 @@ impl Options {
         Ok(())
     }
 
-    /// Returns the options of a service, from the user's file or else from the system's.
+    /// Returns the options of a service, from the user's service file or else from the system's
+    /// service file.
     fn read_service(&self, name: &str, environment: Environment<'_>) -> Result<Vec<Pair>, String> {
         let own = environment("PGSERVICEFILE").map(PathBuf::from);
         let own = own.or_else(|| self.user_file(UserFile::Services));
@@ -166,7 +168,7 @@ impl Options {
     }
 }
 
-/// A file that libpq looks for in the user's home directory.
+/// A file that libpq reads from the user's home directory.
 #[derive(Clone, Copy)]
 pub(super) enum UserFile {
     Passwords,
@@ -174,7 +176,7 @@ pub(super) enum UserFile {
     Tls(&'static str),
 }
 
-/// Rejects a value that is not text, or that a typing error may have put the password into.
+/// Rejects a value that is not UTF-8, or that may contain the password because of a typing error.
 fn check_value(name: &str, value: &[u8]) -> Result<(), String> {
     if SECRETS.contains(&name) {
         return Ok(());
@@ -215,11 +217,11 @@ fn section(contents: &str, name: &str) -> Option<Result<Vec<Pair>, String>> {
         let pair = line.split_once('=').map(|(key, value)| Pair::new(key, value));
         pair.ok_or_else(|| format!("a line of the `service` `{name}` lacks its `=`"))
     };
-    // In a service file, the first occurrence of an option counts.
+    // In a service file, the first occurrence of an option takes precedence.
     let lines: Vec<_> = lines.take_while(|line| !line.starts_with('[')).collect();
     Some(lines.into_iter().rev().map(parse).collect())
 }
 
 const SECRETS: [&str; 2] = ["password", "sslpassword"];
-/// Where the builds of libpq in Linux distributions look for `pg_service.conf`.
+/// The directories in which the libpq builds of Linux distributions search for `pg_service.conf`.
 const SYSTEM_DIRECTORIES: [&str; 3] = ["/etc/postgresql-common", "/etc/sysconfig/pgsql", "/etc"];

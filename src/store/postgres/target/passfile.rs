@@ -1,4 +1,4 @@
-//! libpq's password file, whose lines are `host:port:database:user:password`.
+//! Parser for libpq's password file, whose lines are `host:port:database:user:password`.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -35,7 +35,7 @@ fn password(mut line: &[u8], wanted: [&str; 4]) -> Option<Vec<u8>> {
     Some(split_field(line).0)
 }
 
-/// Returns the first field without its escapes, and what follows the `:` after it.
+/// Returns the unescaped first field, and the rest of the line after the `:` separator.
 fn split_field(line: &[u8]) -> (Vec<u8>, Option<&[u8]>) {
     let mut field = Vec::new();
     let mut bytes = line.iter();

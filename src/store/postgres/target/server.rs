@@ -1,4 +1,4 @@
-//! The servers that the options `host`, `hostaddr` and `port` list.
+//! Server list: the servers named by the options `host`, `hostaddr` and `port`.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -56,7 +56,7 @@ impl Server {
             && self.hostaddr.is_none_or(|address| address.is_loopback())
     }
 
-    /// Returns the host to look for in the password file.
+    /// Returns the host name to match in the password file.
     pub(super) fn passfile_host(&self) -> &str {
         if self.host == default_host() { "localhost" } else { &self.host }
     }
@@ -75,7 +75,8 @@ fn entry<'a>(list: &[&'a str], index: usize) -> Option<&'a str> {
     list.get(index).copied().filter(|entry| !entry.is_empty())
 }
 
-/// Returns the socket directory of Linux distributions, or else that of PostgreSQL's own builds.
+/// Returns the socket directory of Linux distributions, or else the directory of PostgreSQL's own
+/// builds.
 fn default_host() -> &'static str {
     const PACKAGED: &str = "/var/run/postgresql";
     if !cfg!(unix) {

@@ -1,4 +1,4 @@
-//! Splits a connection string, in libpq's URL or `key=value` form, into options.
+//! Connection string parser: splits a string in libpq's URL or `key=value` form into options.
 //!
 //! Errors never quote the string, because any part of a malformed string may be the password.
 
@@ -15,7 +15,7 @@ pub(super) struct Pair {
     pub(super) value: Vec<u8>,
 }
 
-/// Returns the options of a connection string. A later option overrides an earlier one.
+/// Returns the options of a connection string. A later option overrides an earlier option.
 pub(super) fn parse(string: &str) -> Result<Vec<Pair>, &'static str> {
     // Environment files often leave whitespace, quotes or a byte order mark around a value.
     let string = string.trim_matches(|char: char| char.is_whitespace() || char == '\u{feff}');
@@ -39,7 +39,7 @@ impl Pair {
     }
 }
 
-/// Parses what follows `postgres://`.
+/// Parses the part of a URL after `postgres://`.
 fn parse_url(url: &str) -> Result<Vec<Pair>, &'static str> {
     let (credentials, rest) = split_credentials(url)?;
     let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -77,7 +77,7 @@ fn split_credentials(url: &str) -> Result<(&str, &str), &'static str> {
     let end = url.match_indices('?').map(|(index, _)| index).find(starts_options);
     let Some(at) = url[..end.unwrap_or(url.len())].rfind('@') else { return Ok(("", url)) };
     let credentials = &url[..at];
-    // In these cases, the end of a password could be taken for the host and appear in errors.
+    // In these cases, the end of a password could be mistaken for the host and appear in errors.
     let is_in_option = credentials.to_ascii_lowercase().replace('?', "&").contains("&password=");
     let is_ambiguous = credentials.split_once('@').is_some_and(|(_, it)| it.contains(['/', '?']));
     if is_in_option || is_ambiguous {
@@ -141,10 +141,10 @@ fn skip_whitespace(chars: &mut Peekable<Chars<'_>>) {
     while chars.next_if(|char| char.is_whitespace()).is_some() {}
 }
 
-/// Makes `host=a host=b` mean `host=a,b`, and treats the ports of such hosts alike.
+/// Converts `host=a host=b` to `host=a,b`, and joins the ports of such hosts in the same way.
 ///
-/// libpq keeps only the last host. tokio-postgres reads a failover list here, and deployed strings
-/// may depend on that.
+/// libpq keeps only the last host. tokio-postgres treats repeated hosts as a failover list, and
+/// deployed connection strings may depend on that behavior.
 fn join_repeated_hosts(mut pairs: Vec<Pair>) -> Vec<Pair> {
     let is_repeated = |key: &str| pairs.iter().filter(|pair| pair.key == key).count() > 1;
     if is_repeated("host") || is_repeated("hostaddr") {

@@ -106,7 +106,7 @@ async fn next_address_is_tried_after_a_timeout_and_then_tried_first() {
     let working = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let settings = ["listen_addresses=127.0.0.1", &format!("port={}", working.port())];
     let Some(_server) = crate::testkit::Postgres::start_with(&settings).unwrap() else { return };
-    // The kernel accepts connections, and nobody answers.
+    // The kernel accepts connections to this listener, but no server responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let addresses = [silent.local_addr().unwrap(), working].map(Address::Tcp);
     let target = read("host=localhost user=postgres connect_timeout=3").unwrap();

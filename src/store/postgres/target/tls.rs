@@ -1,4 +1,4 @@
-//! libpq's TLS options, and the rustls configuration that follows from them.
+//! TLS configuration: libpq's TLS options, and their translation into a rustls configuration.
 
 use std::fmt::Display;
 use std::fs;
@@ -46,7 +46,7 @@ pub(super) struct TlsOptions {
     provider: Arc<CryptoProvider>,
 }
 
-/// Where the trusted CA certificates come from.
+/// The source of the trusted CA certificates.
 enum Roots {
     System,
     /// A file that must exist.
@@ -75,8 +75,8 @@ impl TlsOptions {
                 options.invalid("sslmode", "at least `require` with `sslnegotiation=direct`")
             );
         }
-        // libpq skips verification if the file is missing. A typing error must not have that
-        // effect.
+        // libpq skips verification if the file is missing. A mistyped path must not disable
+        // verification here.
         let needs_roots = mode >= Mode::VerifyCa || options.is_explicit("sslrootcert");
         let roots = match options.path("sslrootcert", UserFile::Tls("root.crt")) {
             _ if is_system => Roots::System,
@@ -100,7 +100,7 @@ impl TlsOptions {
         })
     }
 
-    /// Reads the certificates and the key. Blocks.
+    /// Reads the certificates and the key. Blocks on file I/O.
     pub(super) fn load(&self) -> Result<TlsFiles, String> {
         if self.mode == Mode::Disable {
             return Ok(TlsFiles::default());
@@ -166,7 +166,7 @@ impl TlsOptions {
         let key = PrivateKeyDer::from_pem_slice(&bytes).or_else(|_| PrivateKeyDer::try_from(bytes));
         let key = key.ok().and_then(|key| self.provider.key_provider.load_private_key(key).ok());
         let key = key.ok_or_else(|| file_error("sslkey", file, UNUSABLE_KEY))?;
-        // rustls has this check too, but rejects X.509 version 1 certificates in it.
+        // rustls also has this check, but its check rejects X.509 version 1 certificates.
         let certified = chain.first().and_then(|der| {
             Certificate::from_der(der).ok()?.tbs_certificate.subject_public_key_info.to_der().ok()
         });
@@ -194,12 +194,14 @@ fn mode(options: &Options, servers: &[Server], is_system: bool) -> Result<Mode, 
         _ if servers.iter().all(Server::is_socket) => Ok(Mode::Disable),
         Some(Mode::Disable) => Ok(Mode::Disable),
         None | Some(Mode::VerifyFull) if is_system => Ok(Mode::VerifyFull),
-        // Anybody can get a certificate from a public CA, so only the name proves anything.
+        // Public CAs issue certificates to any applicant, so only a host name check authenticates
+        // the server.
         Some(_) if is_system => {
             Err(options.invalid("sslmode", "`verify-full` with `sslrootcert=system`"))
         }
         Some(mode) => Ok(mode),
-        // libpq's default is `prefer`, which sends the password in plain text to whoever declines TLS.
+        // libpq's default is `prefer`, which sends the password in plain text to any server that
+        // declines TLS.
         None if is_required || !servers.iter().all(Server::is_local) => Ok(Mode::Require),
         None => Ok(Mode::Prefer),
     }

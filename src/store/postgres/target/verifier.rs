@@ -1,10 +1,10 @@
-//! Verifies a server's certificate by libpq's rules.
+//! Server certificate verification by libpq's rules.
 //!
-//! libpq accepts three things that webpki rejects, and the recipes in PostgreSQL's manual produce
-//! all of them: X.509 version 1, a CA certificate as the server's own, and a host that appears only
-//! in the common name. Such a certificate is rewritten into a form that webpki accepts. webpki
-//! still builds and checks the whole path, and the issuer's signature is checked on the original
-//! bytes.
+//! libpq accepts three kinds of certificate that webpki rejects, all of which the recipes in
+//! PostgreSQL's manual produce: X.509 version 1, a CA certificate used as the server's certificate,
+//! and a certificate whose host appears only in the common name. Such a certificate is rewritten
+//! into a form that webpki accepts. webpki still builds and checks the whole path, and the issuer's
+//! signature is checked on the original bytes.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use x509_cert::{Certificate, TbsCertificate, Version};
 /// The verifier for one server.
 #[derive(Debug)]
 pub(super) struct Verifier {
-    /// Without it, any certificate is accepted, and TLS provides only encryption.
+    /// The trusted roots. If `None`, any certificate is accepted, and TLS provides only encryption.
     pub(super) trust: Option<Arc<Trust>>,
     /// The host that the certificate must name, with `sslmode=verify-full`.
     pub(super) host: Option<String>,
@@ -44,7 +44,7 @@ pub(super) struct Trust {
     pub(super) revocations: Vec<CertRevocationList<'static>>,
 }
 
-/// Why a server's certificate is rejected.
+/// The reason why a server's certificate is rejected.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Rejection {
     #[error("the server's certificate is not signed by a CA in `sslrootcert`")]
@@ -69,7 +69,7 @@ struct Rewritten<'a> {
     der: CertificateDer<'static>,
     /// The to-be-signed part of `der`.
     body: Vec<u8>,
-    /// The to-be-signed part as the issuer signed it.
+    /// The original to-be-signed part, which the issuer signed.
     original_body: &'a [u8],
 }
 
@@ -165,8 +165,10 @@ impl Trust {
 }
 
 impl<'a> Rewritten<'a> {
-    /// Rewrites a certificate as a version 3 end-entity certificate. With a host, this checks that
-    /// the certificate names it, and makes it the only name, so that name constraints apply to it.
+    /// Rewrites a certificate as a version 3 end-entity certificate.
+    ///
+    /// If `host` is given, checks that the certificate names the host, and makes the host the only
+    /// name, so that name constraints apply to the host.
     fn new(original: &'a [u8], host: Option<&str>) -> Result<Self, Rejection> {
         let mut certificate = Certificate::from_der(original)?;
         let body = &mut certificate.tbs_certificate;
@@ -200,7 +202,7 @@ impl SignatureVerificationAlgorithm for OnOriginal<'_> {
         message: &[u8],
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
-        // The original body is checked only where webpki asks about exactly the rewritten one.
+        // Substitute the original body only if webpki is verifying exactly the rewritten body.
         let message = if message == self.body { self.original_body } else { message };
         self.algorithm.verify_signature(public_key, message, signature)
     }
@@ -263,7 +265,8 @@ fn names_host(certificate: &TbsCertificate, host: &str) -> der::Result<bool> {
         || common_name.is_some_and(|name| matches_pattern(name.value.value(), host)))
 }
 
-/// Compares without regard to case. A leading `*.` stands for exactly one label.
+/// Matches a host against a certificate name, ignoring case. A leading `*.` matches exactly one
+/// label.
 fn matches_pattern(pattern: &[u8], host: &str) -> bool {
     match (pattern.strip_prefix(b"*."), host.split_once('.')) {
         (Some(parent), Some((label, rest))) => {

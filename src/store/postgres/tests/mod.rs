@@ -1,4 +1,5 @@
-//! What a database refuses: states of an earlier home, and what a failover or a sync has overtaken.
+//! Tests of the PostgreSQL backend: fencing of former shard owners, records lost in a failover,
+//! sync conflicts, position limits and schema upgrades.
 
 mod outages;
 mod settings;
@@ -108,7 +109,8 @@ async fn an_actor_with_too_many_positions_loses_the_oldest_and_others_lose_none(
     tokio::task::spawn_blocking(read).await.unwrap();
 }
 
-/// Merges records of a part, told by number and time, behind the first one of these.
+/// Merges records into a part. `ids` are pairs of number and time, and the first pair identifies
+/// the predecessor of the records.
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 async fn merge(store: &Store, part: u128, ids: &[(u64, u64)]) -> Outcome {
     let passed = |ids: &[(u64, u64)]| PassedRecord {
@@ -150,7 +152,7 @@ async fn a_sync_takes_what_follows_and_no_record_in_two_parts() {
             refused,
             "4 is another one"
         );
-        // A store that knows of copies which have gone on has 3 in a part of its own.
+        // A store that knows of the diverged copies holds record 3 in a separate part.
         assert_eq!(merge(&store, new, &[(0, 0), (3, 30)]).await, refused);
         split(old, 2, part_of(3, 31)).await;
         assert_eq!(progress(), [Progress { part: old, last: 4, time: 40 }], "there is no such one");
@@ -160,14 +162,14 @@ async fn a_sync_takes_what_follows_and_no_record_in_two_parts() {
         let parts =
             [(old, 2, 20), (new, 5, 50)].map(|(part, last, time)| Progress { part, last, time });
         assert_eq!(progress(), parts);
-        // It got the copy's records before it heard of the split.
+        // The store receives the other copy's records before learning of the split.
         assert_eq!(merge(&store, old, &[(2, 20), (3, 33)]).await, taken(1));
         split(new, 3, part_of(4, 40)).await;
         split(old, 2, part_of(3, 33)).await;
         assert_eq!(progress().len(), 4);
         assert_eq!(store.tables().time_of("numbers", part_of(4, 40), 5), Ok(50));
         assert_eq!(store.tables().time_of("numbers", new, 5), Ok(0));
-        // Somebody who has 2 no more has passed on the part that begins with it.
+        // A store that no longer retains record 2 has forwarded the part that starts at record 2.
         let (other, fork) = (9 << 100, part_of(2, 2));
         assert_eq!(merge(&store, other, &[(0, 0), (1, 1), (2, 2), (3, 3)]).await, taken(3));
         assert_eq!(merge(&store, fork, &[(0, 0), (3, 3)]).await, taken(1));
@@ -190,7 +192,7 @@ async fn a_database_of_the_first_version_goes_on_with_all_that_it_has() {
         INSERT INTO tellwire.entities (kind, key, format, state) \
             SELECT 'carts', 'key ' || n, 'bincode:cart', '\\x01' FROM generate_series(1, 12000) n";
     server.run(&url, fill).unwrap();
-    // Two nodes at once.
+    // Two nodes upgrade concurrently.
     let (store, other) = tokio::join!(Store::connect(&url), Store::connect(&url));
     let (store, _other) = (store.unwrap(), other.unwrap());
     let shared = store.tables().shared().unwrap();

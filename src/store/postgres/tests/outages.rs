@@ -1,4 +1,4 @@
-//! A server that is down, or that grants too few connections.
+//! Tests with a server that is down or allows too few connections.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Server settings, planner statistics, privileges and migrations.
+//! Tests of server settings, planner statistics, privileges and migrations.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::fs;
@@ -12,7 +12,7 @@ use crate::lease::Lease;
 use crate::store::{Outcome, Step, Store, StoreError, Version};
 use crate::testkit::Postgres;
 
-/// Restores a database that a released version wrote, as the role `user`.
+/// Restores a database dump written by an older release, as the role `user`.
 fn restore_released(server: &Postgres, user: &str, database: &str) {
     let dump = fs::read_to_string("tests/golden/postgres-2.sql").unwrap();
     server.run(&server.url(user, database), &dump).unwrap();
@@ -74,7 +74,7 @@ async fn writes_use_indexes_although_the_tables_were_small_at_the_last_vacuum() 
     for round in 2..32 {
         write_to_all_tables(round).await;
     }
-    // A connection reports its statistics when it ends.
+    // A connection reports its statistics when closed.
     drop(store);
     while run("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'tellwire'") != "0" {
         sleep(Duration::from_millis(20)).await;
@@ -102,7 +102,7 @@ async fn migration_needs_the_owner_once_and_keeps_the_grants_of_other_roles() {
     let refused = Store::connect(&app).await.unwrap_err().to_string();
     assert!(refused.contains("GRANT keeper TO app"), "{refused}");
 
-    // Two nodes migrate at once, one of them as a superuser.
+    // Two nodes migrate concurrently, and one connects as a superuser.
     let (keeper, superuser) =
         (server.url("keeper", "postgres"), server.url("postgres", "postgres"));
     tokio::try_join!(Store::connect(&superuser), Store::connect(&keeper)).unwrap();
@@ -112,7 +112,7 @@ async fn migration_needs_the_owner_once_and_keeps_the_grants_of_other_roles() {
     let store = Store::connect(&app).await.unwrap();
     assert_eq!(store.write(vec![append("new")]).await, Ok(Outcome::Written(1)));
 
-    // A released node claims a shard, through its overload of the function.
+    // A node of an older release claims a shard, through the older overload of the function.
     let claim = format!(
         "SELECT tellwire.write_2('released', 1, 1, '{{carts}}', {} '{{1}}', '{{stay}}', '{{1}}', \
          '{{\"\"}}', '{{5}}', '{{3}}', '{{0}}', '{{0}}', '{{\"\"}}', '{{NULL}}')",
@@ -151,7 +151,7 @@ async fn journals_are_created_although_logical_replication_left_the_sequence_beh
     assert_eq!(follow(&store, "d").await, Ok(0));
 }
 
-/// In FIPS mode `md5()` raises an error, as it does here for lack of the privilege.
+/// In FIPS mode, `md5()` raises an error. The test simulates this by revoking the privilege.
 #[tokio::test]
 async fn store_works_without_md5() {
     let Some(server) = Postgres::start().unwrap() else { return };

@@ -1,4 +1,4 @@
-//! Nothing is acknowledged before the synchronous standby has it.
+//! Tests that no write is acknowledged before the synchronous standby has the write.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::fs;
@@ -135,7 +135,7 @@ async fn every_call_waits_for_the_standby_after(interrupt: &str) {
     let follow = async { spawn_blocking(follow).await.unwrap() };
     assert_eq!(pair.interrupted("follow", interrupt, follow).await, Ok(0));
 
-    // The users of a lease retry by themselves.
+    // Lease operations are retried by their callers, not by the store.
     let leases = store.leases();
     let hour = Duration::from_secs(3_600);
     leases.take("released", "ada", hour).await.unwrap();
